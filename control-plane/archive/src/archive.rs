@@ -12,6 +12,7 @@ use crate::changes::ChangeReader;
 use crate::cipher::{Decryptor, read_line};
 use crate::error::Error;
 use crate::names::{BASE_SUFFIX, History, SEGMENT_SUFFIX, SegmentName};
+use crate::retention::Retention;
 use crate::segment::{NOT_A_SEGMENT, SegmentHeader, seal_segment};
 use crate::storage::{Download, Location, Storage, Upload};
 
@@ -170,14 +171,14 @@ impl Archive {
         ChangeReader::new(&self.storage, segments, (after, digest), secrets)
     }
 
-    /// Deletes all but the newest `keep` of the backups that [`base_name`](crate::base_name) named, and then the
+    /// Deletes the expired backups among those that [`base_name`](crate::base_name) named, and then the
     /// segments that no remaining backup needs. `history` is the caller's own.
     ///
     /// Later epochs are left alone. So are earlier ones while the archive is [forked](Error::Forked).
     #[boxed]
-    pub async fn prune(&self, history: History, keep: usize) -> Result<(), Error> {
+    pub async fn prune(&self, history: History, retention: Retention) -> Result<(), Error> {
         let catalog = self.catalog().await?;
-        let (bases, segments) = catalog.expired(history, keep)?;
+        let (bases, segments) = catalog.expired(history, retention)?;
         // Backups go first, so that an interruption leaves none without its segments.
         let bases: Vec<String> = bases.into_iter().map(|base| base.name.clone()).collect();
         self.storage.delete(&bases).await?;

@@ -9,6 +9,7 @@ use revoq_proto::backup::Summary;
 
 use crate::error::Error;
 use crate::names::{ClusterId, History, SegmentName, parse_base_name};
+use crate::retention::Retention;
 use crate::segment::renamed;
 use crate::storage::Location;
 
@@ -184,11 +185,11 @@ impl Catalog {
         }
     }
 
-    /// Returns the base backups and the segments that the writer of `history` deletes to keep `keep` backups.
+    /// Returns the base backups and the segments that the writer of `history` deletes.
     pub(crate) fn expired(
         &self,
         history: History,
-        keep: usize,
+        retention: Retention,
     ) -> Result<(Vec<&Base>, Vec<SegmentName>), Error> {
         self.check_cluster(history.cluster)?;
         let mut histories = self.histories();
@@ -203,7 +204,8 @@ impl Catalog {
         let end = names.clone().map(|name| name.last).max().unwrap_or(0);
         let (mut expired, mut kept): (Vec<&Base>, Vec<&Base>) =
             bases.filter(|base| base.revision() <= end).partition(|base| base.is_continuous());
-        kept.extend(expired.split_off(expired.len().saturating_sub(keep.max(1))));
+        let times: Vec<_> = expired.iter().map(|base| base.summary.header.time).collect();
+        kept.extend(expired.split_off(retention.expired(&times)));
         let needed = kept.into_iter().map(Base::revision).min().unwrap_or(0);
         Ok((expired, names.filter(|name| name.last < needed).collect()))
     }

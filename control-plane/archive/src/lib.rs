@@ -10,6 +10,7 @@ mod changes;
 mod cipher;
 mod error;
 mod names;
+mod retention;
 mod segment;
 mod storage;
 #[cfg(test)]
@@ -21,5 +22,6 @@ pub use changes::{ChainEnd, ChangeReader};
 pub use cipher::{Decryptor, Encryptor, open_backup};
 pub use error::Error;
 pub use names::{ClusterId, History, SegmentName, base_name};
+pub use retention::Retention;
 pub use segment::{Record, SegmentHeader, SegmentReader, seal_segment};
 pub use storage::{Download, Location, Upload};

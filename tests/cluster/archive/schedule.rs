@@ -47,15 +47,15 @@ async fn back_up_by_secret(fleet: &ProcessFleet, replica: usize) -> Result<()> {
 
 /// Expects that one run takes a backup because of `cause`, and that the next continues that backup.
 async fn expect_early_backup(fleet: &ProcessFleet, cause: &str) -> Result<()> {
+    let before = catalog(fleet).await?.bases.len();
     let notes = back_up(fleet).await?;
     ensure!(notes.contains(cause) && notes.contains(".backup"), "expected {cause}: {notes}");
     let revision = fleet.status(0).await?.revision;
     let notes = back_up(fleet).await?;
     ensure!(!notes.contains(".backup"), "after {cause}: {notes}");
     let catalog = catalog(fleet).await?;
-    ensure!(catalog.bases.len() == 2 && catalog.plan(None)?.revision() >= revision, "{catalog:?}");
-    let oldest = catalog.bases[0].revision();
-    ensure!(catalog.segments.iter().all(|segment| segment.name.last >= oldest), "not pruned: {catalog:?}");
+    ensure!(catalog.bases.len() == before + 1, "an early backup has displaced another: {catalog:?}");
+    ensure!(catalog.plan(None)?.revision() >= revision, "{catalog:?}");
     Ok(())
 }
 
@@ -125,6 +125,9 @@ async fn a_gap_or_a_rotation_causes_one_early_backup() -> Result<()> {
     succeed(&fleet, "cluster backup --keep 2 backups").await?;
     let catalog = catalog(&fleet).await?;
     catalog.segments_after(&catalog.bases[0])?;
+    ensure!(catalog.bases.len() == 2, "{catalog:?}");
+    let oldest = catalog.bases[0].revision();
+    ensure!(catalog.segments.iter().all(|segment| segment.name.last >= oldest), "not pruned: {catalog:?}");
     let verified = verify(directory(&fleet), &rotated).await?;
     ensure!(verified.code == 0, "{verified:?}");
     Ok(())

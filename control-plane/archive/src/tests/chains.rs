@@ -198,7 +198,7 @@ fn many_small_segments_are_restored_and_pruned() {
     assert_eq!(test.restore(None), Ok(log.expected(0, count)));
     println!("listed and read {count} segments in {:?}", start.elapsed());
     test.base(count);
-    test.runtime.block_on(test.archive.prune(ORIGINAL, 1)).expect("prunes");
+    test.runtime.block_on(test.archive.prune(ORIGINAL, Retention::newest(1))).expect("prunes");
     assert_eq!(test.catalog().segments.len(), 1);
 }
 

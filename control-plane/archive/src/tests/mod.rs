@@ -15,8 +15,8 @@ use tempfile::TempDir;
 use tokio::runtime::{Builder, Runtime};
 
 use crate::{
-    Archive, Catalog, ClusterId, Encryptor, Error, History, Location, SegmentHeader, SegmentName, base_name,
-    seal_segment,
+    Archive, Catalog, ClusterId, Encryptor, Error, History, Location, Retention, SegmentHeader, SegmentName,
+    base_name, seal_segment,
 };
 
 const ORIGINAL: History = History { cluster: ClusterId(0xc1), epoch: 0, kept: 0 };

@@ -1,7 +1,7 @@
 //! Deleting old files.
 
 use std::fs::File;
-use std::time::SystemTime;
+use std::time::{Duration, SystemTime};
 
 use proptest::collection::vec;
 use proptest::proptest;
@@ -10,7 +10,7 @@ use super::*;
 
 /// Checks that every remaining base keeps its segments, and that a writer deletes only its own past.
 fn check_expiry(before: &Catalog, history: History, keep: usize) {
-    let (bases, segments) = before.expired(history, keep).expect("one cluster");
+    let (bases, segments) = before.expired(history, Retention::newest(keep)).expect("one cluster");
     let mut after = before.clone();
     after.bases.retain(|base| !bases.contains(&base));
     after.segments.retain(|segment| !segments.contains(&segment.name));
@@ -78,9 +78,11 @@ fn other_files_and_the_segments_of_a_manual_backup_stay() -> std::io::Result<()>
         kept.push(name.to_owned());
     }
 
-    let foreign = test.runtime.block_on(test.archive.prune(History { cluster: ClusterId(2), ..ORIGINAL }, 1));
+    let foreign = test
+        .runtime
+        .block_on(test.archive.prune(History { cluster: ClusterId(2), ..ORIGINAL }, Retention::newest(1)));
     assert!(matches!(foreign, Err(Error::Foreign { .. })) && test.path(&expired[0]).exists());
-    test.runtime.block_on(test.archive.prune(ORIGINAL, 1)).expect("prunes");
+    test.runtime.block_on(test.archive.prune(ORIGINAL, Retention::newest(1))).expect("prunes");
     assert_eq!(expired.iter().find(|name| test.path(name).exists()), None);
     assert_eq!(kept.iter().find(|name| !test.path(name).exists()), None);
     assert_eq!(test.restore(None), Ok(log.expected(9, 9)));
@@ -93,5 +95,15 @@ fn a_base_without_a_segment_displaces_no_other() {
     test.base(1);
     test.segment(&Log::new(ORIGINAL, 3), 1, 3);
     test.base(50);
-    assert_eq!(test.catalog().expired(ORIGINAL, 1), Ok((Vec::new(), Vec::new())));
+    assert_eq!(test.catalog().expired(ORIGINAL, Retention::newest(1)), Ok((Vec::new(), Vec::new())));
+}
+
+#[test]
+fn unscheduled_backups_do_not_shorten_the_history() {
+    let week = Retention { keep: 7, every: Duration::from_secs(86_400) };
+    // At one change a second, a backup follows every 10,000 s. Six days are 51.84 such intervals.
+    for (interval_s, retained) in [(1, 100), (10_000, 53), (86_400, 7), (200_000, 7)] {
+        let times: Vec<_> = (0..100_u64).map(|n| Millis(n * interval_s * 1_000)).collect();
+        assert_eq!(times.len() - week.expired(&times), retained, "a backup every {interval_s} s");
+    }
 }

@@ -2,7 +2,9 @@
 
 use std::sync::Arc;
 
-use revoq_archive::{Catalog, ChainEnd, History, Plan, Segment, SegmentHeader, SegmentName, base_name};
+use revoq_archive::{
+    Catalog, ChainEnd, History, Plan, Retention, Segment, SegmentHeader, SegmentName, base_name,
+};
 use revoq_consensus::JournalPage;
 use revoq_pki::Keyring;
 use revoq_rows::Entry;
@@ -46,7 +48,8 @@ impl ArchiveWriter<'_> {
     }
 
     async fn prune(&self) -> Result<JobOutcome, Error> {
-        self.settings.archive.prune(self.history, self.settings.keep).await?;
+        let retention = Retention { keep: self.settings.keep, every: self.settings.every };
+        self.settings.archive.prune(self.history, retention).await?;
         Ok(JobOutcome::Pruned)
     }
 

@@ -38,7 +38,7 @@ const OPEN_POLL_INTERVAL: Duration = Duration::from_millis(100);
 pub struct ArchiveSettings {
     pub archive: Archive,
     pub secret: Secret,
-    /// The number of base backups to retain.
+    /// The minimum number of base backups to retain.
     pub keep: usize,
     /// The interval between base backups.
     pub every: Duration,

@@ -11,12 +11,14 @@ const SEGMENT_DELAY: Duration = Duration::from_millis(500);
 /// The same while a caller waits. It limits how fast callers can lengthen the chain.
 const AWAITED_SEGMENT_DELAY: Duration = Duration::from_millis(50);
 const SURVEY_INTERVAL: Duration = Duration::from_secs(60);
+/// The pause after a survey is at least this multiple of its duration, so that long listings leave the link free.
+const SURVEY_PAUSE_FACTOR: u32 = 10;
 /// The pause after a failed job doubles from the first value to the second.
 const RETRY_MIN: Duration = Duration::from_millis(250);
 const RETRY_MAX: Duration = Duration::from_secs(16);
 /// The resolution of the schedule of base backups and surveys.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
-/// A base backup follows this many segments, which bounds the time of a restore and the size of a listing.
+/// A base backup follows this many segments, which bounds the time of a restore.
 const CHAIN_SEGMENTS_MAX: usize = 10_000;
 /// A base backup also follows once the segments are larger than both this and the previous base backup.
 const CHAIN_BYTES_MIN: u64 = 256 * 1024 * 1024;
@@ -150,7 +152,10 @@ impl Schedule {
                 self.has_gap &= chain.is_some();
                 // Segments may have extended a known chain during the survey.
                 self.chain = chain.map(|found| self.chain.take().unwrap_or(found));
-                (self.later_epoch, self.fork, self.survey_at) = (later_epoch, fork, now + SURVEY_INTERVAL);
+                let duration =
+                    started.map_or(Duration::ZERO, |(time, _)| now.saturating_duration_since(time));
+                self.survey_at = now + SURVEY_INTERVAL.max(SURVEY_PAUSE_FACTOR * duration);
+                (self.later_epoch, self.fork) = (later_epoch, fork);
             }
             JobOutcome::BaseWritten(mut chain) => {
                 if self.chain.is_none() {

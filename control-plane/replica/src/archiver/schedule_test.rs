@@ -172,3 +172,13 @@ fn a_later_epoch_stops_confirmations_but_not_segments() {
     assert_eq!(leader.revision_and_lag().0, None);
     assert!(leader.schedule.error().is_some_and(|error| error.contains("epoch 77")));
 }
+
+#[test]
+fn a_slow_survey_is_repeated_less_often() {
+    let mut leader = Leader::elected();
+    leader.pass(7_000, &[]);
+    leader.finish(Survey, found(Some(chain(10, 40_000))), &[Prune]);
+    leader.finish(Prune, JobOutcome::Pruned, &[]);
+    leader.pass(69_999, &[]);
+    leader.pass(1, &[Survey]);
+}

@@ -11,6 +11,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use clap::Args;
+use revoq_archive::Retention;
 use revoq_proto::backup::{LINE_BYTES_MAX, Summary};
 use revoq_proto::client::{ControlChannel, Persistence};
 use revoq_proto::secret::Secret;
@@ -46,7 +47,7 @@ pub struct BackupArgs {
     /// Include persistent sessions, their subscriptions and queued messages, and retained messages
     #[arg(long)]
     messages: bool,
-    /// Write a backup, later changes and audit entries to a directory, and keep this many backups there
+    /// Write a backup, later changes and audit entries to a directory, and keep this many scheduled backups
     #[arg(long, value_name = "COUNT", value_parser = parse::number(1_u64, None))]
     keep: Option<u64>,
     /// Write only changes and audit entries until the newest backup in the directory is this old
@@ -296,7 +297,7 @@ impl BackupDirectory<'_> {
                 app.warn(&[format!("the next run will take another backup: {gap}")]);
             }
         }
-        self.prune(keep)?;
+        self.prune(Retention { keep, every: every.unwrap_or_default() })?;
         segments.prune().await
     }
 
@@ -377,10 +378,11 @@ impl BackupDirectory<'_> {
         )))
     }
 
-    /// Deletes all but the newest `keep` backups, and the exports that the remaining backups do not need.
-    fn prune(&self, keep: usize) -> Result<(), Error> {
+    /// Deletes the expired backups, and the exports that the remaining backups do not need.
+    fn prune(&self, retention: Retention) -> Result<(), Error> {
         let mut backups = backups(self.path)?;
-        let kept = backups.split_off(backups.len().saturating_sub(keep));
+        let times: Vec<_> = backups.iter().map(|(summary, _)| summary.header.time).collect();
+        let kept = backups.split_off(retention.expired(&times));
         let needed = kept.first().map_or(0, |(summary, _)| summary.header.audit);
         let old = exports(self.path, AUDIT_PREFIX)?
             .into_iter()

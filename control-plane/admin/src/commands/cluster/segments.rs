@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use revoq_archive::{Archive, Base, Catalog, History, Location, SegmentHeader};
+use revoq_archive::{Archive, Base, Catalog, History, Location, Retention, SegmentHeader};
 use revoq_proto::v1;
 use tonic::{Code, Status, Streaming};
 
@@ -63,7 +63,7 @@ impl<'a> SegmentDirectory<'a> {
     /// Deletes the segments that no backup in the directory needs.
     pub(super) async fn prune(&self) -> Result<(), Error> {
         let Some(history) = self.history else { return Ok(()) };
-        Ok(self.archive.prune(history, usize::MAX).await?)
+        Ok(self.archive.prune(history, Retention::newest(usize::MAX)).await?)
     }
 
     async fn last_segment(
