@@ -371,3 +371,21 @@ async fn a_tenant_waits_for_the_archive_without_learning_its_location() -> Resul
     ensure!(get(&cluster, "status").await?["archive"]["error"].to_string().contains("confidential"));
     Ok(())
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_replica_with_an_empty_disk_advises_a_restore_and_leaves_the_archive_alone() -> Result<()> {
+    let (archive, only_base) = (TempDir::new()?, TempDir::new()?);
+    let fleet = ProcessFleet::start(archiving(&archive, 1, 0)).await?;
+    succeed(&fleet, "device create pump").await?;
+    succeed(&fleet, &format!("cluster backup {}/state.backup", only_base.path().display())).await?;
+    wait_archived(&fleet).await?;
+    destroy_all_replicas(&fleet).await?;
+    for location in [archive.path(), only_base.path()] {
+        let before = files(location, "")?;
+        let empty = ProcessFleet::start(archiving(location, 1, 0)).await?;
+        expect_status(&empty, 0, &format!("--restore {}", location.display())).await?;
+        assert_eq!(files(location, "")?, before);
+    }
+    restore_and_open(&fleet, &archive).await?;
+    succeed(&fleet, "device show pump").await.map(drop)
+}

@@ -3,7 +3,8 @@
 use std::sync::Arc;
 
 use revoq_archive::{
-    Catalog, ChainEnd, History, Plan, Retention, Segment, SegmentHeader, SegmentName, base_name,
+    Catalog, ChainEnd, ClusterId, History, Plan, Retention, Segment, SegmentHeader, SegmentName, base_name,
+    open_backup,
 };
 use revoq_consensus::JournalPage;
 use revoq_pki::Keyring;
@@ -13,12 +14,13 @@ use revoq_state::query;
 use tokio_stream::StreamExt as _;
 use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
+use zeroize::Zeroizing;
 
 use super::schedule::{Chain, Job, JobOutcome};
 use super::{ArchiveCounters, ArchiveSettings};
 use crate::blocking::run_blocking;
 use crate::cluster::backup::pages::{SEGMENT_BYTES, WrittenRows, segment_header};
-use crate::cluster::backup::{BackupContents, take};
+use crate::cluster::backup::{BackupContents, cluster_id, take};
 use crate::error::Error;
 use crate::state::CredentialState;
 
@@ -55,8 +57,8 @@ impl ArchiveWriter<'_> {
 
     async fn survey(&self, known: Option<Chain>) -> Result<JobOutcome, Error> {
         let (history, catalog) = (self.history, self.settings.archive.catalog().await?);
-        if let Err(error) = catalog.check_cluster(history.cluster) {
-            return Ok(JobOutcome::Refused(error.to_string()));
+        if let Some(error) = self.foreign_files(&catalog).await? {
+            return Ok(JobOutcome::Refused(error));
         }
         let epochs = catalog.segments.iter().map(|segment| segment.name.history.epoch);
         let later_epoch = epochs.max().filter(|epoch| *epoch > history.epoch);
@@ -76,6 +78,37 @@ impl ArchiveWriter<'_> {
             },
         };
         Ok(JobOutcome::Surveyed { chain, later_epoch, fork })
+    }
+
+    /// Returns the error to report if another cluster has written to the archive.
+    async fn foreign_files(&self, catalog: &Catalog) -> Result<Option<String>, Error> {
+        let (archive, own) = (&self.settings.archive, self.history.cluster);
+        if catalog.segments.iter().any(|segment| segment.name.history.cluster == own) {
+            return Ok(catalog.check_cluster(own).err().map(|error| error.to_string()));
+        }
+        let is_foreign = match catalog.bases.last() {
+            _ if !catalog.segments.is_empty() => true,
+            // A restored cluster is exempt, because its backup may need an earlier secret.
+            Some(base) if self.history.epoch == 0 => {
+                archive.start(&base.name).await?.is_some_and(|start| self.cluster_of(&start) != Some(own))
+            }
+            _ => false,
+        };
+        let location = archive.location();
+        Ok(is_foreign.then(|| {
+            format!(
+                "{location} is from another cluster, and may be its only backup. If these replicas have lost their \
+                 data, restore it: stop them, empty their data directories, and start them with `--restore \
+                 {location}`. If this is meant to be a separate cluster, set `archive` to an empty location"
+            )
+        }))
+    }
+
+    /// Identifies a cluster by the start of its base backup, if the current secret opens that.
+    fn cluster_of(&self, start: &[u8]) -> Option<ClusterId> {
+        let (_, mut chunks) = open_backup(std::slice::from_ref(&self.settings.secret), start).ok()?;
+        let keyring = Zeroizing::new(chunks.next_chunk().ok()??);
+        Some(cluster_id(&Keyring::decode(&keyring).ok()?))
     }
 
     fn is_intact(&self, chain: &Chain, mut catalog: Catalog) -> bool {
