@@ -18,6 +18,8 @@ use crate::storage::{Download, Location, Storage, Upload};
 
 /// The first line and the keyring of a file fit in this many bytes.
 const START_BYTES: u64 = 16 * 1024;
+/// The subdirectory that receives the files of abandoned epochs.
+const ABANDONED: &str = "abandoned";
 
 /// A handle to an archive. Every request to its storage has a timeout.
 #[derive(Clone)]
@@ -169,6 +171,34 @@ impl Archive {
         secrets: &[Secret],
     ) -> ChangeReader {
         ChangeReader::new(&self.storage, segments, (after, digest), secrets)
+    }
+
+    /// Moves the epochs after `revision` into a subdirectory, which is an archive too. Returns its location, or
+    /// `None` if there are none. `revision` is the running cluster's, and must be read after `catalog`.
+    ///
+    /// # Errors
+    /// Fails without a change unless the remaining files restore that cluster's epoch.
+    #[boxed]
+    pub async fn reclaim(&self, mut catalog: Catalog, revision: u64) -> Result<Option<String>, Error> {
+        let bases = catalog.bases.extract_if(.., |base| base.revision() > revision);
+        let mut files: Vec<(String, u64)> = bases.map(|base| (base.name, base.bytes)).collect();
+        let segments = catalog.segments.extract_if(.., |segment| segment.name.history.epoch > revision);
+        files.extend(segments.map(|segment| (segment.name.to_string(), segment.bytes)));
+        if catalog.plan(Some(catalog.epoch_at(revision)))?.revision() > revision {
+            let reason =
+                "it has changes that this cluster has lost: restore from it, or use another location";
+            return Err(Error::Unusable { path: self.location().to_string(), reason: reason.to_owned() });
+        }
+        for (name, bytes) in &files {
+            // The first attempt may only find out that the provider rejects checksums.
+            if self.storage.copy_into(ABANDONED, name, *bytes).await.is_err() {
+                self.storage.copy_into(ABANDONED, name, *bytes).await?;
+            }
+        }
+        // Backups go first, because one without segments would count as part of the previous epoch.
+        let names: Vec<String> = files.into_iter().map(|(name, _)| name).collect();
+        self.storage.delete(&names).await?;
+        Ok((!names.is_empty()).then(|| self.location().path(ABANDONED)))
     }
 
     /// Deletes the expired backups among those that [`base_name`](crate::base_name) named, and then the

@@ -12,8 +12,8 @@ use revoq_tests::{ProcessFleet, process, until};
 use serde_json::Value;
 use tempfile::TempDir;
 
-use super::{TIMEOUT, archiving, expect_valid, files, restore_and_open, wait_archived};
-use crate::backup::destroy_all_replicas;
+use super::{TIMEOUT, archiving, expect_valid, files, restore_and_open, verify, wait_archived};
+use crate::backup::{destroy_all_replicas, restore};
 use crate::rest_client::RestClient;
 use crate::revoqctl::{fails, json, run, stdout, succeed};
 
@@ -388,4 +388,37 @@ async fn a_replica_with_an_empty_disk_advises_a_restore_and_leaves_the_archive_a
     }
     restore_and_open(&fleet, &archive).await?;
     succeed(&fleet, "device show pump").await.map(drop)
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn one_command_repairs_an_archive_that_a_deleted_copy_wrote_to() -> Result<()> {
+    let archive = TempDir::new()?;
+    let reclaim = format!("cluster backup --reclaim {}", archive.path().display());
+    let production = ProcessFleet::start(archiving(&archive, 1, 0)).await?;
+    wait_archived(&production).await?;
+    // The copy opens only if the archive has not grown since its restore.
+    production.replica_process(0).kill().await?;
+    let segments = files(archive.path(), ".segment")?.len();
+
+    let copy = ProcessFleet::start(archiving(&archive, 1, 0)).await?;
+    fails(&copy, &reclaim, "is from another cluster").await?;
+    destroy_all_replicas(&copy).await?;
+    let context = restore(&copy, archive.path()).await?;
+    succeed(&copy, &format!("{context} cluster open --yes")).await?;
+    let written = || async { Ok((files(archive.path(), ".segment")?.len() > segments).then_some(())) };
+    until("the copy has archived", TIMEOUT, written).await?;
+    destroy_all_replicas(&copy).await?;
+
+    production.start_replica(0).await?;
+    production.wait_ready().await?;
+    succeed(&production, "device create pump").await?;
+    expect_status(&production, 0, "cluster backup --reclaim").await?;
+    ensure!(!wait(&production, 0).await?.archived);
+    let forked = || async { Ok((verify(archive.path(), &[]).await?.code != 0).then_some(())) };
+    until("the verification fails", TIMEOUT, forked).await?;
+
+    succeed(&production, &reclaim).await?;
+    expect_archived(&production, 0, archive.path()).await?;
+    expect_valid(archive.path(), &[]).await?;
+    expect_valid(archive.path().join("abandoned"), &[]).await
 }

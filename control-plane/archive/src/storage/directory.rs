@@ -30,6 +30,10 @@ impl Directory {
         Directory { path: path.into(), threads: Arc::new(Semaphore::new(THREADS_MAX)) }
     }
 
+    pub(super) fn child(&self, name: &str) -> Directory {
+        Directory::new(&self.path.join(name))
+    }
+
     /// Calls `work` with the directory's path, on a blocking thread.
     async fn run<T: Send + 'static>(
         &self,

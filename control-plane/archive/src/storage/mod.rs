@@ -24,6 +24,8 @@ pub use upload::Upload;
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
 /// The number of files that one request lists or deletes.
 const PAGE_FILES: usize = 1_000;
+/// The size of one read while a file is copied.
+const COPY_BYTES: u64 = 1024 * 1024;
 
 #[derive(Clone)]
 pub(crate) struct Storage {
@@ -74,6 +76,21 @@ impl Storage {
             .read(name, range, Vec::new())
             .await
             .map_err(|error| failure("read", self.location.path(name), &error))
+    }
+
+    /// Copies a file of this size into a subdirectory. S3's own copy request is limited to 5 GiB.
+    pub(crate) async fn copy_into(&self, subdirectory: &str, name: &str, bytes: u64) -> Result<(), Error> {
+        let backend = match &self.backend {
+            Backend::Directory(directory) => Backend::Directory(directory.child(subdirectory)),
+            Backend::S3(bucket) => Backend::S3(bucket.child(subdirectory)),
+        };
+        let mut upload = Upload::new(Storage { location: self.location.clone(), backend }, name);
+        upload.path = self.location.path(&format!("{subdirectory}/{name}"));
+        for n in 0..bytes.div_ceil(COPY_BYTES) {
+            let data = self.read(name, n * COPY_BYTES..bytes.min((n + 1) * COPY_BYTES)).await?;
+            upload.write(&data).await?;
+        }
+        upload.finish().await.map(drop)
     }
 
     /// Ignores files that do not exist.

@@ -64,6 +64,10 @@ impl Bucket {
         })
     }
 
+    pub(super) fn child(&self, name: &str) -> Bucket {
+        Bucket { prefix: format!("{}{name}/", self.prefix).into(), ..self.clone() }
+    }
+
     fn key(&self, name: &str) -> io::Result<Path> {
         Path::parse(format!("{}{name}", self.prefix)).map_err(io::Error::other)
     }

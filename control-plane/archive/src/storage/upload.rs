@@ -15,7 +15,7 @@ const PART_BYTES: usize = 8 * 1024 * 1024;
 pub struct Upload {
     name: String,
     /// The path or URL, for errors.
-    path: String,
+    pub(super) path: String,
     target: UploadTarget,
     part: Vec<u8>,
     bytes: u64,

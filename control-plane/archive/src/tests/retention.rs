@@ -107,3 +107,22 @@ fn unscheduled_backups_do_not_shorten_the_history() {
         assert_eq!(times.len() - week.expired(&times), retained, "a backup every {interval_s} s");
     }
 }
+
+#[test]
+fn later_epochs_are_moved_only_if_the_rest_restores_the_cluster() {
+    let (test, log) = (TestArchive::new(), Log::new(ORIGINAL, 3));
+    let drill = Log::new(History { epoch: 100, kept: 2, ..ORIGINAL }, 1);
+    // The last file is from a second drill, which ended before its first segment.
+    let later = [test.base(100), test.segment(&drill, 100, 101), test.base(200)];
+    let reclaim = |revision| test.runtime.block_on(test.archive.reclaim(test.catalog(), revision));
+    assert!(matches!(reclaim(3), Err(Error::NoBase { .. })));
+    test.base(1);
+    test.segment(&log, 1, 3);
+    assert!(matches!(reclaim(2), Err(Error::Unusable { .. })));
+    assert!(later.iter().all(|name| test.path(name).exists()));
+
+    assert_eq!(reclaim(3), Ok(Some(test.path("abandoned").display().to_string())));
+    assert!(later.iter().all(|name| test.path("abandoned").join(name).exists()));
+    assert_eq!(test.restore(None), Ok(log.expected(1, 3)));
+    assert_eq!(reclaim(3), Ok(None));
+}

@@ -62,6 +62,7 @@ impl ArchiveWriter<'_> {
         }
         let epochs = catalog.segments.iter().map(|segment| segment.name.history.epoch);
         let later_epoch = epochs.max().filter(|epoch| *epoch > history.epoch);
+        let newest_base = catalog.bases.last().map(revoq_archive::Base::revision);
         let fork = match catalog.plan(None) {
             Err(error @ revoq_archive::Error::Forked { .. }) => Some(format!(
                 "{error}. A restore then needs `@REVISION`: move the files of the abandoned epoch away, or set \
@@ -77,7 +78,10 @@ impl ArchiveWriter<'_> {
                 Resumption::Restart | Resumption::Diverged => return self.refuse().await,
             },
         };
-        Ok(JobOutcome::Surveyed { chain, later_epoch, fork })
+        // A copy that stopped before its first segment has left only a base backup, which a restore would select.
+        let applied = self.state.stale_read()?.applied();
+        let later_base = newest_base.filter(|revision| *revision > applied);
+        Ok(JobOutcome::Surveyed { chain, later_epoch: later_epoch.or(later_base), fork })
     }
 
     /// Returns the error to report if another cluster has written to the archive.

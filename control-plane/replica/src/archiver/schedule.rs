@@ -11,6 +11,8 @@ const SEGMENT_DELAY: Duration = Duration::from_millis(500);
 /// The same while a caller waits. It limits how fast callers can lengthen the chain.
 const AWAITED_SEGMENT_DELAY: Duration = Duration::from_millis(50);
 const SURVEY_INTERVAL: Duration = Duration::from_secs(60);
+/// The same while a later epoch prevents confirmations, so that they resume soon after a repair.
+const SUPERSEDED_SURVEY_INTERVAL: Duration = Duration::from_secs(10);
 /// The pause after a survey is at least this multiple of its duration, so that long listings leave the link free.
 const SURVEY_PAUSE_FACTOR: u32 = 10;
 /// The pause after a failed job doubles from the first value to the second.
@@ -154,7 +156,9 @@ impl Schedule {
                 self.chain = chain.map(|found| self.chain.take().unwrap_or(found));
                 let duration =
                     started.map_or(Duration::ZERO, |(time, _)| now.saturating_duration_since(time));
-                self.survey_at = now + SURVEY_INTERVAL.max(SURVEY_PAUSE_FACTOR * duration);
+                let interval =
+                    if later_epoch.is_some() { SUPERSEDED_SURVEY_INTERVAL } else { SURVEY_INTERVAL };
+                self.survey_at = now + interval.max(SURVEY_PAUSE_FACTOR * duration);
                 (self.later_epoch, self.fork) = (later_epoch, fork);
             }
             JobOutcome::BaseWritten(mut chain) => {
@@ -272,8 +276,9 @@ impl Schedule {
     pub(super) fn error(&self) -> Option<String> {
         let superseded = |epoch| {
             format!(
-                "a recovered copy of this cluster has archived epoch {epoch} to the same location: stop one of \
-                 the two clusters, or give this one another `archive`"
+                "a recovered copy of this cluster has archived to the same location, from revision {epoch}. If the \
+                 copy has replaced this cluster, stop this one. If it was a drill, stop the copy and run `revoqctl \
+                 cluster backup --reclaim LOCATION`"
             )
         };
         let failure = self.jobs.iter().find_map(|job| job.failure.as_ref());

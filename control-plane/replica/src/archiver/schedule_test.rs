@@ -170,7 +170,7 @@ fn a_later_epoch_stops_confirmations_but_not_segments() {
     );
     leader.pass(500, &[Segment]);
     assert_eq!(leader.revision_and_lag().0, None);
-    assert!(leader.schedule.error().is_some_and(|error| error.contains("epoch 77")));
+    assert!(leader.schedule.error().is_some_and(|error| error.contains("revision 77")));
 }
 
 #[test]

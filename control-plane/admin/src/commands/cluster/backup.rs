@@ -41,7 +41,7 @@ const REPLICA_TOO_OLD: &str =
 /// The arguments of `cluster backup`.
 #[derive(Debug, Args)]
 pub struct BackupArgs {
-    /// A new file, or - for standard output; with --keep, a directory
+    /// A new file, or - for standard output; with --keep, a directory; with --reclaim, the replicas' archive
     #[arg(value_name = "FILE|DIRECTORY")]
     target: PathBuf,
     /// Include persistent sessions, their subscriptions and queued messages, and retained messages
@@ -53,6 +53,9 @@ pub struct BackupArgs {
     /// Write only changes and audit entries until the newest backup in the directory is this old
     #[arg(long, value_name = "DURATION", requires = "keep", value_parser = parse::duration)]
     every: Option<Duration>,
+    /// Write no backup, but move the files of a restored copy of this cluster into a subdirectory of the archive
+    #[arg(long, conflicts_with_all = ["messages", "keep", "every"])]
+    reclaim: bool,
     /// Authenticate with the replicas' secret instead of an administrator's certificate; needs --endpoint
     #[arg(long, env = "REVOQ_CONTROL_SECRET", hide_env_values = true, value_parser = Secret::parse)]
     secret: Option<Secret>,
@@ -63,8 +66,8 @@ pub struct BackupArgs {
 /// # Errors
 /// [`Error::Status`], [`Error::File`].
 pub(crate) async fn run(app: &mut CommandContext<'_>, arguments: BackupArgs) -> Result<(), Error> {
-    let BackupArgs { target, messages, keep, every, secret } = arguments;
-    if target.to_string_lossy().to_lowercase().starts_with("s3://") {
+    let BackupArgs { target, messages, keep, every, reclaim, secret } = arguments;
+    if !reclaim && target.to_string_lossy().to_lowercase().starts_with("s3://") {
         let text = "this command writes only to files and directories: for S3, set `archive` on the replicas";
         return Err(Error::Usage(text.to_owned()));
     }
@@ -78,6 +81,11 @@ pub(crate) async fn run(app: &mut CommandContext<'_>, arguments: BackupArgs) -> 
         );
     }
     let source = BackupSource::new(app, secret, messages)?;
+    if reclaim {
+        let note = super::reclaim::run(&source, &target).await?;
+        app.note(&note);
+        return Ok(());
+    }
     if let Some(keep) = keep {
         let directory = BackupDirectory { path: &target, source: &source };
         return directory.update(app, usize::try_from(keep).unwrap_or(usize::MAX), every).await;
@@ -223,7 +231,7 @@ impl BackupSource {
         })
     }
 
-    async fn audit(&self, after: u64) -> Result<v1::ListAuditResponse, Error> {
+    pub(super) async fn audit(&self, after: u64) -> Result<v1::ListAuditResponse, Error> {
         let proof = self.proof.clone();
         let call = |channel| {
             let proof = proof.clone();

@@ -5,6 +5,7 @@ pub(super) mod backup;
 mod keys;
 pub mod node;
 mod open;
+mod reclaim;
 mod resize;
 mod segments;
 pub mod setting;
