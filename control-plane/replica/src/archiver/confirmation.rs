@@ -61,6 +61,10 @@ impl Archiver {
     /// and otherwise the obstacle, in words that a tenant may see.
     #[boxed]
     pub async fn confirm(&self, revision: u64) -> Result<Option<&'static str>, Error> {
+        if self.state.is_drill() {
+            let text = "this cluster is a drill, which writes no archive; leave out `--archived`";
+            return Err(Error::Precondition(text.to_owned()));
+        }
         let Some(progress) = self.leader_progress(revision, CONFIRM_TIMEOUT).await else {
             return Ok(Some(NO_LEADER));
         };
@@ -93,7 +97,7 @@ impl Archiver {
         if let Some(progress) = self.leader_progress(0, STATUS_TIMEOUT).await {
             return progress.status.unwrap_or_default();
         }
-        let error = self.settings.as_ref().map_or("", |_| NO_LEADER).to_owned();
+        let error = self.settings().map_or("", |_| NO_LEADER).to_owned();
         v1::ArchiveStatus { error, ..self.local_status() }
     }
 
@@ -102,7 +106,7 @@ impl Archiver {
     pub async fn warnings(&self) -> Result<Vec<String>, Error> {
         let Some(v1::ArchiveProgress { status, files }) = self.leader_progress(0, STATUS_TIMEOUT).await
         else {
-            return Ok(self.settings.iter().map(|_| NO_LEADER.to_owned()).collect());
+            return Ok(self.settings().iter().map(|_| NO_LEADER.to_owned()).collect());
         };
         let (status, mut warnings) = (status.unwrap_or_default(), Vec::new());
         if !status.error.is_empty() {
@@ -144,7 +148,7 @@ impl Archiver {
 
     async fn progress_as_leader(&self, revision: u64) -> Option<v1::ArchiveProgress> {
         let is_leader = self.state.group.leadership().borrow().is_leader;
-        if is_leader && self.settings.is_some() {
+        if is_leader && self.settings().is_some() {
             // The progress shows whether the wait succeeded.
             let _ = timeout(PROGRESS_WAIT, self.written(revision)).await;
         }
@@ -177,7 +181,7 @@ impl Archiver {
     }
 
     async fn find_locally(&self, files: &[String]) -> Outcome {
-        let Some(settings) = &self.settings else { return Outcome::NoArchive };
+        let Some(settings) = self.settings() else { return Outcome::NoArchive };
         let lookups: Vec<_> = files.iter().map(|name| settings.archive.contains(name)).collect();
         match try_join_all(lookups).await {
             Ok(found) if !found.contains(&false) => Outcome::Found,

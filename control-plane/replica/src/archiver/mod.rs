@@ -75,11 +75,25 @@ impl Archiver {
         Archiver { state, keyring, settings, schedule, requested, counters: ArchiveCounters::default() }
     }
 
+    /// Returns the archive to write. A drill has none.
+    fn settings(&self) -> Option<&ArchiveSettings> {
+        self.settings.as_ref().filter(|_| !self.state.is_drill())
+    }
+
+    /// Returns the warning to show before a restored cluster is opened, if it will write to an archive.
+    pub fn opening_warning(&self) -> Option<String> {
+        let location = self.settings()?.archive.location();
+        Some(format!(
+            "once open, this cluster writes to the archive {location}, and supersedes any cluster that still uses \
+             it. For a drill, restore with `--drill` instead"
+        ))
+    }
+
     /// Fails if a closed cluster would open without changes that the archive has, or may have.
     #[boxed]
     pub async fn check_restored(&self) -> Result<(), Error> {
         let restored = query::restored(&self.state.stale_read()?)?;
-        let (Some(settings), Some(restored)) = (&self.settings, restored) else { return Ok(()) };
+        let (Some(settings), Some(restored)) = (self.settings(), restored) else { return Ok(()) };
         let (location, kept) = (settings.archive.location(), restored.revision.0);
         let problem = match settings.archive.catalog().await.map(|catalog| revisions(&catalog).max()) {
             Ok(Some(last)) if last > kept => format!(
@@ -97,7 +111,7 @@ impl Archiver {
 
     /// Runs until the future is dropped.
     pub(crate) async fn run(self: Arc<Self>) {
-        let Some(settings) = &self.settings else { return };
+        let Some(settings) = self.settings() else { return };
         let mut leadership = self.state.group.leadership();
         loop {
             let Ok(term) = leadership.wait_for(|now| now.is_leader).await.map(|now| now.term) else { return };
@@ -145,6 +159,8 @@ impl Archiver {
 
     /// An unfinished bootstrap or restore may be abandoned, and its files would obstruct the next attempt.
     fn history_if_open(&self) -> Option<History> {
+        // A replica that joins may learn only after its start that the cluster is a drill.
+        self.settings()?;
         let reader = self.state.stale_read().ok()?;
         query::cluster(&reader).ok()??;
         history(&reader, &self.keyring)
@@ -167,7 +183,7 @@ impl Archiver {
     }
 
     fn local_progress(&self) -> v1::ArchiveProgress {
-        let (settings, guard) = (self.settings.as_ref(), self.schedule.borrow());
+        let (settings, guard) = (self.settings(), self.schedule.borrow());
         let schedule = guard.as_ref();
         let chain = schedule.and_then(Schedule::restorable);
         let status = v1::ArchiveStatus {
