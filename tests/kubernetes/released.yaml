@@ -1,4 +1,4 @@
-# A cluster as release 0.1.0 can be run: the first replica founds it, and all others join with tokens, which `upgrade` puts into
+# A cluster without the chart: the first replica bootstraps it, and all others join with tokens, which `upgrade` puts into
 # the secrets. It also chooses the image, and restarts the pods itself.
 apiVersion: v1
 kind: Service
