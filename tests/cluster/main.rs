@@ -47,6 +47,7 @@ mod races;
 mod readiness;
 mod real_networks;
 mod reconnects;
+mod recovery;
 mod released;
 mod replicated;
 mod rest_client;

@@ -1,0 +1,133 @@
+//! A cluster that release 0.4.0 has recovered keeps its digest and its rejections through a rolling upgrade.
+
+use std::path::Path;
+
+use super::*;
+use crate::backup::NO_UNKNOWN_BROKERS;
+use crate::backup::epochs::restore_without_log;
+use crate::revoqctl::revision_of;
+
+const DENIAL: &str = "device revoke old-named --yes";
+
+/// Commits a denial, whose fence release 0.4.0 may withhold.
+async fn deny(fleet: &ProcessFleet, line: &str) -> Result<()> {
+    let done = run(fleet, line).await?;
+    ensure!(done.code == 0 || done.err.contains("is committed"), "{line}: {done:?}");
+    Ok(())
+}
+
+/// Issues a certificate while all clocks are ahead, so that a denial by time misses it.
+async fn miss_a_date(fleet: &ProcessFleet) -> Result<()> {
+    let clock = FakeClock::new(fleet, 0)?;
+    for n in 0..fleet.replicas() {
+        clock.restart(fleet, n).await?;
+    }
+    for (seconds, device) in [(1_800, "misdated"), (0, "timely")] {
+        clock.set(seconds)?;
+        until("cluster time follows the clocks", TIMEOUT, || async {
+            let mut error =
+                (fleet.metric(0, "revoq_broker_clock_skew_seconds", "").await? - seconds as f64).abs();
+            for n in 0..fleet.replicas() {
+                error += fleet.replica_metric(n, "revoq_control_clock_skew_seconds").await?.abs();
+            }
+            Ok((error < 60.0).then_some(()))
+        })
+        .await?;
+        fleet.issue(device).await?;
+    }
+    fails(fleet, "certificate revoke --authority factory --issued-before now --yes", "cluster time was ahead")
+        .await
+}
+
+/// Restores the cluster, and writes each kind of row that format 5 no longer adds. Returns two trusted CAs.
+async fn recover(fleet: &ProcessFleet) -> Result<[ExternalAuthority; 2]> {
+    let plant = trust(fleet, "plant", "--device-name old-${cn} --label unit=${cn}").await?;
+    succeed(fleet, "cluster backup state.backup").await?;
+    restore_without_log(fleet).await?;
+    fleet.wait_ready().await?;
+    succeed(fleet, NO_UNKNOWN_BROKERS).await?;
+    // An unconfirmed rule, a past rule, and aliases with their update.
+    session(fleet, &plant.leaf("pump", 1)?).await?;
+    succeed(fleet, "authority registration plant on-first-use --label other=${cn}").await?;
+    miss_a_date(fleet).await?;
+    ensure!(fleet.replica_metric(0, "revoq_control_registration_aliases").await? > 0.0, "there is no alias");
+    succeed_all(
+        fleet,
+        &["device create old-named", DENIAL, "certificate revoke --label unit=labelled --yes"],
+    )
+    .await?;
+    // An unknown issuer, and a path that is extended later.
+    let hall = plant.intermediate("hall")?;
+    fleet.register("gateway", &hall.leaf("gateway", 1)?.chain[0]).await?;
+    write(fleet, "hall.pem", hall.pem())?;
+    succeed(fleet, "authority trust hall --certificate hall.pem").await?;
+    // An authority whose issuers need a confirmation.
+    let second = trust(fleet, "second", "").await?;
+    session(fleet, &second.leaf("valve", 1)?).await?;
+    fails(fleet, "device suspend gateway", "confirm-issuers").await?;
+    Ok([plant, second])
+}
+
+/// Checks first use, a denial, the rejections that only the past rule causes, and the replicas' digests. Each call
+/// uses new certificates, because broker nodes cache rejections.
+async fn check(fleet: &ProcessFleet, authorities: &[ExternalAuthority], serial: &mut u64) -> Result<()> {
+    for authority in authorities {
+        *serial += 3;
+        let live = session(fleet, &authority.leaf(&format!("meter-{serial}"), *serial)?).await?;
+        deny(fleet, &format!("device revoke meter-{serial} --yes")).await?;
+        live.ended().await?;
+        for (name, serial) in [("named", *serial + 1), ("labelled", *serial + 2)] {
+            ensure!(
+                !is_accepted(fleet, &authority.leaf(name, serial)?).await?,
+                "{name} {serial} is accepted"
+            );
+        }
+    }
+    fleet.wait_for_agreement(TIMEOUT).await?;
+    ensure!(fleet.running_replicas().await?.len() == fleet.replicas(), "a replica has exited");
+    Ok(())
+}
+
+/// Kills each replica in turn, so that `program` applies the log again beside replicas of the other release.
+async fn roll(
+    fleet: &ProcessFleet,
+    program: &Path,
+    authorities: &[ExternalAuthority],
+    serial: &mut u64,
+) -> Result<()> {
+    for n in 0..fleet.replicas() {
+        fleet.replica_process(n).kill().await?;
+        fleet.replica_process(n).replace_binary(program.to_owned()).await;
+        fleet.start_replica_with(n, &[HOLD]).await?;
+        fleet.wait_ready().await?;
+        check(fleet, authorities, serial)
+            .await
+            .with_context(|| format!("replica {n} runs {}", program.display()))?;
+    }
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_recovered_cluster_rolls_forward_back_and_forward_and_rejects_the_same_certificates() -> Result<()>
+{
+    let (release, current) = (UnpackedRelease::find(FOURTH)?, binary("revoq-control")?);
+    let fleet =
+        &start(&release, patient(FleetConfig { has_static_peers: true, ..FleetConfig::default() })).await?;
+    let (authorities, serial) = (&recover(fleet).await?, &mut 1);
+    check(fleet, authorities, serial).await?;
+    for program in [&current, &release.path("revoq-control"), &current] {
+        roll(fleet, program, authorities, serial).await?;
+    }
+    fleet.upgrade_broker(0).await?;
+    succeed(fleet, "cluster finalize-upgrade --yes").await?;
+    fleet.wait_feature("format-5").await?;
+    check(fleet, authorities, serial).await?;
+
+    let earlier = revision_of(fleet, "revoke", "device default/old-named").await?;
+    fails(fleet, &format!("cluster fence {earlier}"), "repeat the denial").await?;
+    let repeated = run(fleet, &format!("{DENIAL} --wait --output json")).await?;
+    let result: serde_json::Value = serde_json::from_str(&repeated.out).unwrap_or_default();
+    ensure!(result["fence"]["effective"] == true, "{repeated:?}");
+    succeed(fleet, "authority confirm-issuers second").await?;
+    session(fleet, &authorities[1].leaf("named", 2)?).await.map(drop)
+}
