@@ -84,11 +84,23 @@ const EDGES: &[(&str, &[&str])] = &[
     ),
 ];
 
-/// The subjects of the state machine use each other, because one command changes several of them: deleting a
-/// tenant deletes its policies, which need a tenant. Its dependencies point one way between [`LAYERS`] instead.
 const STATE: &str = "control-plane/state/src";
+/// The modules of the state machine. Each may use only earlier ones. A submodule can have a place of its own.
+const STATE_ORDER: &str = "error limits origin keys read format counts transaction \
+    audit tenants cluster policies sso webhooks recovery authorities certificates logins bridges revocation \
+    admission command plan recovery::reports lifecycle recovery::apply compat apply crl_import query";
+/// The modules that may use a later one.
+const STATE_EXCEPTIONS: &[(&str, &str)] = &[
+    // A change can cause another, whose audit entry records a command for a replay.
+    ("transaction", "command"),
+    // A new or denied credential may have had a row in a lost history, and recording such a row is an ordinary change.
+    ("lifecycle", "recovery::apply"),
+    // Within one command, a replica must still write the rows of every older format.
+    ("lifecycle", "compat"),
+    ("recovery::apply", "compat"),
+];
 /// The modules of each subject. None may use a later one, of any subject.
-const LAYERS: &[&str] = &["rows", "command", "keys", "query", "plan", "apply"];
+const LAYERS: &[&str] = &["rows", "command", "keys", "query", "apply"];
 
 /// The crate roots of the library and the binary. Their declarations and re-exports are not dependencies.
 const ROOTS: &[&str] = &["lib", "main"];
@@ -99,6 +111,8 @@ struct ModuleDependencies {
     place: Vec<String>,
     /// The names that the file uses from the crate root.
     used: BTreeSet<String>,
+    /// The paths from the crate root that the file uses.
+    paths: BTreeSet<Vec<String>>,
 }
 
 impl ModuleDependencies {
@@ -111,7 +125,7 @@ impl ModuleDependencies {
         if place.iter().any(|name| ["tests", "fixture"].contains(&name.as_str()) || name.ends_with("_test")) {
             return None;
         }
-        let mut uses = ModuleDependencies { place, used: BTreeSet::new() };
+        let mut uses = ModuleDependencies { place, used: BTreeSet::new(), paths: BTreeSet::new() };
         uses.visit_file(&syn::parse_file(&read(file)).expect("the file parses"));
         Some(uses)
     }
@@ -124,6 +138,11 @@ impl ModuleDependencies {
             _ => None,
         };
         self.used.extend(in_root.cloned());
+        if ups > 0 {
+            self.paths.insert([&self.place[..self.place.len().saturating_sub(ups)], &path[ups..]].concat());
+        } else if path[0] == "crate" || (path.len() > 1 && self.paths.contains(&path[..1])) {
+            self.paths.insert(path[usize::from(path[0] == "crate")..].to_vec());
+        }
     }
 
     fn record_use_tree(&mut self, path: &mut Vec<String>, tree: &UseTree) {
@@ -177,7 +196,7 @@ fn broker_modules_use_only_their_allowed_dependencies() {
     let all: Vec<ModuleDependencies> =
         files.filter_map(|file| ModuleDependencies::from_file(&source, &file)).collect();
     assert!(all.len() > 50, "the sources were not found");
-    for ModuleDependencies { place, used } in &all {
+    for ModuleDependencies { place, used, .. } in &all {
         let module = place.first().expect("a file is a module");
         if ROOTS.contains(&module.as_str()) {
             continue;
@@ -214,7 +233,7 @@ fn root_imports(source: &Path) -> BTreeMap<String, String> {
 fn cyclic_modules(source: &Path, files: &[PathBuf]) -> Vec<String> {
     let (imports, mut graph) = (root_imports(source), BTreeMap::<String, BTreeSet<String>>::new());
     let files = files.iter().filter(|path| path.starts_with(source));
-    for ModuleDependencies { place, used } in
+    for ModuleDependencies { place, used, .. } in
         files.filter_map(|file| ModuleDependencies::from_file(source, file))
     {
         let used = used.into_iter().map(|name| imports.get(&name).cloned().unwrap_or(name));
@@ -251,11 +270,45 @@ fn modules_are_listed_after_their_dependencies() {
 }
 
 #[test]
+fn modules_of_the_state_machine_use_only_earlier_ones() {
+    let (source, order) = (root().join(STATE), Vec::from_iter(STATE_ORDER.split(' ')));
+    let rank = |path: &[String]| {
+        let find = |length| {
+            order.iter().position(|name| path.get(..length).is_some_and(|of| of.join("::") == *name))
+        };
+        find(2).or_else(|| find(1))
+    };
+    let mut unused = STATE_EXCEPTIONS.to_vec();
+    for file in tracked(&[".rs"]).iter().filter(|path| path.starts_with(&source)) {
+        let Some(ModuleDependencies { place, paths, .. }) = ModuleDependencies::from_file(&source, file)
+        else {
+            continue;
+        };
+        if ["lib", "model"].contains(&place[0].as_str()) {
+            continue;
+        }
+        let own = rank(&place).unwrap_or_else(|| panic!("add {} to STATE_ORDER", place[0]));
+        for path in paths.iter().filter(|path| !path.is_empty()) {
+            let used =
+                rank(path).unwrap_or_else(|| panic!("{}: import {path:?} from its subject", file.display()));
+            let edge = (order[own], order[used]);
+            assert!(
+                used <= own || STATE_EXCEPTIONS.contains(&edge),
+                "{} may not use {path:?}",
+                file.display()
+            );
+            unused.retain(|exception| *exception != edge);
+        }
+    }
+    assert!(unused.is_empty(), "remove {unused:?} from STATE_EXCEPTIONS");
+}
+
+#[test]
 fn layers_of_the_state_machine_use_only_earlier_layers() {
     let (source, mut checked) = (root().join(STATE), 0);
     for file in tracked(&[".rs"]) {
         let Ok(module) = file.strip_prefix(&source).map(|path| path.with_extension("")) else { continue };
-        let layer = module.iter().find_map(|name| LAYERS.iter().position(|layer| name == *layer));
+        let layer = module.iter().skip(1).find_map(|name| LAYERS.iter().position(|layer| name == *layer));
         let Some(layer) = layer else { continue };
         for line in read(&file).lines().filter(|line| !line.trim_start().starts_with("//")) {
             let mut paths = line.split(|c: char| !c.is_alphanumeric() && !"_:".contains(c));

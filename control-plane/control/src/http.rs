@@ -143,7 +143,7 @@ async fn metrics(State(pages): State<HttpState>) -> impl IntoResponse {
     if let Ok(reader) = pages.plane.state.stale_read()
         && let (Ok(Some(last)), Ok(pruned)) = (query::audit_head(&reader), query::audit_pruned(&reader))
         && let Ok(aliases) = query::alias_count(&reader)
-        && let Ok(pending) = query::lineages::pending_transition_count(&reader)
+        && let Ok(pending) = query::pending_transition_count(&reader)
     {
         gauges.pending_transitions.set(count(pending));
         gauges.aliases.set(count(aliases));

@@ -5,24 +5,18 @@
 //! A *name* is a [`name_id`]. Rows that the migration to format 4 has not reached have the SHA-256 of the DER
 //! name instead. Functions that return two keys return those of format 4 and format 3, and readers try both.
 //!
-//! Each subject's `keys.rs` lists its tables.
+//! Each subject's `keys.rs` lists its tables. These belong to no subject:
+//!
+//! | table | key | row |
+//! |---|---|---|
+//! | `rp` | | progress of the migration to format 3 |
+//! | `r4` | | progress of the migration to format 4 |
+//! | `fe` | feature | the revision since which the feature is in use |
+//! | `nu` | | [`ClusterRowCounts`](crate::counts::ClusterRowCounts) of the cluster |
 
 use revoq_credentials::x509::name_id;
 use revoq_credentials::{Fingerprint, Serial, TenantName};
 use revoq_rows::ReadError;
-
-pub(crate) use crate::audit::keys::*;
-pub(crate) use crate::authorities::keys::*;
-pub(crate) use crate::bridges::keys::*;
-pub(crate) use crate::certificates::keys::*;
-pub(crate) use crate::cluster::keys::*;
-pub(crate) use crate::compat::keys::*;
-pub(crate) use crate::logins::keys::*;
-pub(crate) use crate::policies::keys::*;
-pub(crate) use crate::revocation::keys::*;
-pub(crate) use crate::sso::keys::*;
-pub(crate) use crate::tenants::keys::*;
-pub(crate) use crate::webhooks::keys::*;
 
 /// A key under construction.
 #[derive(Debug, Clone)]
@@ -75,4 +69,22 @@ pub(crate) fn table(table: [u8; 2]) -> Vec<u8> {
 /// The hashes that stand for a DER name.
 pub(crate) fn name_hashes(name: &[u8]) -> [Fingerprint; 2] {
     [name_id(name), Fingerprint::of(name)]
+}
+
+pub(crate) const FEATURES: [u8; 2] = *b"fe";
+
+pub(crate) fn feature(name: &str) -> Vec<u8> {
+    RowKeyBuilder::of(&FEATURES).text(name).end()
+}
+
+pub(crate) fn counts() -> Vec<u8> {
+    table(*b"nu")
+}
+
+pub(crate) fn format_4() -> Vec<u8> {
+    table(*b"r4")
+}
+
+pub(crate) fn repair() -> Vec<u8> {
+    table(*b"rp")
 }

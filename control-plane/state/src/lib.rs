@@ -10,8 +10,7 @@
 //!             query::* ◀────────────── rows, audit entries ◀──────────────┘          broker nodes
 //! ```
 //!
-//! Each subject has a directory with its commands, rows, keys, queries, plans and `apply`. [`query`] and [`plan`]
-//! re-export those of all subjects.
+//! Each subject has a directory with its commands, rows, keys and queries. The README gives their order.
 //!
 //! A dry run calls [`apply()`] on the current state and discards the writes, so it reports the same counts as
 //! the real command.
@@ -20,6 +19,7 @@
 #[cfg(test)]
 extern crate self as revoq_state;
 
+pub mod admission;
 pub mod apply;
 mod audit;
 pub mod authorities;
@@ -28,8 +28,12 @@ pub mod certificates;
 pub mod cluster;
 pub mod command;
 pub mod compat;
+mod counts;
+pub mod crl_import;
 mod error;
+mod format;
 mod keys;
+mod lifecycle;
 mod limits;
 pub mod logins;
 #[cfg(test)]
@@ -38,18 +42,23 @@ pub mod origin;
 pub mod plan;
 mod policies;
 pub mod query;
+mod read;
+pub mod recovery;
 pub mod revocation;
 pub mod sso;
 pub mod tenants;
+mod transaction;
 pub mod webhooks;
 
 pub use apply::{AppliedCommand, apply};
+pub use certificates::query::SELECTOR_MATCH_MAX;
 pub use certificates::{Companion, NewCertificate, Registration};
 pub use cluster::{
-    Cluster, FenceEnd, IdempotentRequest, JoinToken, KeptFence, KeptFenceNode, NewNode, RecalledCertificate,
-    ReplayProgress, RestoreState, Seat, SignInStep, StoredFenceRange,
+    Cluster, FenceEnd, IdempotentRequest, JoinToken, KeptFence, KeptFenceNode, NewNode, Seat, SignInStep,
+    StoredFenceRange,
 };
 pub use command::{Command, Operation};
+pub use counts::ClusterRowCounts;
 pub use error::Error;
 pub use logins::{BridgeDevice, NewPassword, NewToken};
-pub use revocation::query::SELECTOR_MATCH_MAX;
+pub use recovery::{RecalledCertificate, ReplayProgress, RestoreState};

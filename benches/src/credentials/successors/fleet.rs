@@ -7,8 +7,7 @@ use revoq_credentials::{
 };
 use revoq_rows::{MemoryStore, Reader as _, Rows, Write};
 use revoq_state::certificates::renewal::{RenewalCommand, RenewalPolicy, RenewalProof};
-use revoq_state::query::renewals;
-use revoq_state::{Command, NewCertificate, Operation, Registration, apply};
+use revoq_state::{Command, NewCertificate, Operation, Registration, apply, plan};
 
 use super::store::{Overlay, SortedRows};
 
@@ -106,7 +105,7 @@ impl RenewedFleet {
         let command = RenewalCommand::Issue { certificate: Box::new(new), proof };
         commit(&mut state, revision, Operation::Renewal { command })?;
         if number.is_multiple_of(SUPERSEDED_INTERVAL) {
-            for operation in renewals::supersessions(&state, &used)? {
+            for operation in plan::supersessions(&state, &used)? {
                 commit(&mut state, revision, operation)?;
             }
         }

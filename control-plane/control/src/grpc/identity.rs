@@ -6,8 +6,8 @@ use revoq_credentials::{AuditEntry, Millis, NodeKind};
 use revoq_pki::PeerCertificate;
 use revoq_rows::{ReadError, Reader};
 use revoq_state::certificates::RENEW_REPLICA_ACTION;
-use revoq_state::cluster::epoch;
 use revoq_state::query;
+use revoq_state::recovery::epoch;
 
 /// An unknown replica is presumed to have just joined, unless the newest applied audit entry was written more
 /// than this many milliseconds after the replica's certificate was issued.

@@ -5,8 +5,8 @@ use revoq_api::AuthenticatedCaller;
 use revoq_credentials::{Change, Revision};
 use revoq_proto::v1;
 use revoq_replica::Error;
-use revoq_state::cluster::{epoch, restore_options};
 use revoq_state::query;
+use revoq_state::recovery::{epoch, reports, restore_options};
 
 use super::NodeOperations;
 
@@ -38,7 +38,7 @@ impl NodeOperations {
         let Some(epoch) = lost else { return Ok(response) };
         response.wants_denials = true;
         if request.denials.is_empty() {
-            response.tenants = epoch::kept_tenants(&state)?.iter().map(ToString::to_string).collect();
+            response.tenants = reports::kept_tenants(&state)?.iter().map(ToString::to_string).collect();
         }
         let denials = request.denials.into_iter().map(Change::try_from).collect::<Result<_, _>>()?;
         self.operations.cluster.repeat_denials(&caller.to_string(), epoch.first, denials).await?;

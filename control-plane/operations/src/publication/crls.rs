@@ -9,7 +9,7 @@ use revoq_replica::Error;
 use revoq_replica::blocking::run_blocking;
 use revoq_replica::cluster::ACTOR;
 use revoq_state::Operation;
-use revoq_state::revocation::publication::{StatusReader, last_change, latest_edition};
+use revoq_state::admission::publication::{StatusReader, last_change, latest_edition};
 use revoq_state::revocation::{CrlEdition, NewCrlEdition};
 use tokio::sync::oneshot;
 use tokio::time::sleep;

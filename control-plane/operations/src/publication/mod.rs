@@ -20,7 +20,7 @@ use revoq_replica::Error;
 use revoq_replica::cluster::{ACTOR, Cluster};
 use revoq_replica::plane::ControlPlane;
 use revoq_replica::tasks::Tasks;
-use revoq_state::revocation::publication;
+use revoq_state::admission::publication;
 use revoq_state::{Operation, query};
 use tokio::time::timeout;
 

@@ -8,7 +8,7 @@ use revoq_pki::signer::ocsp::OcspQuery;
 use revoq_replica::Error;
 use revoq_replica::blocking::run_blocking;
 use revoq_rows::Reader;
-use revoq_state::revocation::publication::{PublishedStatus, StatusReader};
+use revoq_state::admission::publication::{PublishedStatus, StatusReader};
 
 use super::{AuthorityId, StatusPublisher};
 

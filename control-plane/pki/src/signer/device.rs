@@ -69,8 +69,7 @@ pub fn sign(
         mark_external_origin(&mut serial);
     }
     let leaf = LeafProfile {
-        serial: issued_serial(serial, query::lineages::position(reader)?, request.predecessor.as_ref())
-            .into(),
+        serial: issued_serial(serial, query::position(reader)?, request.predecessor.as_ref()).into(),
         subject: subject(&request),
         names: names(&request)?,
         public_key: request.public_key,

@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use aws_lc_rs::digest::{self, SHA1_FOR_LEGACY_USE_ONLY, digest};
 use revoq_credentials::{Authority, Millis, Serial};
+use revoq_state::admission::publication::PublishedStatus;
 use revoq_state::revocation::Revocation;
-use revoq_state::revocation::publication::PublishedStatus;
 use x509_cert::Certificate;
 use x509_cert::der::asn1::{GeneralizedTime, OctetString};
 use x509_cert::der::oid::db::rfc5912::{ID_SHA_1, ID_SHA_256, ID_SHA_384, ID_SHA_512};

@@ -6,8 +6,8 @@ use std::time::Duration;
 use async_recursion::async_recursion as boxed;
 use revoq_consensus::{Error as ConsensusError, StateReader};
 use revoq_credentials::{Feature, Millis, Revision};
-use revoq_state::query::crls;
-use revoq_state::revocation::crl_import::{CrlImport, CrlImportReport, due_rematches};
+use revoq_state::crl_import::{CrlImport, CrlImportReport, due_rematches};
+use revoq_state::plan;
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 use tracing::debug;
@@ -85,7 +85,7 @@ impl Cluster {
         }
         let (reader, now) = (self.state.stale_read()?, self.state.clock.stamp());
         let due =
-            run_blocking(move || Ok([crls::due_operations(&reader, now)?, due_rematches(&reader)?].concat()))
+            run_blocking(move || Ok([plan::due_operations(&reader, now)?, due_rematches(&reader)?].concat()))
                 .await?;
         let has_work = !due.is_empty();
         for operation in due {

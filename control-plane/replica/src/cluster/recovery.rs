@@ -8,7 +8,8 @@ use revoq_api::AuthenticatedCaller;
 use revoq_consensus::{Config, Group, StateReader, Store, Survivor, force_single_member};
 use revoq_credentials::audit::is_broker_node;
 use revoq_credentials::{Change, Feature, Millis, Revision};
-use revoq_state::cluster::epoch::{self, ChangesSinceRecovery, RecoveryStep, STEPS_PER_DENIAL_MAX};
+use revoq_state::recovery::reports::{ChangesSinceRecovery, STEPS_PER_DENIAL_MAX};
+use revoq_state::recovery::{RecoveryStep, epoch};
 use revoq_state::{Command, Operation};
 use tracing::{error, warn};
 

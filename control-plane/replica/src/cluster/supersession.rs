@@ -3,7 +3,7 @@
 use async_recursion::async_recursion as boxed;
 use futures_util::future::join_all;
 use revoq_credentials::{Feature, Fingerprint};
-use revoq_state::query::renewals;
+use revoq_state::plan;
 
 use super::{ACTOR, Cluster};
 use crate::blocking::run_blocking;
@@ -22,7 +22,7 @@ impl Cluster {
         }
         let reader = self.state.read().await?;
         let due = run_blocking(move || {
-            let each = used.iter().map(|fingerprint| renewals::supersessions(&reader, fingerprint));
+            let each = used.iter().map(|fingerprint| plan::supersessions(&reader, fingerprint));
             Ok(each.collect::<Result<Vec<_>, _>>()?.concat())
         });
         let mut refusal = None;

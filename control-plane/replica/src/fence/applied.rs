@@ -4,8 +4,8 @@ use std::sync::Arc;
 use revoq_consensus::Group;
 use revoq_credentials::{Event, Millis, NodeId, NodeKind, Revision, SealedTicketKeys};
 use revoq_proto::v1;
-use revoq_state::cluster::epoch;
 use revoq_state::query;
+use revoq_state::recovery::epoch;
 
 use crate::clock::moment;
 use crate::error::Error;

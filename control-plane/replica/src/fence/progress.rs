@@ -8,7 +8,7 @@ use futures_util::future::ready;
 use futures_util::stream::{Stream, once, unfold};
 use revoq_credentials::Revision;
 use revoq_proto::v1;
-use revoq_state::cluster::epoch;
+use revoq_state::recovery::epoch;
 use tokio::time::{Instant, sleep};
 use tokio_stream::StreamExt;
 use tonic::{Code, Status};

@@ -8,7 +8,7 @@ use std::time::Duration;
 use async_recursion::async_recursion as boxed;
 use revoq_consensus::{Error as Fault, Group, Store, Survivor, service};
 use revoq_credentials::{NodeId, SessionStorageMode};
-use revoq_state::cluster::epoch::INDEXES_PER_MS;
+use revoq_state::recovery::epoch::INDEXES_PER_MS;
 use revoq_state::{Operation, query};
 use tokio::sync::watch;
 use tokio::time::sleep;

@@ -23,7 +23,7 @@ use rand::{RngExt as _, SeedableRng as _};
 use revoq_api::AuthenticatedCaller;
 use revoq_consensus::Store;
 use revoq_credentials::Revision;
-use revoq_state::cluster::epoch::{self, RecoveryStep};
+use revoq_state::recovery::{RecoveryStep, epoch};
 use revoq_state::{Command, Operation, apply, query};
 
 use crate::cluster::backup::rebuild;

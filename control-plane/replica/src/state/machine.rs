@@ -14,8 +14,8 @@ use revoq_lease::MonotonicTime;
 use revoq_pki::{Keyring, open_ticket_keys};
 use revoq_proto::convert::event_for_broker;
 use revoq_rows::{ReadError, Reader};
-use revoq_state::cluster::epoch::{self};
 use revoq_state::cluster::key_rotation::{KeyRotationStep, SealingKeyId};
+use revoq_state::recovery::RecoveryStep;
 use revoq_state::{Command, Operation, apply, query};
 use tokio::sync::watch;
 use tracing::{info, warn};
@@ -195,7 +195,7 @@ impl Machine for CredentialStateMachine {
                 | Operation::RemoveNode { .. }
                 | Operation::FenceNode { .. }
                 | Operation::MigrateToFormat4 { .. }
-                | Operation::Recovery(epoch::RecoveryStep::OpenWithoutLoss)
+                | Operation::Recovery(RecoveryStep::OpenWithoutLoss)
                 | Operation::FoundMessages { .. }
                 | Operation::Resize { .. }
         ) || matches!(&command.operation, Operation::SetSetting { key, .. } if key == "sessions" || key == "stale_grace");

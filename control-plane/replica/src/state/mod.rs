@@ -14,8 +14,8 @@ use std::sync::Arc;
 use async_recursion::async_recursion as boxed;
 use revoq_consensus::{Features, Group, StateReader};
 use revoq_credentials::{Feature, Revision};
-use revoq_state::cluster::{epoch, restore_options};
 use revoq_state::query;
+use revoq_state::recovery::{epoch, restore_options};
 
 use crate::counts::ReplicaCounters;
 use crate::error::Error;

@@ -4,8 +4,8 @@ use revoq_credentials::{MessageAccess, SessionStorageMode, State, TenantName};
 use revoq_message_log::query::webhooks::{self as log, WebhookBacklog};
 use revoq_message_log::webhook::{WebhookId, WebhookSubscription};
 use revoq_rows::{ReadError, Reader};
-use revoq_state::cluster::restore_options;
 use revoq_state::query;
+use revoq_state::recovery::restore_options;
 use revoq_state::webhooks::Webhook;
 
 use crate::state::DRILL;

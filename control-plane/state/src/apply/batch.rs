@@ -6,13 +6,12 @@
 use revoq_credentials::{Millis, Refusal, Revision};
 use revoq_rows::{ReadError, Reader, Rows, WriteBuffer};
 
-use super::transaction::CommandTransaction;
-use super::{OperationResult, dispatch};
-use crate::audit;
-use crate::command::{Command, Operation};
+use super::dispatch;
+use crate::command::{Command, Operation, audit_entries};
 use crate::error::Error;
+use crate::lifecycle::revocation::denials;
 use crate::limits::{BULK_ENTRIES_MAX, PRUNE_MAX};
-use crate::revocation::apply::denials;
+use crate::transaction::{CommandTransaction, OperationResult};
 
 /// Applies the operations in order. Those already in effect are skipped, and any other refusal refuses all.
 pub(super) fn apply(
@@ -31,10 +30,7 @@ pub(super) fn apply(
         total.changed += done.changed;
         total.unchanged += done.unchanged;
         total.announce |= done.announce;
-        audit::apply::entries::append(
-            transaction,
-            &Command::new(&command.actor, command.time, operation.clone()),
-        )?;
+        audit_entries::append(transaction, &Command::new(&command.actor, command.time, operation.clone()))?;
     }
     if !total.announce {
         // A repeated request leaves a trace too. Only entries with the outcome `ok` are replayed.

@@ -13,31 +13,31 @@
 //!
 //! [`DENIED_AFTER_EXPIRY_MS`]: revoq_credentials::limits::DENIED_AFTER_EXPIRY_MS
 
+mod audit_retention;
 mod batch;
-pub(crate) mod transaction;
+mod key_rotation;
 
-use revoq_credentials::{CertificateId, Event, NodeId, Outcome, Refusal, Revision, TokenId};
+use revoq_credentials::{Event, Outcome, Refusal, Revision};
 use revoq_rows::{ReadError, Reader, Write};
 
-use crate::audit::apply::entries::record_refusal;
-use crate::authorities::apply::{first_use, links, subordinates};
-pub use crate::certificates::apply::lost_certificates::GapMarker;
-use crate::certificates::apply::{expiry, lost_certificates, renewals, usage};
 use crate::cluster::apply::{
-    administrators, authority, drain, idempotency, kept_fences, key_rotation, node_fences, nodes, recovery,
-    restore, settings, sign_ins,
+    administrators, authority, drain, idempotency, kept_fences, node_fences, nodes, settings, sign_ins,
 };
-use crate::command::{COMMAND_VERSION, Command, Operation};
+use crate::command::audit_entries::record_refusal;
+use crate::command::{COMMAND_VERSION, Command, Operation, audit_entries};
 use crate::compat::apply::{format_4, recall, repair};
 use crate::compat::format_4::unknown_issuers;
 use crate::error::Error;
+use crate::lifecycle::authorities::{first_use, links, subordinates};
+use crate::lifecycle::certificates::{expiry, renewals, usage};
+use crate::lifecycle::logins::{jwt, passwords, tokens};
+use crate::lifecycle::revocation::{crl_discovery, crls, denials, publication, serials, transitions};
 use crate::limits::{ACTOR_BYTES_MAX, PRUNE_MAX};
-use crate::logins::apply::{jwt, passwords, tokens};
-use crate::revocation::apply::{crl_discovery, crls, denials, publication, serials, transitions};
+use crate::recovery::apply::{lost_certificates, restore};
 use crate::tenants::apply::labels;
-use crate::{audit, authorities, bridges, certificates, keys, policies, query, sso, tenants, webhooks};
+use crate::transaction::{AuditEntryDraft, CommandTransaction, OperationResult};
+use crate::{cluster, keys, lifecycle, policies, recovery, sso, tenants, webhooks};
 pub use batch::BatchDryRun;
-use transaction::{AuditEntryDraft, CommandTransaction};
 
 /// The effects of a command.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -48,34 +48,6 @@ pub struct AppliedCommand {
     pub result: Result<Outcome, Refusal>,
     /// The event for broker nodes and other watchers.
     pub event: Option<Event>,
-}
-
-/// The result of an operation that was not refused.
-#[derive(Debug, Default)]
-pub(crate) struct OperationResult {
-    pub(crate) changed: u64,
-    pub(crate) unchanged: u64,
-    pub(crate) node: Option<NodeId>,
-    pub(crate) certificate: Option<CertificateId>,
-    pub(crate) token: Option<TokenId>,
-    /// Whether to emit an event, even one without changes for broker nodes.
-    pub(crate) announce: bool,
-}
-
-impl OperationResult {
-    /// The result for one changed row, with an event.
-    pub(crate) fn one() -> OperationResult {
-        OperationResult { changed: 1, announce: true, ..OperationResult::default() }
-    }
-
-    /// The result for one row that either changed or was already in the requested state.
-    pub(crate) fn one_if(changed: bool) -> OperationResult {
-        if changed {
-            OperationResult::one()
-        } else {
-            OperationResult { unchanged: 1, ..OperationResult::default() }
-        }
-    }
 }
 
 /// Applies a command. The caller must commit the writes before it applies a higher revision. An error means
@@ -94,7 +66,7 @@ pub fn apply(
 
 fn attempt(reader: &dyn Reader, revision: Revision, command: &Command) -> Result<AppliedCommand, Error> {
     if let Some(once) = &command.idempotency
-        && let Some(outcome) = query::stored_outcome(reader, once, command.time)?
+        && let Some(outcome) = cluster::query::stored_outcome(reader, once, command.time)?
     {
         return Ok(AppliedCommand { writes: Vec::new(), result: Ok(outcome), event: None });
     }
@@ -128,10 +100,10 @@ fn dispatch(txn: &mut CommandTransaction<'_>, operation: &Operation) -> Result<O
             nodes::initialize(txn, cluster, node, administrator, ticket_keys)
         }
         CreateTenant { name } => tenants::apply::create_tenant(txn, name),
-        CreateAuthority { authority } => authorities::apply::create_authority(txn, authority),
+        CreateAuthority { authority } => lifecycle::authorities::create_authority(txn, authority),
         CreateDevice { tenant, name, labels } => tenants::apply::create_device(txn, tenant, name, labels),
         SetLabels { tenant, name, set, remove } => labels::set(txn, tenant, name, set, remove),
-        AddCertificate { certificate } => certificates::apply::add(txn, certificate),
+        AddCertificate { certificate } => lifecycle::certificates::add(txn, certificate),
         Transition { selector, transition: to, comment } => transitions::change(txn, selector, *to, comment),
         SetSetting { key, value, before } => settings::set(txn, key, value.as_deref(), before.as_deref()),
         SetQuota { tenant, key, value, before } => {
@@ -167,7 +139,7 @@ fn dispatch(txn: &mut CommandTransaction<'_>, operation: &Operation) -> Result<O
             dispatch_restore(txn, operation)
         }
         RecordCertificate { certificate } => lost_certificates::record(txn, certificate),
-        Recovery(step) => recovery::step(txn, step),
+        Recovery(step) => recovery::apply::step(txn, step),
         SignIn { step } => sign_ins::step(txn, step),
         Sso(step) => sso::apply::step(txn, step),
         KeepFences { fences, until } => kept_fences::store(txn, fences, *until),
@@ -177,11 +149,11 @@ fn dispatch(txn: &mut CommandTransaction<'_>, operation: &Operation) -> Result<O
         Jwt { tenant, issuer, step } => jwt::step(txn, tenant, issuer, step),
         Subordinate(step) => subordinates::apply(txn, step),
         Webhook(operation) => webhooks::apply::apply(txn, operation),
-        Bridge(operation) => bridges::apply::apply(txn, operation),
+        Bridge(operation) => lifecycle::bridges::apply(txn, operation),
         PublishCrl(new) => publication::add_edition(txn, new),
         Renewal { command } => renewals::apply(txn, command),
         Expiry(command) => expiry::apply(txn, command),
-        PruneAudit { until } => audit::apply::retention::prune(txn, *until),
+        PruneAudit { until } => audit_retention::prune(txn, *until),
         Batch { .. } => Err(batch::nested()),
         RevokeUnseenSerial { serial, comment } => serials::revoke_unseen(txn, serial, comment),
         FinishLinking { tenant, authority, scanned } => links::finish(txn, tenant, authority, *scanned),
@@ -262,7 +234,7 @@ fn check(transaction: &CommandTransaction<'_>, command: &Command) -> Result<(), 
         return Err(Refusal::invalid("actor", &command.actor, remedy).into());
     }
     let initializes = matches!(command.operation, Operation::Initialize { .. });
-    if !initializes && !transaction.exists(&keys::cluster())? {
+    if !initializes && !transaction.exists(&cluster::keys::cluster())? {
         return Err(
             Refusal::precondition("the cluster", "is not initialized", "start its first replica").into()
         );
@@ -275,7 +247,7 @@ fn finish(
     command: &Command,
     done: &OperationResult,
 ) -> Result<AppliedCommand, ReadError> {
-    audit::apply::entries::append(&mut transaction, command)?;
+    audit_entries::append(&mut transaction, command)?;
     publication::record_changes(&mut transaction)?;
     debug_assert!(transaction.entries.is_empty(), "every audit entry is written");
     let event = done.announce.then(|| Event {
@@ -309,7 +281,7 @@ fn refuse(
         ..AuditEntryDraft::default()
     });
     mark_features_in_use(&mut transaction, command)?;
-    audit::apply::entries::append(&mut transaction, command)?;
+    audit_entries::append(&mut transaction, command)?;
     Ok(AppliedCommand { writes: transaction.into_writes(), result: Err(refusal), event: None })
 }
 
@@ -327,21 +299,4 @@ fn mark_features_in_use(
         }
     }
     Ok(())
-}
-
-/// Refuses a text or byte string that is too long.
-pub(crate) fn check_length(field: &str, length: usize, most: usize) -> Result<(), Refusal> {
-    if length > most {
-        return Err(Refusal::invalid(
-            field,
-            &format!("{length} bytes"),
-            format!("give at most {most} bytes"),
-        ));
-    }
-    Ok(())
-}
-
-/// Refuses an addition that would exceed a limit.
-pub(crate) fn check_limit(name: &str, existing: u64, limit: u64, remedy: &str) -> Result<(), Refusal> {
-    if existing >= limit { Err(Refusal::limit(name, limit, remedy)) } else { Ok(()) }
 }

@@ -4,9 +4,10 @@ use revoq_credentials::records::AuditHead;
 use revoq_credentials::{AuditEntry, Revision, audit};
 use revoq_rows::{ReadError, Reader, Write, decode_row};
 
-use crate::keys;
+use super::keys;
+use crate::keys::table;
 use crate::limits::PAGE_SIZE_MAX;
-use crate::query::row;
+use crate::read::row;
 
 /// The last audit entry's number and hash; `None` before the first.
 pub fn audit_head(reader: &dyn Reader) -> Result<Option<AuditHead>, ReadError> {
@@ -22,7 +23,7 @@ pub fn audit_pruned(reader: &dyn Reader) -> Result<AuditHead, ReadError> {
 pub fn audit(reader: &dyn Reader, after: u64, limit: usize) -> Result<Vec<AuditEntry>, ReadError> {
     // A scan from a pruned entry would step over every tombstone in the store.
     let from = keys::audit(after.max(audit_pruned(reader)?.number).saturating_add(1));
-    let (_, to) = revoq_rows::prefix(keys::table(keys::AUDIT));
+    let (_, to) = revoq_rows::prefix(table(keys::AUDIT));
     let rows = reader.scan(&from, &to, limit.min(PAGE_SIZE_MAX))?;
     rows.iter().map(|(key, bytes)| decode_row(key, bytes)).collect()
 }

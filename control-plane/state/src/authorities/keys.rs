@@ -13,13 +13,6 @@
 //! | `cb` | tenant, authority, id | –; registered certificates that are linked to the authority |
 //! | `co` | tenant, authority, id | –; certificates of other tenants below the authority. They may be deleted |
 //! | `lp` | tenant, authority | tenant and name of an authority whose certificates are not all linked yet |
-//! | `er` | tenant, authority | the confirmation of a first-use rule after a recovery |
-//! | `eu` | tenant, authority | whether its issuers are confirmed, or since when that is needed |
-//! | `ew` | tenant, issuer name | whether a manual registration of an older certificate had no authority |
-//! | `ey` | tenant | the first such registration without an authority since the last confirmation of issuers |
-//! | `ev` | tenant | the last revision at which a CA may have restored a lost path |
-//! | `eo` | tenant, subject name, SHA-256 of the templates | a first-use rule that a CA has had since a recovery |
-//! | `eq` | tenant, authority | the revision of new templates, and the key in `ca`, `cn` or `yz` from which certificates lack their aliases |
 //! | `na` | tenant, authority | certificates of an authority |
 
 use revoq_credentials::x509::CertificateSummary;
@@ -109,36 +102,6 @@ pub(crate) fn linking_restarted(tenant: &TenantName) -> Vec<u8> {
 
 pub(crate) fn hierarchy_revision(tenant: &TenantName) -> Vec<u8> {
     RowKeyBuilder::of(b"lv").text(tenant).end()
-}
-
-pub(crate) fn past_rules(tenant: &TenantName, subject: Option<&Fingerprint>) -> Vec<u8> {
-    subject.iter().fold(RowKeyBuilder::of(b"eo").text(tenant), |key, subject| key.bytes(&subject.0)).end()
-}
-
-pub(crate) fn alias_update(tenant: &TenantName, authority: &AuthorityName) -> Vec<u8> {
-    RowKeyBuilder::of(b"eq").text(tenant).text(authority).end()
-}
-
-pub(crate) fn confirmed_rule(tenant: &TenantName, authority: &AuthorityName) -> Vec<u8> {
-    RowKeyBuilder::of(b"er").text(tenant).text(authority).end()
-}
-
-pub(crate) fn issuer_confirmation(tenant: &TenantName, authority: &AuthorityName) -> Vec<u8> {
-    RowKeyBuilder::of(b"eu").text(tenant).text(authority).end()
-}
-
-pub(crate) fn manual_issuers(tenant: &TenantName, issuer: Option<&Fingerprint>) -> Vec<u8> {
-    issuer.iter().fold(RowKeyBuilder::of(b"ew").text(tenant), |key, issuer| key.bytes(&issuer.0)).end()
-}
-
-pub(crate) fn unknown_issuer(tenant: Option<&TenantName>) -> Vec<u8> {
-    tenant.iter().fold(RowKeyBuilder::of(b"ey"), |key, tenant| key.text(*tenant)).end()
-}
-
-pub(crate) const PATH_EXTENDED: [u8; 2] = *b"ev";
-
-pub(crate) fn path_extended(tenant: &TenantName) -> Vec<u8> {
-    RowKeyBuilder::of(&PATH_EXTENDED).text(tenant).end()
 }
 
 pub(crate) fn authority_count(tenant: &TenantName, name: &AuthorityName) -> Vec<u8> {

@@ -3,10 +3,8 @@
 //! For a *subordinate* authority, the cluster generates the key and stores it in an [`AuthorityRequest`]. The chain
 //! that an external CA signs turns the request into an authority, and a later chain for the same key renews it.
 
-pub(crate) mod apply;
 mod command;
 pub(crate) mod keys;
-pub(crate) mod plan;
 pub(crate) mod query;
 mod rows;
 

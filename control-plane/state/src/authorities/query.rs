@@ -1,14 +1,15 @@
 //! Queries about authorities.
 
 use revoq_credentials::{
-    Authority, AuthorityName, AuthorityView, ExternalAuthorities, Fingerprint, PathDenial, Revision, State,
-    TenantName,
+    Authority, AuthorityName, AuthorityView, ExternalAuthorities, Fingerprint, Revision, State, TenantName,
 };
 use revoq_rows::{ReadError, Reader};
 
+use super::keys;
 use super::rows::AuthorityRequest;
-use crate::keys;
-use crate::query::{AdmissionEvaluator, derives_denials, is_migrated, lineages, row, rows};
+use crate::format::is_migrated;
+use crate::keys::table;
+use crate::read::{row, rows};
 
 /// The number of an authority's certificates, excluding deleted ones.
 pub fn authority_count(
@@ -54,7 +55,7 @@ pub fn external_authorities(reader: &dyn Reader) -> Result<ExternalAuthorities, 
 
 /// The authorities of all tenants, including the deleted ones.
 pub fn all_authorities(reader: &dyn Reader) -> Result<Vec<AuthorityView>, ReadError> {
-    let authorities: Vec<Authority> = rows(reader, keys::table(keys::AUTHORITIES), usize::MAX)?;
+    let authorities: Vec<Authority> = rows(reader, table(keys::AUTHORITIES), usize::MAX)?;
     Ok(authorities.iter().map(AuthorityView::from).collect())
 }
 
@@ -63,7 +64,7 @@ pub fn next_to_link(
     reader: &dyn Reader,
     tenant: Option<&TenantName>,
 ) -> Result<Option<Authority>, ReadError> {
-    let prefix = tenant.map_or_else(|| keys::table(keys::LINKING), keys::linking_in);
+    let prefix = tenant.map_or_else(|| table(keys::LINKING), keys::linking_in);
     let Some((tenant, name)) = rows::<(TenantName, AuthorityName)>(reader, prefix, 1)?.pop() else {
         return Ok(None);
     };
@@ -75,7 +76,7 @@ pub fn queued_for_linking(
     reader: &dyn Reader,
     scope: Option<&TenantName>,
 ) -> Result<Vec<Authority>, ReadError> {
-    let prefix = scope.map_or_else(|| keys::table(keys::LINKING), keys::linking_in);
+    let prefix = scope.map_or_else(|| table(keys::LINKING), keys::linking_in);
     let queued = rows::<(TenantName, AuthorityName)>(reader, prefix, usize::MAX)?;
     queued
         .iter()
@@ -86,34 +87,6 @@ pub fn queued_for_linking(
 /// The revision before which scans of a tenant's certificates may have missed a link.
 pub fn linking_restarted(reader: &dyn Reader, tenant: &TenantName) -> Result<Option<Revision>, ReadError> {
     row(reader, &keys::linking_restarted(tenant))
-}
-
-/// Whether the cluster has been recovered, and has format 4.
-pub fn tracks_lost_certificates(reader: &dyn Reader) -> Result<bool, ReadError> {
-    Ok(!lineages::gaps(reader)?.is_empty() && derives_denials(reader)?)
-}
-
-/// The number of names, labels and times that are kept because a lost registration may have had them.
-pub fn alias_count(reader: &dyn Reader) -> Result<u64, ReadError> {
-    Ok(row(reader, &keys::alias_count())?.unwrap_or_default())
-}
-
-/// Whether certificates below an authority may still lack the aliases of its new templates.
-pub fn has_alias_update(reader: &dyn Reader, authority: &Authority) -> Result<bool, ReadError> {
-    Ok(reader.get(&keys::alias_update(&authority.tenant, &authority.name))?.is_some())
-}
-
-/// The first authority for which [`has_alias_update`] holds, in one tenant or in all.
-pub fn next_alias_update(
-    reader: &dyn Reader,
-    tenant: Option<&TenantName>,
-) -> Result<Option<Authority>, ReadError> {
-    for authority in queued_for_linking(reader, tenant)? {
-        if has_alias_update(reader, &authority)? {
-            return Ok(Some(authority));
-        }
-    }
-    Ok(None)
 }
 
 /// Whether linking is complete for a tenant: every registered certificate is linked to the tenant's
@@ -137,15 +110,4 @@ pub fn authority_requests(
     tenant: &TenantName,
 ) -> Result<Vec<AuthorityRequest>, ReadError> {
     rows(reader, keys::authority_requests(tenant), usize::MAX)
-}
-
-/// The denial that every certificate of a stored issuing authority inherits from its authority path.
-pub fn authority_denial(reader: &dyn Reader, authority: &Authority) -> Result<Option<PathDenial>, ReadError> {
-    let Authority { tenant, name, issuers, status, .. } = authority;
-    if issuers.is_none() && !status.state.is_denied() {
-        return Ok(None);
-    }
-    let mut admissions = AdmissionEvaluator::new(reader)?;
-    admissions.load_tenant(tenant)?;
-    Ok(admissions.view().hierarchy(tenant).and_then(|hierarchy| hierarchy.denial(tenant, Some(name), None)))
 }

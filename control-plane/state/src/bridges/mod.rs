@@ -1,6 +1,5 @@
 //! The configuration of bridges. Their queues and their progress are in the message log.
 
-pub(crate) mod apply;
 mod command;
 pub(crate) mod keys;
 pub(crate) mod query;

@@ -4,9 +4,10 @@ use revoq_credentials::TenantName;
 use revoq_credentials::names::BridgeName;
 use revoq_rows::{ReadError, Reader};
 
+use super::keys;
 use super::rows::Bridge;
-use crate::keys;
-use crate::query::{row, rows};
+use crate::keys::table;
+use crate::read::{row, rows};
 
 /// One bridge.
 pub fn bridge(
@@ -19,5 +20,5 @@ pub fn bridge(
 
 /// The bridges of one tenant or of all, by tenant and name.
 pub fn bridges(reader: &dyn Reader, tenant: Option<&TenantName>) -> Result<Vec<Bridge>, ReadError> {
-    rows(reader, tenant.map_or_else(|| keys::table(keys::BRIDGES), keys::bridges), usize::MAX)
+    rows(reader, tenant.map_or_else(|| table(keys::BRIDGES), keys::bridges), usize::MAX)
 }

@@ -8,7 +8,7 @@ use revoq_credentials::bridge::BridgeRule;
 use revoq_credentials::names::BridgeName;
 use revoq_credentials::{Revision, TenantName};
 
-use crate::BridgeDevice;
+use crate::logins::BridgeDevice;
 
 /// Exchanges messages with another MQTT broker, the peer.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]

@@ -24,21 +24,11 @@
 //! | `yv` | kind, key of the item | the last [`LineageChange`] of each item in the view |
 //! | `yn` | tenant, lineage | the numbers of certificates with that lineage |
 //! | `yz` | tenant, time of issue, id | –; deleted certificates that are kept for their successors |
-//! | `gp` | | the [gaps](revoq_credentials::lineage::HistoryGap) in the history |
-//! | `gj` | tenant, device (empty: any), SHA-256 of the selection | a transition that awaits lost certificates |
-//! | `gl` | tenant, label key and value, SHA-256 of the selection | a transition that awaits lost devices with that label |
-//! | `gq` | – | the number of rows in `gj` and `gl` |
-//! | `ga` | tenant, kind, device name or label or time of issue, id | [`Alias`](crate::certificates::Alias) |
-//! | `gb` | tenant, device with an alias | [`AliasedDevice`](crate::certificates::AliasedDevice) |
-//! | `gc` | fingerprint, id | the names and labels that rules derive for a certificate whose registration may have been lost |
-//! | `gd` | tenant, another device name that such a certificate may have had, id | – |
-//! | `gn` | – | the number of rows in `ga` |
+//! | `cu` | tenant, id | –; certificates that were restored without their DER |
 
 use revoq_credentials::lineage::{LineageChange, LineageId};
 use revoq_credentials::x509::{CrlPartition, name_id};
-use revoq_credentials::{
-    AuthorityName, CertificateId, DeviceName, Fingerprint, LabelKey, LabelValue, Millis, Serial, TenantName,
-};
+use revoq_credentials::{AuthorityName, CertificateId, DeviceName, Fingerprint, Millis, Serial, TenantName};
 use sha2::{Digest, Sha256};
 
 use crate::keys::{RowKeyBuilder, table};
@@ -199,62 +189,17 @@ pub(crate) fn deleted_predecessors(tenant: &TenantName) -> Vec<u8> {
     RowKeyBuilder::of(b"yz").text(tenant).end()
 }
 
-pub(crate) fn history_gaps() -> Vec<u8> {
-    table(*b"gp")
-}
-
-pub(crate) fn pending_transitions(tenant: &TenantName, device: Option<&DeviceName>) -> Vec<u8> {
-    RowKeyBuilder::of(b"gj").text(tenant).text(device.map_or("", DeviceName::as_str)).end()
-}
-
-pub(crate) fn pending_label_transitions(tenant: &TenantName, key: &LabelKey, value: &LabelValue) -> Vec<u8> {
-    RowKeyBuilder::of(b"gl").text(tenant).text(key).text(value).end()
-}
-
-pub(crate) fn pending_transition_count() -> Vec<u8> {
-    table(*b"gq")
-}
-
-pub(crate) fn aliases(tenant: Option<&TenantName>) -> Vec<u8> {
-    tenant.iter().fold(RowKeyBuilder::of(b"ga"), |key, tenant| key.text(*tenant)).end()
-}
-
-pub(crate) fn name_aliases(tenant: &TenantName, name: Option<&DeviceName>) -> Vec<u8> {
-    name.iter().fold(RowKeyBuilder(aliases(Some(tenant))).text("name"), |key, name| key.text(*name)).end()
-}
-
-pub(crate) fn label_aliases(tenant: &TenantName, key: &LabelKey, value: &LabelValue) -> Vec<u8> {
-    RowKeyBuilder(aliases(Some(tenant))).text("label").text(key).text(value).end()
-}
-
-pub(crate) fn time_aliases(tenant: &TenantName) -> Vec<u8> {
-    RowKeyBuilder(aliases(Some(tenant))).text("time").end()
-}
-
-pub(crate) fn alias_count() -> Vec<u8> {
-    table(*b"gn")
-}
-
-pub(crate) fn aliased_device(tenant: &TenantName, device: &DeviceName) -> Vec<u8> {
-    RowKeyBuilder::of(b"gb").text(tenant).text(device).end()
-}
-
-pub(crate) fn reregistrations(fingerprint: &Fingerprint) -> Vec<u8> {
-    RowKeyBuilder::of(b"gc").bytes(&fingerprint.0).end()
-}
-
-pub(crate) fn reregistration(fingerprint: &Fingerprint, id: &CertificateId) -> Vec<u8> {
-    with_id(reregistrations(fingerprint), id)
-}
-
-pub(crate) fn renamed_from(tenant: &TenantName, device: &DeviceName) -> Vec<u8> {
-    RowKeyBuilder::of(b"gd").text(tenant).text(device).end()
-}
-
 pub(crate) fn succession(id: &CertificateId) -> Vec<u8> {
     RowKeyBuilder::of(b"yr").bytes(&id.0).end()
 }
 
 pub(crate) fn successors(id: &CertificateId) -> Vec<u8> {
     RowKeyBuilder::of(b"ys").bytes(&id.0).end()
+}
+
+pub(crate) const INCOMPLETE: [u8; 2] = *b"cu";
+
+/// Certificates that were restored without their DER; the id follows.
+pub(crate) fn incomplete(tenant: &TenantName) -> Vec<u8> {
+    RowKeyBuilder::of(&INCOMPLETE).text(tenant).end()
 }

@@ -11,12 +11,9 @@ use std::time::Duration;
 use minicbor::{Decode, Encode};
 use revoq_credentials::lineage::LineageId;
 use revoq_credentials::settings::format_duration;
-use revoq_credentials::{
-    AuditEntry, AuthorityName, CertificateId, DeviceName, Fingerprint, Millis, Status, TenantName,
-};
+use revoq_credentials::{AuthorityName, CertificateId, DeviceName, Fingerprint, Millis, Status, TenantName};
 
 use super::command::NewCertificate;
-use crate::command::Operation;
 
 /// A tenant's renewal settings. The devices of a tenant without them can neither renew nor enrol.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
@@ -181,30 +178,7 @@ pub enum RenewalCommand {
     },
 }
 
-impl From<RenewalCommand> for Operation {
-    fn from(command: RenewalCommand) -> Operation {
-        Operation::Renewal { command }
-    }
-}
-
-impl RenewalCommand {
-    /// The operation that repeats this recorded command. `None` if it contradicts the entry's hashed text.
-    pub(crate) fn replayed(self, entry: &AuditEntry) -> Option<Operation> {
-        let (certificate, proof, issued) = match self {
-            RenewalCommand::Issue { certificate, proof } => (certificate, proof, entry.time),
-            RenewalCommand::Restore { certificate, proof, issued } => (certificate, proof, issued),
-            RenewalCommand::SetPolicy { ref policy, .. } if entry.after == policy_text(policy.as_ref()) => {
-                return Some(self.into());
-            }
-            _ => return None,
-        };
-        let agrees = entry.detail.starts_with(&format!("fingerprint {}", Fingerprint::of(&certificate.der)))
-            && entry.detail.contains(&proof.to_string());
-        agrees.then(|| RenewalCommand::Restore { certificate, proof, issued }.into())
-    }
-}
-
 /// A policy as the audit log shows it. The text is frozen.
-pub(super) fn policy_text(policy: Option<&RenewalPolicy>) -> String {
+pub(crate) fn policy_text(policy: Option<&RenewalPolicy>) -> String {
     policy.map_or_else(|| "disabled".to_owned(), ToString::to_string)
 }

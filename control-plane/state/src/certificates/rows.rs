@@ -1,7 +1,7 @@
 //! Stored rows for device certificates.
 
 use minicbor::{Decode, Encode};
-use revoq_credentials::{AuthorityName, CertificateId, DeviceName, Millis, Revision, TenantName};
+use revoq_credentials::{AuthorityName, Revision};
 
 /// Additional data of a registered certificate, stored in its own row. Certificates registered by the first
 /// release have no such row until they are linked.
@@ -47,38 +47,4 @@ pub struct Companion {
     /// The certificate.
     #[cbor(n(1), with = "minicbor::bytes")]
     pub der: Vec<u8>,
-}
-
-/// A device name, label or time by which a denial may have selected a registration that a recovery lost, but does not
-/// select the certificate's new registration.
-///
-/// It is unknown whether the lost registration ever existed. A later denial therefore does not follow an alias, but is
-/// in doubt until the device is denied too.
-#[derive(Encode, Decode)]
-pub(crate) struct Alias {
-    /// The device of the new registration.
-    #[n(0)]
-    pub(crate) device: (TenantName, DeviceName),
-    /// When that device was created. The alias can outlast it, and does not apply to a later device with its name.
-    #[n(1)]
-    pub(crate) created: Millis,
-    #[n(2)]
-    pub(crate) certificate: CertificateId,
-    /// The earliest time of the lost registration.
-    #[n(3)]
-    pub(crate) time: Millis,
-    /// The revision of a manual registration, which overrides the denials before it.
-    #[n(4)]
-    pub(crate) granted: Option<Revision>,
-}
-
-/// A device name that aliases refer to.
-#[derive(Encode, Decode)]
-pub(crate) struct AliasedDevice {
-    /// The revision that last added an alias, or changed the denial of one of the device's certificates.
-    #[n(0)]
-    pub(crate) changed: Revision,
-    /// The number of aliases.
-    #[n(1)]
-    pub(crate) aliases: u64,
 }

@@ -10,7 +10,6 @@
 //! | `sv` | tenant (empty: the cluster) | the `events` setting |
 //! | `sw` | scoped key | that key, and the value of a [`Switch`](revoq_credentials::settings::Switch) |
 //! | `qu` | tenant (empty: the cluster) | [`QuotaSettings`](revoq_credentials::settings::quota::QuotaSettings) |
-//! | `fe` | feature | the revision since which the feature is in use |
 //! | `no` | node | [`Node`](revoq_credentials::Node) |
 //! | `nf` | fingerprint | node |
 //! | `ng` | node | the authority that it confirmed, and its renewed certificates |
@@ -23,24 +22,14 @@
 //! | `fh` | | [`StoredFenceRange`](crate::StoredFenceRange) |
 //! | `rs` | | the desired replicas |
 //! | `mf` | | the replica that bootstraps the message log |
-//! | `ep` | first revision | [`Epoch`](crate::cluster::epoch::Epoch) |
-//! | `eb` | | the fences of nodes and the states of CRL sources before the latest recovery |
-//! | `ed` | fingerprint | a [`Denial`](revoq_credentials::Denial) of a lost history, while its credential has no row |
-//! | `ec` | id in a lost history | the certificate's fingerprint |
-//! | `rb` | | [`RestoreState`](crate::RestoreState), until the audit log of the lost cluster was replayed |
-//! | `rd` | | –, in a drill |
-//! | `rl` | first revision of an epoch | the list of the later denials that its restore dropped |
 //! | `rq` | idempotency key | the request's outcome |
 //! | `rx` | expiry time of the outcome, idempotency key | – |
 //! | `nr` | | the number of stored outcomes |
 //! | `jt` | hash | [`JoinToken`](crate::JoinToken) |
 //! | `tk` | | ticket keys |
 //! | `kr` | | [`SealingKeys`](crate::cluster::key_rotation::SealingKeys) |
-//! | `nu` | | [`ClusterRowCounts`](crate::cluster::ClusterRowCounts) of the cluster |
 
-use revoq_credentials::{
-    AdministratorName, CertificateId, Fingerprint, Millis, NodeId, NodeName, Revision, TenantName,
-};
+use revoq_credentials::{AdministratorName, Fingerprint, Millis, NodeId, NodeName, Revision, TenantName};
 
 use crate::keys::{RowKeyBuilder, table};
 
@@ -80,12 +69,6 @@ pub(crate) const QUOTAS: [u8; 2] = *b"qu";
 
 pub(crate) fn quota(tenant: Option<&TenantName>) -> Vec<u8> {
     RowKeyBuilder::of(&QUOTAS).text(tenant.map_or("", TenantName::as_str)).end()
-}
-
-pub(crate) const FEATURES: [u8; 2] = *b"fe";
-
-pub(crate) fn feature(name: &str) -> Vec<u8> {
-    RowKeyBuilder::of(&FEATURES).text(name).end()
 }
 
 pub(crate) const NODES: [u8; 2] = *b"no";
@@ -150,40 +133,10 @@ pub(crate) fn message_log_bootstrap_replica() -> Vec<u8> {
     table(*b"mf")
 }
 
-pub(crate) fn restored() -> Vec<u8> {
-    table(*b"rb")
-}
-
-pub(crate) fn drill() -> Vec<u8> {
-    table(*b"rd")
-}
-
-pub(crate) fn dropped_denials(epoch: Revision) -> Vec<u8> {
-    RowKeyBuilder::of(b"rl").number(epoch.0).end()
-}
-
 pub(crate) const REPLACED_SETTINGS: [u8; 2] = *b"sh";
 
 pub(crate) fn replaced_setting(revision: Revision, key: &str) -> Vec<u8> {
     RowKeyBuilder::of(&REPLACED_SETTINGS).number(revision.0).text(key).end()
-}
-
-pub(crate) fn before_recovery() -> Vec<u8> {
-    table(*b"eb")
-}
-
-pub(crate) const EPOCHS: [u8; 2] = *b"ep";
-
-pub(crate) fn epoch(first: Revision) -> Vec<u8> {
-    RowKeyBuilder::of(&EPOCHS).number(first.0).end()
-}
-
-pub(crate) fn lost_denial(fingerprint: &Fingerprint) -> Vec<u8> {
-    RowKeyBuilder::of(b"ed").bytes(&fingerprint.0).end()
-}
-
-pub(crate) fn lost_certificate_id(id: &CertificateId) -> Vec<u8> {
-    RowKeyBuilder::of(b"ec").bytes(&id.0).end()
 }
 
 pub(crate) fn desired_replicas() -> Vec<u8> {
@@ -215,8 +168,4 @@ pub(crate) fn stored_outcome_count() -> Vec<u8> {
 
 pub(crate) fn ticket_keys() -> Vec<u8> {
     table(*b"tk")
-}
-
-pub(crate) fn counts() -> Vec<u8> {
-    table(*b"nu")
 }

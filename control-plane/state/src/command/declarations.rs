@@ -4,21 +4,22 @@
 //! of all releases must write the same audit entries, and mark the same features as in use.
 
 use revoq_credentials::records::node_fence::NODE_FENCE_ACTION;
-use revoq_credentials::settings::{self, MESSAGE_ACCESS, control, quota};
+use revoq_credentials::settings::{MESSAGE_ACCESS, control, quota};
 use revoq_credentials::{
     Attachment, Feature, Fingerprint, FirstUse, LabelValue, NodeFenceStep, RevocationReason, Selector,
-    Transition, audit,
+    Transition, audit, settings,
 };
 
 use super::Operation;
+use crate::audit::transition_action;
 use crate::authorities::SubordinateOperation;
 use crate::bridges::{BridgeOperation, BridgeStep};
 use crate::certificates::renewal::{RenewalCommand, RenewalProof};
 use crate::certificates::{ExpiryCommand, NewCertificate, RENEW_REPLICA_ACTION, certificate_subject};
-use crate::cluster::SignInStep;
-use crate::cluster::authority::{self, AuthorityStep};
-use crate::cluster::epoch::RecoveryStep;
-use crate::cluster::key_rotation::{self, KeyRotationStep};
+use crate::cluster::authority::AuthorityStep;
+use crate::cluster::key_rotation::KeyRotationStep;
+use crate::cluster::{SignInStep, authority, key_rotation};
+use crate::recovery::RecoveryStep;
 use crate::revocation::crl;
 use crate::sso::SsoStep;
 use crate::webhooks::{WebhookOperation, WebhookStep};
@@ -300,15 +301,6 @@ declare! {
     // Older formats
     Self::Repair {} => "repair", "cluster", [DurableRevocation], Never;
     Self::MigrateToFormat4 { .. } => "repair", "cluster", [DerivedDenials], Never;
-}
-
-pub(crate) fn transition_action(transition: Transition) -> &'static str {
-    match transition {
-        Transition::Suspend => "suspend",
-        Transition::Reactivate => "reactivate",
-        Transition::Revoke(_) => "revoke",
-        Transition::Delete => "delete",
-    }
 }
 
 fn denial(transition: Transition, selector: Selector) -> Operation {

@@ -1,7 +1,9 @@
 //! Commands: the entries of the log. They carry every nondeterministic input: time, identifiers, keys and
 //! signatures.
 
+pub(crate) mod audit_entries;
 pub(crate) mod declarations;
+mod steps;
 
 use minicbor::{Decode, Encode};
 use revoq_credentials::records::AuditHead;
@@ -18,13 +20,14 @@ use crate::bridges::BridgeOperation;
 use crate::certificates::renewal::RenewalCommand;
 use crate::certificates::{ExpiryCommand, NewCertificate};
 use crate::cluster::authority::AuthorityStep;
-use crate::cluster::epoch::RecoveryStep;
 use crate::cluster::key_rotation::KeyRotationStep;
 use crate::cluster::{
     Cluster, ControlSettingChange, EventSettingChange, IdempotentRequest, JoinToken, KeptFence, NewNode,
-    RecalledCertificate, ReplayProgress, Seat, SignInStep, SwitchChange,
+    Seat, SignInStep, SwitchChange,
 };
 use crate::logins::{JwtStep, NewPassword, NewToken};
+use crate::recovery;
+use crate::recovery::{RecalledCertificate, RecoveryStep, ReplayProgress};
 use crate::revocation::NewCrlEdition;
 use crate::revocation::crl::CrlStep;
 use crate::sso::SsoStep;
@@ -649,7 +652,7 @@ pub enum Operation {
         time: Millis,
         /// `None` for a backup without segments.
         #[n(5)]
-        archive: Option<crate::cluster::RestoredArchive>,
+        archive: Option<recovery::RestoredArchive>,
     },
     /// Records how much of the lost cluster's audit log has been replayed.
     #[n(30)]

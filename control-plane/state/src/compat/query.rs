@@ -1,41 +1,15 @@
-//! The progress of the repair and of the migrations.
+//! The work that older formats have left to do.
 
-use std::collections::BTreeSet;
-
-use minicbor::{Decode, Encode};
-use revoq_credentials::{Feature, Millis, NodeId, Revision, TenantName};
+use revoq_credentials::{Authority, Millis, TenantName};
 use revoq_rows::{ReadError, Reader};
 
-use crate::keys;
-use crate::query::{cluster, counts, horizon, in_use_since, jwt, node, node_fence, row};
-
-/// The progress of the repair.
-#[derive(Debug, Encode, Decode)]
-pub(crate) struct UpkeepRepairProgress {
-    /// The next key to visit; `None` when the repair is complete.
-    #[cbor(n(0), with = "minicbor::bytes")]
-    pub(crate) next: Option<Vec<u8>>,
-    /// Whether the audit entries visited so far include a restore.
-    #[n(1)]
-    pub(crate) was_restored: bool,
-    /// Tenants in which an authority was denied after a restore.
-    #[n(2)]
-    pub(crate) suspect_tenants: BTreeSet<TenantName>,
-}
-
-pub(crate) fn repair(reader: &dyn Reader) -> Result<UpkeepRepairProgress, ReadError> {
-    let not_begun = || UpkeepRepairProgress {
-        next: Some(Vec::new()),
-        was_restored: false,
-        suspect_tenants: BTreeSet::new(),
-    };
-    Ok(row(reader, &keys::repair())?.unwrap_or_else(not_begun))
-}
-
-/// Whether all rows of earlier releases have been migrated.
-pub fn is_migrated(reader: &dyn Reader) -> Result<bool, ReadError> {
-    Ok(repair(reader)?.next.is_none())
-}
+use super::keys;
+use crate::authorities::query::queued_for_linking;
+use crate::cluster::query::cluster;
+use crate::format::{has_format_4, is_migrated};
+use crate::logins::query::jwt;
+use crate::read::row;
+use crate::revocation::query::horizon;
 
 /// Whether [`Operation::Repair`](crate::Operation::Repair) has work to do: the
 /// migration is unfinished, the pruning horizon is in the future, or a deleted tenant still has rows.
@@ -43,63 +17,30 @@ pub fn needs_repair(reader: &dyn Reader, now: Millis) -> Result<bool, ReadError>
     Ok(!is_migrated(reader)? || horizon(reader)? > now || jwt::next_removal(reader)?.is_some())
 }
 
-/// The progress of the migration to format 4.
-#[derive(Debug, Default, Encode, Decode)]
-pub(crate) struct MigrationProgress {
-    /// The number of finished passes.
-    #[n(0)]
-    pub(crate) passes: usize,
-    /// The next key of the current pass.
-    #[cbor(n(1), with = "minicbor::bytes")]
-    pub(crate) next: Vec<u8>,
-    /// The revision of the last step.
-    #[n(2)]
-    pub(crate) end: Option<Revision>,
-    /// The revision of the first step. The feature can be in use earlier.
-    #[n(3)]
-    pub(crate) start: Option<Revision>,
-}
-
-pub(crate) fn format_4_progress(reader: &dyn Reader) -> Result<MigrationProgress, ReadError> {
-    Ok(row(reader, &keys::format_4())?.unwrap_or_default())
-}
-
-/// Whether the migration to format 4 has begun. From then on, successors inherit denials as in that format.
-pub fn derives_denials(reader: &dyn Reader) -> Result<bool, ReadError> {
-    Ok(reader.get(&keys::format_4())?.is_some())
-}
-
-/// Whether the migration to format 4 is complete.
-pub fn has_format_4(reader: &dyn Reader) -> Result<bool, ReadError> {
-    Ok(migration_end(reader)?.is_some())
-}
-
-/// Whether the migration to format 4 has begun, and is not complete.
-pub fn is_migrating(reader: &dyn Reader) -> Result<bool, ReadError> {
-    Ok(derives_denials(reader)? && !has_format_4(reader)?)
-}
-
-/// The revision that completed the migration to format 4.
-pub fn migration_end(reader: &dyn Reader) -> Result<Option<Revision>, ReadError> {
-    Ok(format_4_progress(reader)?.end)
-}
-
-/// Whether an id is taken, but has no row of any kind, as after a removal before node fencing was in use.
-pub fn has_left_no_row(reader: &dyn Reader, id: NodeId) -> Result<bool, ReadError> {
-    Ok(id <= counts(reader)?.last_node && node(reader, id)?.is_none() && node_fence(reader, id)?.is_none())
-}
-
 /// Whether the state is older than format 4, so that the cluster must migrate it before it serves.
 pub fn needs_migration(reader: &dyn Reader) -> Result<bool, ReadError> {
     Ok(!has_format_4(reader)? && cluster(reader)?.is_some())
 }
 
-/// Whether format 5 is in use. Until then, `apply` writes exactly the rows of release 0.4.0.
-pub fn has_format_5(reader: &dyn Reader) -> Result<bool, ReadError> {
-    Ok(in_use_since(reader, Feature::Format5)?.is_some())
+/// The number of names, labels and times that are kept because a lost registration may have had them.
+pub fn alias_count(reader: &dyn Reader) -> Result<u64, ReadError> {
+    Ok(row(reader, &keys::alias_count())?.unwrap_or_default())
 }
 
-/// Whether a revision precedes format 5.
-pub fn precedes_format_5(reader: &dyn Reader, revision: Revision) -> Result<bool, ReadError> {
-    Ok(in_use_since(reader, Feature::Format5)?.is_none_or(|since| revision < since))
+/// Whether certificates below an authority may still lack the aliases of its new templates.
+pub fn has_alias_update(reader: &dyn Reader, authority: &Authority) -> Result<bool, ReadError> {
+    Ok(reader.get(&keys::alias_update(&authority.tenant, &authority.name))?.is_some())
+}
+
+/// The first authority for which [`has_alias_update`] holds, in one tenant or in all.
+pub fn next_alias_update(
+    reader: &dyn Reader,
+    tenant: Option<&TenantName>,
+) -> Result<Option<Authority>, ReadError> {
+    for authority in queued_for_linking(reader, tenant)? {
+        if has_alias_update(reader, &authority)? {
+            return Ok(Some(authority));
+        }
+    }
+    Ok(None)
 }

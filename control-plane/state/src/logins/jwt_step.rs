@@ -6,8 +6,7 @@ use revoq_credentials::{
     DeviceName, Fingerprint, JwtIssuerName, Revision, RevocationReason, TenantName, Transition,
 };
 
-use crate::command::Operation;
-use crate::command::declarations::transition_action;
+use crate::audit::transition_action;
 
 /// A change that concerns one issuer.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
@@ -161,10 +160,5 @@ impl JwtStep {
             return false;
         };
         keys.iter().any(|key| matches!(key.material, JwtKeyMaterial::Secret { .. }))
-    }
-
-    /// The operation that applies this step to an issuer.
-    pub fn on(self, tenant: &TenantName, issuer: &JwtIssuerName) -> Operation {
-        Operation::Jwt { tenant: tenant.clone(), issuer: issuer.clone(), step: Box::new(self) }
     }
 }

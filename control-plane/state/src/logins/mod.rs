@@ -1,16 +1,14 @@
 //! The credentials that a device sends in CONNECT: passwords, tokens and JWTs.
 
-pub(crate) mod apply;
 mod command;
 mod jwt_step;
 mod key_history;
 pub(crate) mod keys;
 pub(crate) mod query;
-mod revocation_filter;
+pub(crate) mod revocation_filter;
 mod rows;
 
 pub use command::{NewPassword, NewToken};
 pub use jwt_step::{JwtStep, subject};
 pub use key_history::JwtKeyHistory;
-use revocation_filter::FilterEntry;
 pub use rows::{BridgeDevice, RevokedJwt};

@@ -6,11 +6,11 @@ use super::DisabledBugFix;
 use super::fixtures::replica;
 use super::pki::START;
 use super::stability::Transcript;
-use crate::cluster::epoch::{self, RecoveryStep};
 use crate::compat::replay;
+use crate::limits::LINKED_PER_AUTHORITY_MAX;
 use crate::plan::MissingLinkScan;
-use crate::revocation::crl_import;
-use crate::*;
+use crate::recovery::{RecoveryStep, epoch, reports};
+use crate::{crl_import, *};
 use revoq_credentials::records::AuditHead;
 use revoq_credentials::*;
 
@@ -44,7 +44,11 @@ pub(super) fn snapshot_changes(store: &MemoryStore) -> impl Iterator<Item = Chan
 
 /// The certificates of a tenant whose sessions must end.
 fn ended_certificates(store: &MemoryStore, tenant: &TenantName) -> Vec<Fingerprint> {
-    let all = query::rows_of_index(store, revoq_rows::prefix(keys::of_tenant(tenant)), usize::MAX);
+    let all = certificates::query::rows_of_index(
+        store,
+        revoq_rows::prefix(certificates::keys::of_tenant(tenant)),
+        usize::MAX,
+    );
     let mut admissions = query::AdmissionEvaluator::new(store).expect(READ_SUCCEEDS);
     let has_ended = |fingerprint: &Fingerprint| {
         let owner = admissions.session_owner(tenant, fingerprint).expect(READ_SUCCEEDS);
@@ -225,7 +229,7 @@ impl ModelCluster {
         };
         if !self.is_upgraded() {
             let is_linked = self.link(&authority);
-            if !is_linked || self.linked(&authority).len() > limits::LINKED_PER_AUTHORITY_MAX {
+            if !is_linked || self.linked(&authority).len() > LINKED_PER_AUTHORITY_MAX {
                 self.upkeep();
             }
         }
@@ -239,8 +243,8 @@ impl ModelCluster {
     }
 
     fn linked(&self, authority: &Authority) -> Vec<Certificate> {
-        let range = revoq_rows::prefix(keys::linked(&authority.tenant, &authority.name));
-        query::rows_of_index(&self.store, range, usize::MAX).expect(READ_SUCCEEDS)
+        let range = revoq_rows::prefix(authorities::keys::linked(&authority.tenant, &authority.name));
+        certificates::query::rows_of_index(&self.store, range, usize::MAX).expect(READ_SUCCEEDS)
     }
 
     /// Goes back to earlier rows. The next command has the first revision of an epoch.
@@ -259,13 +263,13 @@ impl ModelCluster {
     }
 
     /// Repeats the denials that a broker node reports. Returns false if the operator is told of a failure.
-    pub(super) fn repeat_denials_of(&mut self, view: &View, later: &epoch::ChangesSinceRecovery) -> bool {
+    pub(super) fn repeat_denials_of(&mut self, view: &View, later: &reports::ChangesSinceRecovery) -> bool {
         if !epoch::awaits_report(&self.store, view.revision()).expect(READ_SUCCEEDS) {
             return true;
         }
         let mut is_complete = true;
-        for denial in view.denials(&epoch::kept_tenants(&self.store).expect(READ_SUCCEEDS)) {
-            is_complete &= (0..=epoch::STEPS_PER_DENIAL_MAX).any(|_| {
+        for denial in view.denials(&reports::kept_tenants(&self.store).expect(READ_SUCCEEDS)) {
+            is_complete &= (0..=reports::STEPS_PER_DENIAL_MAX).any(|_| {
                 let next = later.repeat(&self.store, &denial).expect(READ_SUCCEEDS);
                 next.map(|operation| self.commit(operation)).is_none()
             });
@@ -327,8 +331,9 @@ impl ModelCluster {
         }
         let (tenant, name) =
             entry.subject.trim_start_matches("authority ").split_once('/').expect("the subject has a tenant");
-        let key = keys::authority(&tenant.parse().expect("a name"), &name.parse().expect("a name"));
-        let authority = query::row(lost, &key).expect(READ_SUCCEEDS).expect("authorities keep their rows");
+        let key =
+            authorities::keys::authority(&tenant.parse().expect("a name"), &name.parse().expect("a name"));
+        let authority = read::row(lost, &key).expect(READ_SUCCEEDS).expect("authorities keep their rows");
         self.commit(Operation::CreateAuthority { authority }).expect("the authority was trusted before");
     }
 
@@ -339,11 +344,13 @@ impl ModelCluster {
         let Operation::Transition { selector, transition, .. } = operation else { return };
         let Selector::IssuedBefore { tenant, authority, time } = selector else { return };
         let (from, _) = revoq_rows::prefix(match &authority {
-            Some(name) => keys::of_authority(&tenant, Some(name)),
-            None => keys::of_tenant(&tenant),
+            Some(name) => certificates::keys::of_authority(&tenant, Some(name)),
+            None => certificates::keys::of_tenant(&tenant),
         });
-        let range = (from.clone(), keys::issued(from, time));
-        for certificate in query::rows_of_index(&self.store, range, usize::MAX).expect(READ_SUCCEEDS) {
+        let range = (from.clone(), certificates::keys::issued(from, time));
+        for certificate in
+            certificates::query::rows_of_index(&self.store, range, usize::MAX).expect(READ_SUCCEEDS)
+        {
             let selector = Selector::Id(certificate.id);
             // The certificate may already be in that state.
             let _ = self.commit(Operation::Transition { selector, transition, comment: String::new() });

@@ -27,8 +27,8 @@ use history::Script;
 use revoq_credentials::KnownIntermediate;
 use steps::ModelTestRun;
 
-use crate::cluster::epoch::RecoveryStep;
 use crate::limits::ANNOUNCED_INTERMEDIATES_PER_TENANT_MAX;
+use crate::recovery::RecoveryStep;
 
 const STEPS: usize = 120;
 

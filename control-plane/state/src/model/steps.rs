@@ -309,7 +309,7 @@ impl ModelTestRun {
         self.trace.push(format!("leaf {leaf} with {given} intermediates is added to {owner:?}"));
         self.cluster.write_links(plan::missing_links(&self.cluster.store, &id).expect(READ_SUCCEEDS));
         // Every leaf predates the first restore.
-        let gap = query::lineages::gaps(&self.cluster.store).expect(READ_SUCCEEDS).into_iter().next();
+        let gap = recovery::query::gaps(&self.cluster.store).expect(READ_SUCCEEDS).into_iter().next();
         let is_backdated = is_first_use && query::derives_denials(&self.cluster.store).expect(READ_SUCCEEDS);
         let issued = gap.filter(|_| is_backdated).map_or(self.cluster.time, |gap| gap.from.min(gap.until));
         self.reference.add(ModelCredentialId::Leaf(leaf), owner, given, issued);
@@ -529,11 +529,12 @@ impl ModelTestRun {
         let store = &self.cluster.store;
         match proof {
             ModelCredentialId::Leaf(leaf) => {
-                query::credential_by_fingerprint(store, &PKI.leaves[leaf].parsed.fingerprint)
+                revocation::query::credential_by_fingerprint(store, &PKI.leaves[leaf].parsed.fingerprint)
                     .expect(READ_SUCCEEDS)
             }
             ModelCredentialId::Token(number) => {
-                query::credential_by_fingerprint(store, &token_fingerprint(number)).expect(READ_SUCCEEDS)
+                revocation::query::credential_by_fingerprint(store, &token_fingerprint(number))
+                    .expect(READ_SUCCEEDS)
             }
             ModelCredentialId::Password(number) => {
                 let password =
@@ -569,8 +570,8 @@ impl ModelTestRun {
     fn learn_intermediates(&mut self) {
         self.reference.intermediates.clear();
         for tenant in 0..TENANTS {
-            let known =
-                query::crls::announced(&self.cluster.store, &tenant_name(tenant), None).expect(READ_SUCCEEDS);
+            let known = revocation::query::crls::announced(&self.cluster.store, &tenant_name(tenant), None)
+                .expect(READ_SUCCEEDS);
             let cas = (0..FIRST_OWN_CA).filter(|ca| known.contains(&PKI.cas[*ca].der));
             self.reference.intermediates.extend(cas.map(|ca| (tenant, ca)));
         }

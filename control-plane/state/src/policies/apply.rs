@@ -5,15 +5,15 @@ use revoq_credentials::{
 };
 use revoq_rows::ReadError;
 
-use crate::apply::transaction::CommandTransaction;
-use crate::apply::{OperationResult, check_limit};
+use super::{keys, query};
 use crate::error::Error;
 use crate::limits::{
     ATTACHMENTS_PER_TENANT_MAX, POLICIES_PER_ATTACHMENT_MAX, POLICIES_PER_TENANT_INITIAL,
     POLICIES_PER_TENANT_MAX, POLICY_BYTES_PER_TENANT_MAX, TOPIC_MAPS_PER_TENANT_MAX,
 };
-use crate::query::{self, expect_found};
-use crate::{keys, tenants};
+use crate::read::expect_found;
+use crate::tenants;
+use crate::transaction::{CommandTransaction, OperationResult, check_limit};
 
 pub(crate) fn apply(
     transaction: &mut CommandTransaction<'_>,
@@ -183,7 +183,11 @@ fn attach(
     attachment: &Attachment,
 ) -> Result<bool, Error> {
     if let Attachment::Device(device) = attachment {
-        expect_found(query::device(transaction, tenant, device)?, "device", &format!("{tenant}/{device}"))?;
+        expect_found(
+            tenants::query::device(transaction, tenant, device)?,
+            "device",
+            &format!("{tenant}/{device}"),
+        )?;
     }
     let key = keys::attachment(tenant, attachment, policy);
     if transaction.exists(&key)? {

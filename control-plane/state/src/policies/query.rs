@@ -7,9 +7,9 @@ use revoq_credentials::{
 };
 use revoq_rows::{ReadError, Reader};
 
-use crate::keys;
+use super::keys;
 use crate::limits::{POLICIES_PER_TENANT_MAX, TOPIC_MAPS_PER_TENANT_MAX};
-use crate::query::{row, rows};
+use crate::read::{row, rows};
 
 /// Looks up a policy.
 pub fn policy(

@@ -22,7 +22,6 @@
 //! | `dx` | notAfter, fingerprint | – |
 //! | `dp` | notAfter, fingerprint | a [`Denial`](revoq_credentials::Denial) that was pruned from the denied set |
 //! | `dh` | | the pruning horizon |
-//! | `dm` | tenant (empty: any) | the denials that missed a [future date](crate::query::future_dates) |
 //! | `sd` | tenant | –; tenants that follow the CRL distribution points in their certificates |
 
 use revoq_credentials::{
@@ -35,10 +34,6 @@ use crate::keys::{RowKeyBuilder, name_hashes, table};
 
 pub(crate) fn crl_edition(tenant: &TenantName, authority: &AuthorityName) -> Vec<u8> {
     RowKeyBuilder::of(b"pc").text(tenant).text(authority).end()
-}
-
-pub(crate) fn missed_dates(scope: Option<&TenantName>) -> Vec<u8> {
-    RowKeyBuilder::of(b"dm").text(scope.map_or("", TenantName::as_str)).end()
 }
 
 pub(crate) fn status_changed() -> Vec<u8> {

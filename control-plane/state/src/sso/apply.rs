@@ -7,14 +7,15 @@ use revoq_rows::ReadError;
 
 use super::command::{SsoStep, session_subject};
 use super::rows::{SsoMapping, SsoProvider, SsoSession};
-use super::{SSO_MAPPINGS_MAX, SSO_SESSIONS_MAX, SSO_SESSIONS_PER_PERSON_MAX, SSO_TEXT_BYTES_MAX};
-use crate::apply::transaction::CommandTransaction;
-use crate::apply::{OperationResult, check_length, check_limit};
-use crate::cluster::apply::key_rotation;
+use super::{
+    SSO_MAPPINGS_MAX, SSO_SESSIONS_MAX, SSO_SESSIONS_PER_PERSON_MAX, SSO_TEXT_BYTES_MAX, keys, query,
+};
 use crate::error::Error;
+use crate::keys::table;
 use crate::limits::SEALED_BYTES_MAX;
-use crate::query::{self, expect_found};
-use crate::{keys, tenants};
+use crate::read::expect_found;
+use crate::transaction::{CommandTransaction, OperationResult, check_length, check_limit};
+use crate::{cluster, read, tenants};
 
 pub(crate) fn step(txn: &mut CommandTransaction<'_>, step: &SsoStep) -> Result<OperationResult, Error> {
     let detail = match step {
@@ -33,7 +34,7 @@ pub(crate) fn step(txn: &mut CommandTransaction<'_>, step: &SsoStep) -> Result<O
 
 fn configure(txn: &mut CommandTransaction<'_>, provider: &SsoProvider) -> Result<String, Error> {
     check_length("configuration", revoq_rows::encode(provider).len(), SEALED_BYTES_MAX)?;
-    key_rotation::check_sealed(txn, &provider.sealed_secret)?;
+    cluster::apply::check_sealed(txn, &provider.sealed_secret)?;
     let old = query::sso_provider(txn)?;
     if let Some(old) = old.as_ref().filter(|old| old.issuer != provider.issuer) {
         let remedy = "remove it first, so that its mappings do not apply to another issuer's groups";
@@ -41,7 +42,7 @@ fn configure(txn: &mut CommandTransaction<'_>, provider: &SsoProvider) -> Result
     }
     let has_changed = old.is_some_and(|old| old.fingerprint() != provider.fingerprint());
     let ended = end_sessions(txn, None, |_| has_changed)?;
-    txn.put(keys::table(keys::SSO_PROVIDER), provider);
+    txn.put(table(keys::SSO_PROVIDER), provider);
     let SsoProvider { issuer, client_id, console_url, groups_claim, name_claim, .. } = provider;
     Ok(format!(
         "issuer {issuer}, client {client_id}, console {console_url}, claims {groups_claim} and {name_claim}; {ended}"
@@ -52,7 +53,7 @@ fn remove(txn: &mut CommandTransaction<'_>) -> Result<String, Error> {
     if query::sso_mappings(txn, None)?.is_empty() {
         expect_found(query::sso_provider(txn)?, "identity provider", "for the console")?;
     }
-    txn.delete(keys::table(keys::SSO_PROVIDER));
+    txn.delete(table(keys::SSO_PROVIDER));
     Ok(remove_mappings(txn, None)?)
 }
 
@@ -74,7 +75,7 @@ fn map(txn: &mut CommandTransaction<'_>, mapping: &SsoMapping) -> Result<String,
         tenants::apply::expect_usable(txn, tenant)?;
     }
     let key = keys::sso_mapping(tenant.as_ref(), group);
-    match query::row::<SsoMapping>(txn, &key)? {
+    match read::row::<SsoMapping>(txn, &key)? {
         Some(old) if old.role != *role => {
             let problem = format!("already has the role {}", old.role);
             return Err(Refusal::precondition(format!("group {group}"), problem, "unmap it first").into());
@@ -96,7 +97,7 @@ fn unmap(
 ) -> Result<String, Error> {
     let key = keys::sso_mapping(tenant, group);
     let what = if tenant.is_some() { "mapping of group" } else { "cluster-wide mapping of group" };
-    let mapping: SsoMapping = expect_found(query::row(txn, &key)?, what, group)?;
+    let mapping: SsoMapping = expect_found(read::row(txn, &key)?, what, group)?;
     txn.delete(key);
     Ok(format!("role {}; {}", mapping.role, end_sessions(txn, None, |one| one.mapping == mapping)?))
 }
@@ -107,7 +108,7 @@ fn sign_in(
     provider: &Fingerprint,
 ) -> Result<String, Error> {
     let SsoSession { cookie, person, mapping, not_after, .. } = session;
-    let stored = query::row::<SsoMapping>(txn, &keys::sso_mapping(mapping.tenant.as_ref(), &mapping.group))?;
+    let stored = read::row::<SsoMapping>(txn, &keys::sso_mapping(mapping.tenant.as_ref(), &mapping.group))?;
     let is_current = query::sso_provider(txn)?.is_some_and(|current| current.fingerprint() == *provider);
     if !is_current || stored.as_ref() != Some(mapping) {
         return Err(
@@ -167,7 +168,7 @@ fn record_use(txn: &mut CommandTransaction<'_>, cookie: &Fingerprint) -> Result<
 
 fn sign_out(txn: &mut CommandTransaction<'_>, cookie: &Fingerprint) -> Result<OperationResult, Error> {
     let key = keys::sso_session(cookie);
-    let session: SsoSession = expect_found(query::row(txn, &key)?, "sign-in", "of this browser")?;
+    let session: SsoSession = expect_found(read::row(txn, &key)?, "sign-in", "of this browser")?;
     txn.delete(key);
     txn.audit(session_subject(&session));
     Ok(OperationResult { changed: 1, ..OperationResult::default() })
@@ -202,7 +203,7 @@ pub(crate) fn end_sessions(
 /// Replaces the sealed secret, unless it has changed.
 pub(crate) fn reseal(txn: &mut CommandTransaction<'_>, old: &[u8], new: &[u8]) -> Result<(), ReadError> {
     if let Some(row) = query::sso_provider(txn)?.filter(|row| row.sealed_secret == old) {
-        txn.put(keys::table(keys::SSO_PROVIDER), &SsoProvider { sealed_secret: new.to_vec(), ..row });
+        txn.put(table(keys::SSO_PROVIDER), &SsoProvider { sealed_secret: new.to_vec(), ..row });
     }
     Ok(())
 }

@@ -5,9 +5,11 @@ use std::collections::BTreeSet;
 use revoq_credentials::{Fingerprint, Millis, TenantName};
 use revoq_rows::{ReadError, Reader};
 
+use super::keys;
 use super::rows::{SsoMapping, SsoProvider, SsoSession};
-use crate::keys;
-use crate::query::{self, row, rows};
+use crate::keys::table;
+use crate::read::{row, rows};
+use crate::tenants;
 
 /// The identity provider.
 pub fn sso_provider(reader: &dyn Reader) -> Result<Option<SsoProvider>, ReadError> {
@@ -16,7 +18,7 @@ pub fn sso_provider(reader: &dyn Reader) -> Result<Option<SsoProvider>, ReadErro
 
 /// The mappings of one tenant, or all of them, by tenant and group.
 pub fn sso_mappings(reader: &dyn Reader, scope: Option<&TenantName>) -> Result<Vec<SsoMapping>, ReadError> {
-    let mut all: Vec<SsoMapping> = rows(reader, keys::table(keys::SSO_MAPPINGS), usize::MAX)?;
+    let mut all: Vec<SsoMapping> = rows(reader, table(keys::SSO_MAPPINGS), usize::MAX)?;
     all.retain(|one| scope.is_none() || one.tenant.as_ref() == scope);
     Ok(all)
 }
@@ -30,7 +32,9 @@ pub fn sso_roles(reader: &dyn Reader, groups: &BTreeSet<String>) -> Result<Vec<S
     let mut roles: Vec<SsoMapping> = Vec::new();
     for mapping in matching {
         let is_active = match &mapping.tenant {
-            Some(name) => query::tenant(reader, name)?.is_some_and(|tenant| !tenant.status.state.is_denied()),
+            Some(name) => {
+                tenants::query::tenant(reader, name)?.is_some_and(|tenant| !tenant.status.state.is_denied())
+            }
             None => true,
         };
         if is_active && !roles.iter().any(|higher| higher.tenant.is_none() || higher.tenant == mapping.tenant)
@@ -52,7 +56,7 @@ pub fn sso_session(
 
 /// The sessions in one tenant, or all of them, including expired ones that have not been pruned.
 pub fn sso_sessions(reader: &dyn Reader, scope: Option<&TenantName>) -> Result<Vec<SsoSession>, ReadError> {
-    let mut all: Vec<SsoSession> = rows(reader, keys::table(keys::SSO_SESSIONS), usize::MAX)?;
+    let mut all: Vec<SsoSession> = rows(reader, table(keys::SSO_SESSIONS), usize::MAX)?;
     all.retain(|one| scope.is_none() || one.mapping.tenant.as_ref() == scope);
     Ok(all)
 }

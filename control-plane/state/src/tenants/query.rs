@@ -4,9 +4,10 @@ use revoq_credentials::ids::PageToken;
 use revoq_credentials::{Device, DeviceName, LabelKey, LabelValue, State, Status, Tenant, TenantName};
 use revoq_rows::{ReadError, Reader, decode_row};
 
+use super::keys;
 use super::rows::TenantRowCounts;
-use crate::keys;
-use crate::query::{Page, page, row, rows};
+use crate::keys::table;
+use crate::read::{Page, page, row, rows};
 
 /// A tenant's row counts.
 pub fn tenant_counts(reader: &dyn Reader, name: &TenantName) -> Result<TenantRowCounts, ReadError> {
@@ -25,7 +26,7 @@ pub fn list_tenants(
     size: usize,
     token: Option<&PageToken>,
 ) -> Result<Page<Tenant>, ReadError> {
-    page::list(reader, keys::table(keys::TENANTS), size, token, |key, bytes| {
+    page::list(reader, table(keys::TENANTS), size, token, |key, bytes| {
         let tenant: Tenant = decode_row(key, bytes)?;
         Ok((tenant.status.state != State::Deleted).then_some(tenant))
     })

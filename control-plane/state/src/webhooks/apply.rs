@@ -5,17 +5,16 @@ use revoq_rows::{ReadError, Reader as _};
 
 use super::command::{WebhookOperation, WebhookOptions, WebhookStep};
 use super::rows::Webhook;
-use crate::apply::transaction::CommandTransaction;
-use crate::apply::{OperationResult, check_length, check_limit};
-use crate::cluster::apply::key_rotation;
+use super::{keys, query};
 use crate::cluster::key_rotation::SealedValue;
 use crate::error::Error;
 use crate::limits::{
     SEALED_BYTES_MAX, URL_BYTES_MAX, WEBHOOK_BATCH_MAX, WEBHOOK_FILTER_BYTES_MAX, WEBHOOKS_MAX,
     WEBHOOKS_PER_TENANT_MAX,
 };
-use crate::query::{self, expect_found};
-use crate::{keys, origin, tenants};
+use crate::read::expect_found;
+use crate::transaction::{CommandTransaction, OperationResult, check_length, check_limit};
+use crate::{cluster, origin, read, tenants};
 
 pub(crate) fn apply(
     transaction: &mut CommandTransaction<'_>,
@@ -81,7 +80,7 @@ fn store(
     }
     if let Some(sealed) = &options.sealed_secret {
         check_length("sealed secret", sealed.len(), SEALED_BYTES_MAX)?;
-        key_rotation::check_sealed(transaction, sealed)?;
+        cluster::apply::check_sealed(transaction, sealed)?;
         webhook.sealed_secret = sealed.to_vec();
     }
     webhook.batch_size = options.batch_size.unwrap_or(webhook.batch_size);
@@ -111,7 +110,7 @@ fn set_authorization(
         return Ok(", no Authorization header");
     }
     check_length("sealed header", sealed.len(), SEALED_BYTES_MAX)?;
-    key_rotation::check_sealed(transaction, sealed)?;
+    cluster::apply::check_sealed(transaction, sealed)?;
     webhook.sealed_authorization = Some(sealed.clone());
     Ok(", new Authorization header")
 }
@@ -127,7 +126,7 @@ pub(crate) fn reseal(
     new: &[u8],
 ) -> Result<(), ReadError> {
     let key = keys::webhook(&value.tenant, value.name.as_str());
-    let Some(row) = query::row::<Webhook>(transaction, &key)? else { return Ok(()) };
+    let Some(row) = read::row::<Webhook>(transaction, &key)? else { return Ok(()) };
     if row.sealed_secret == value.sealed {
         transaction.put(key, &Webhook { sealed_secret: new.to_vec(), ..row });
     } else if row.sealed_authorization.as_deref() == Some(&value.sealed) {

@@ -4,9 +4,10 @@ use revoq_credentials::TenantName;
 use revoq_credentials::names::WebhookName;
 use revoq_rows::{ReadError, Reader};
 
+use super::keys;
 use super::rows::Webhook;
-use crate::keys;
-use crate::query::{row, rows};
+use crate::keys::table;
+use crate::read::{row, rows};
 
 /// One webhook.
 pub fn webhook(
@@ -19,5 +20,5 @@ pub fn webhook(
 
 /// The webhooks of one tenant or of all, by tenant and name.
 pub fn webhooks(reader: &dyn Reader, tenant: Option<&TenantName>) -> Result<Vec<Webhook>, ReadError> {
-    rows(reader, tenant.map_or_else(|| keys::table(keys::WEBHOOKS), keys::webhooks), usize::MAX)
+    rows(reader, tenant.map_or_else(|| table(keys::WEBHOOKS), keys::webhooks), usize::MAX)
 }

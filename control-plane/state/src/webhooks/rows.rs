@@ -5,6 +5,8 @@ use minicbor::{Decode, Encode};
 use revoq_credentials::names::WebhookName;
 use revoq_credentials::{Millis, Revision, TenantName};
 
+use crate::origin;
+
 /// Sends the messages that match a topic filter to an HTTP endpoint.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub struct Webhook {
@@ -40,6 +42,6 @@ pub struct Webhook {
 impl Webhook {
     /// The scheme, host and port of the URL. Its path and query may contain a token.
     pub fn origin(&self) -> &str {
-        crate::origin::of(&self.url)
+        origin::of(&self.url)
     }
 }

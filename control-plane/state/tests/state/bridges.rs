@@ -133,7 +133,7 @@ fn an_update_during_a_key_rotation_brings_back_no_old_ciphertext() {
     let ticket_keys = SealedTicketKeys(key.label(vec![1]));
     rotate(&mut plane, KeyRotationStep::Activate { ticket_keys, cluster_authority: vec![9] });
     update(&mut plane, old.clone(), None).expect("the stored secrets may stay");
-    let values = query::values_to_reseal(&plane.store).expect("reads");
+    let values = plan::values_to_reseal(&plane.store).expect("reads");
     let resealed = values.into_iter().map(|value| (value.clone(), key.label(value.sealed).into()));
     rotate(&mut plane, KeyRotationStep::Reseal(resealed.collect()));
     let BridgeConfig { sealed_password, sealed_key, .. } = stored(&plane).config;

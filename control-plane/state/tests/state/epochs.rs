@@ -2,8 +2,9 @@
 
 use revoq_credentials::records::node_fence;
 use revoq_credentials::*;
-use revoq_state::cluster::epoch::{self, ChangesSinceRecovery, RecoveryStep};
 use revoq_state::compat::replay;
+use revoq_state::recovery::reports::ChangesSinceRecovery;
+use revoq_state::recovery::{RecoveryStep, epoch, reports};
 use revoq_state::*;
 
 use crate::replay::{copy, restore};
@@ -30,13 +31,13 @@ pub(crate) fn confirm_time(plane: &mut TestControlPlane) {
 }
 
 pub(crate) fn report(survivor: &mut TestControlPlane, view: &View, later: &ChangesSinceRecovery) {
-    let tenants = epoch::kept_tenants(&survivor.store).expect("reads");
+    let tenants = reports::kept_tenants(&survivor.store).expect("reads");
     for denial in view.denials(&tenants) {
         for step in 0.. {
             let Some(operation) = later.repeat(&survivor.store, &denial).expect("reads") else {
                 break;
             };
-            assert!(step < epoch::STEPS_PER_DENIAL_MAX, "{denial:?}");
+            assert!(step < reports::STEPS_PER_DENIAL_MAX, "{denial:?}");
             survivor.run(operation).expect("repeats the denial");
         }
     }
@@ -235,7 +236,7 @@ fn the_denial_of_a_lost_external_authority_fails_visibly() {
     lost.run(Operation::CreateAuthority { authority }).expect("trusts");
     lost.transition(authority_selector("plant"), REVOKE).expect("revokes");
     force(&mut survivor);
-    let repeat = |denial| epoch::repeat_denial(&survivor.store, &denial).expect("reads");
+    let repeat = |denial| reports::repeat_denial(&survivor.store, &denial).expect("reads");
     let operation = lost.view.denials(&[]).find_map(repeat).expect("the denial is not in force");
     assert!(matches!(survivor.run(operation), Err(Refusal::NotFound { .. })));
 }
@@ -250,7 +251,7 @@ fn a_recovery_keeps_the_earlier_lease_settings() {
     });
     force(&mut plane);
     for plane in [restore(&plane), plane] {
-        let past = epoch::lease_settings(&plane.store).expect("reads");
+        let past = query::lease_settings(&plane.store).expect("reads");
         let values: Vec<_> = past.iter().map(|one| (one.revision.0, one.value.as_str())).collect();
         assert_eq!(values, [(0, "5s"), (0, "5m"), (raised, "1h"), (lowered, "2s")]);
     }
@@ -262,7 +263,7 @@ fn earlier_lease_settings_survive_the_migration_and_pruning() {
     plane.run_unchecked(Operation::Repair {}).expect("migrates to format 3");
     let set = |value: &str| Operation::set_setting("stale_grace".to_owned(), Some(value.to_owned()), None);
     let values = |plane: &TestControlPlane| -> Vec<String> {
-        epoch::lease_settings(&plane.store).expect("reads").into_iter().map(|past| past.value).collect()
+        query::lease_settings(&plane.store).expect("reads").into_iter().map(|past| past.value).collect()
     };
     plane.run(set("1h")).expect("sets");
     plane.run_unchecked(Operation::MigrateToFormat4 { has_unknown_brokers: false }).expect("migrates");
@@ -348,7 +349,7 @@ fn a_wrong_clock_at_a_restore_does_not_change_what_reports_cover() {
         assert!(epoch::may_have_lasted(&plane.store, now).expect("reads"));
         assert!(!epoch::may_have_lasted(&plane.store, now.plus(2 * DAY)).expect("reads"));
         plane.run(Operation::CreateTenant { name: name("later") }).expect("creates");
-        assert_eq!(epoch::kept_tenants(&plane.store).expect("reads"), [TenantName::default()]);
+        assert_eq!(reports::kept_tenants(&plane.store).expect("reads"), [TenantName::default()]);
     }
 }
 

@@ -5,10 +5,10 @@ use std::sync::Arc;
 use rcgen::{BasicConstraints, CertificateParams, CrlDistributionPoint, DnType, DnValue, IsCa, KeyPair};
 use revoq_credentials::RevocationReason::{CertificateHold, KeyCompromise};
 use revoq_credentials::*;
-use revoq_state::cluster::epoch;
 use revoq_state::compat::replay;
+use revoq_state::crl_import::{CrlImport, CrlImportReport, due_rematches};
+use revoq_state::recovery::reports;
 use revoq_state::revocation::crl::*;
-use revoq_state::revocation::crl_import::{CrlImport, CrlImportReport, due_rematches};
 use revoq_state::*;
 
 use crate::support::{REVOKE, START, TestControlPlane, authority, authority_selector, certificate, name};
@@ -490,7 +490,7 @@ fn a_forced_recovery_keeps_the_intermediates_that_a_broker_node_knows() {
     lost.import("line", &line, &[]);
     lost.import("root", &root, &[(1, KeyCompromise)]);
     for denial in lost.0.view.denials(&[]) {
-        let operation = epoch::repeat_denial(&survivor.0.store, &denial).expect("reads");
+        let operation = reports::repeat_denial(&survivor.0.store, &denial).expect("reads");
         survivor.run(operation.expect("the survivor lacks it"));
     }
     assert!(!survivor.allows(&session));
@@ -515,7 +515,7 @@ fn a_forced_recovery_keeps_the_only_link_to_a_revoked_root() {
         let store = &survivor.0.store;
         let operations: Vec<_> = if is_reported {
             let denials = lost.0.view.denials(&[]);
-            denials.filter_map(|denial| epoch::repeat_denial(store, &denial).expect("reads")).collect()
+            denials.filter_map(|denial| reports::repeat_denial(store, &denial).expect("reads")).collect()
         } else {
             let entries = query::audit(&lost.0.store, kept, 100).expect("reads");
             let actions = entries.iter().map(|entry| replay::action_for(entry).expect("is intact"));

@@ -74,12 +74,12 @@ fn resealing_covers_every_table_and_restores_no_deleted_key() {
         plane.run(operation).expect("still the current key");
     }
     activate(&mut plane, key).expect("pending");
-    let values = query::values_to_reseal(&plane.store).expect("reads");
+    let values = plan::values_to_reseal(&plane.store).expect("reads");
     assert_eq!(values.len(), 3);
     plane.transition(authority_selector("ca"), Transition::Delete).expect("deletes");
     let resealed = |value: SealedValue| (value, key.label(vec![5]).into());
     step(&mut plane, KeyRotationStep::Reseal(values.into_iter().map(resealed).collect())).expect("reseals");
-    assert_eq!(query::values_to_reseal(&plane.store).expect("reads"), []);
+    assert_eq!(plan::values_to_reseal(&plane.store).expect("reads"), []);
     let deleted = query::authority(&plane.store, &TenantName::default(), &name("ca")).expect("reads");
     assert_eq!(deleted.and_then(|authority| authority.sealed_key), None);
 }

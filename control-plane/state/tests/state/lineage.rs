@@ -2,8 +2,9 @@
 
 use revoq_credentials::lineage::{BACKDATED_MS, issued_serial};
 use revoq_credentials::*;
-use revoq_state::certificates::{PENDING_BY_TIME_MAX, renewal};
+use revoq_state::certificates::renewal;
 use revoq_state::query::lineages;
+use revoq_state::recovery::PENDING_BY_TIME_MAX;
 use revoq_state::*;
 
 use crate::epochs::{confirm_time, force};
@@ -166,7 +167,7 @@ fn signed(
     new: NewCertificate,
     predecessor: Option<&NewCertificate>,
 ) -> NewCertificate {
-    let position = lineages::position(&plane.store).expect("reads");
+    let position = query::position(&plane.store).expect("reads");
     let serial =
         issued_serial(new.id.0.map(|byte| byte | 0x40), position, predecessor.map(|old| &old.fingerprint));
     NewCertificate { serial: Serial::from_bytes(&serial).expect("a serial"), ..new }
@@ -555,7 +556,7 @@ fn a_denial_by_time_replaces_only_those_that_it_includes() {
 
 fn pending_rows(plane: &TestControlPlane) -> usize {
     let rows = revoq_rows::Reader::scan(&plane.store, b"gj", b"gm", usize::MAX).expect("reads").len();
-    assert_eq!(lineages::pending_transition_count(&plane.store).expect("reads"), rows as u64);
+    assert_eq!(query::pending_transition_count(&plane.store).expect("reads"), rows as u64);
     rows
 }
 

@@ -2,8 +2,8 @@
 
 use revoq_credentials::limits::AUTHORITY_REQUESTS_PER_TENANT_MAX;
 use revoq_credentials::*;
+use revoq_state::admission::publication::*;
 use revoq_state::authorities::{AuthorityRequest, SubordinateOperation};
-use revoq_state::revocation::publication::*;
 use revoq_state::revocation::*;
 use revoq_state::*;
 

@@ -3,7 +3,6 @@
 use revoq_credentials::limits::{CERTIFICATES_PER_DEVICE_MAX, UNUSED_SUCCESSORS_MAX};
 use revoq_credentials::*;
 use revoq_state::certificates::renewal::{RenewalCommand, RenewalPolicy, RenewalProof};
-use revoq_state::query::renewals;
 use revoq_state::*;
 
 use crate::replay::{copy, replay, restore};
@@ -47,7 +46,7 @@ pub(crate) fn renew(plane: &mut TestControlPlane, old: &NewCertificate) -> Resul
 }
 
 pub(crate) fn connect(plane: &mut TestControlPlane, used: &NewCertificate) {
-    for operation in renewals::supersessions(&plane.store, &used.fingerprint).expect("reads") {
+    for operation in plan::supersessions(&plane.store, &used.fingerprint).expect("reads") {
         plane.run_unchecked(operation).expect("supersedes");
     }
 }
@@ -88,8 +87,7 @@ fn a_denial_stops_later_renewals_and_reaches_earlier_ones() {
             let (mut plane, _) = start();
             let second = renew(&mut plane, &first).expect("renews");
             let third = renew(&mut plane, &second).expect("renews");
-            let delayed =
-                renewals::supersessions(&plane.store, &second.fingerprint).expect("reads").remove(0);
+            let delayed = plan::supersessions(&plane.store, &second.fingerprint).expect("reads").remove(0);
             assert_eq!(plane.transition(selector.clone(), transition).expect("denies").changed, 3);
             plane.run_unchecked(delayed).expect("is never refused");
             for one in [&first, &second, &third] {

@@ -203,7 +203,7 @@ fn marks_that_are_written_ahead_give_the_same_restored_rows() {
     plane.add("d1", 1, Some("ca"));
     plane.add("d2", 2, Some("ca"));
     let direct = restore(&plane);
-    let mut marker = apply::GapMarker::new(&plane.store, Revision(REVISION), plane.time).expect("reads");
+    let mut marker = recovery::GapMarker::new(&plane.store, Revision(REVISION), plane.time).expect("reads");
     while let Some(writes) = marker.next_writes(&plane.store).expect("reads") {
         plane.store.commit(&writes);
     }

@@ -2,9 +2,8 @@
 
 use revoq_credentials::*;
 use revoq_rows::MemoryStore;
-use revoq_state::cluster::ClusterRowCounts;
 use revoq_state::query::SnapshotCursor;
-use revoq_state::*;
+use revoq_state::{ClusterRowCounts, *};
 
 pub(crate) const DAY: u64 = 86_400_000;
 /// When the cluster is initialized.

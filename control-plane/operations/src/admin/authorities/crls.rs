@@ -14,8 +14,8 @@ use revoq_replica::blocking::run_blocking;
 use revoq_replica::crl_sources::{CrlJob, CrlOutcome, default_config, problems};
 use revoq_replica::outbound::parse_url;
 use revoq_state::compat::format_4;
+use revoq_state::crl_import::CrlImportReport;
 use revoq_state::revocation::crl::{CrlHeader, CrlSource, CrlSourceConfig, CrlStep};
-use revoq_state::revocation::crl_import::CrlImportReport;
 use revoq_state::{Operation, plan, query};
 
 use crate::access::AuthorizationProof;

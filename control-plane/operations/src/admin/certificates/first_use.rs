@@ -8,9 +8,9 @@ use revoq_proto::convert::parse;
 use revoq_proto::v1;
 use revoq_replica::Error;
 use revoq_rows::Reader;
-use revoq_state::cluster::epoch;
 use revoq_state::compat::format_4;
 use revoq_state::plan::{FirstUseMatch, FirstUsePlanner};
+use revoq_state::recovery::epoch;
 use revoq_state::{NewCertificate, Operation, query};
 
 use crate::admin::{AdminOperations, changed};

@@ -4,7 +4,8 @@ use revoq_api::{AdminAction, AuthenticatedCaller};
 use revoq_credentials::Revision;
 use revoq_proto::v1;
 use revoq_replica::Error;
-use revoq_state::cluster::epoch::{self, Epoch};
+use revoq_state::recovery::epoch;
+use revoq_state::recovery::epoch::Epoch;
 
 use crate::admin::AdminOperations;
 

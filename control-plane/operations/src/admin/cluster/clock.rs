@@ -4,7 +4,7 @@ use revoq_api::{AdminAction, AuthenticatedCaller};
 use revoq_proto::v1;
 use revoq_replica::Error;
 use revoq_rows::Reader;
-use revoq_state::cluster::epoch::{self, RecoveryStep};
+use revoq_state::recovery::{RecoveryStep, epoch};
 
 use crate::access::AuthorizationProof;
 use crate::admin::AdminOperations;

@@ -9,8 +9,7 @@ use revoq_credentials::{AuthorityView, FirstUse, Revision, State};
 use revoq_proto::v1;
 use revoq_replica::Error;
 use revoq_rows::Reader;
-use revoq_state::cluster::epoch::{self, RecoveryStep};
-use revoq_state::cluster::restore_options;
+use revoq_state::recovery::{RecoveryStep, epoch, restore_options};
 use revoq_state::{Operation, ReplayProgress, RestoreState, query};
 
 use super::opening::opening_warnings;

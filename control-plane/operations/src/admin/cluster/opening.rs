@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use revoq_replica::Error;
 use revoq_replica::state::DRILL;
 use revoq_rows::Reader;
-use revoq_state::cluster::{epoch, restore_options};
+use revoq_state::recovery::{epoch, restore_options};
 use revoq_state::{origin, query};
 
 const USES: &str = "the open cluster uses";

@@ -9,7 +9,8 @@ use revoq_credentials::records::node_fence::UNKNOWN_BROKERS_ADVICE;
 use revoq_proto::v1;
 use revoq_replica::Error;
 use revoq_replica::cluster::survey::{ClusterSurvey, RaftGroupSurvey, RaftProgressReport, SurveyedReplica};
-use revoq_state::cluster::epoch::{self, Epoch};
+use revoq_state::recovery::epoch;
+use revoq_state::recovery::epoch::Epoch;
 use revoq_state::{Operation, query};
 use tokio::time::timeout;
 

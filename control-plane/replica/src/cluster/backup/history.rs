@@ -3,7 +3,7 @@
 use revoq_archive::{ClusterId, History};
 use revoq_pki::Keyring;
 use revoq_rows::{ReadError, Reader};
-use revoq_state::cluster::epoch;
+use revoq_state::recovery::epoch;
 
 /// Derives the id from the hash keys, which outlast restores and every rotation of keys and authorities.
 pub fn cluster_id(keyring: &Keyring) -> ClusterId {

@@ -12,8 +12,8 @@ use revoq_consensus::{Seed, StateReader, Store};
 use revoq_credentials::{Fingerprint, Millis, features};
 use revoq_pki::Keyring;
 use revoq_rows::Write;
-use revoq_state::cluster::RestoredArchive;
 use revoq_state::query;
+use revoq_state::recovery::RestoredArchive;
 use tracing::{info, warn};
 
 use super::base::BackupReader;

@@ -10,8 +10,7 @@ use revoq_pki::signer::{ClusterAuthority, ClusterRole, SealedKeySigner};
 use revoq_pki::{Keyring, fresh_ticket_keys};
 use revoq_proto::backup::Summary;
 use revoq_rows::{ReadError, Reader, Rows, Write, WriteBuffer};
-use revoq_state::apply::GapMarker;
-use revoq_state::cluster::{RestoredArchive, epoch, restore_options};
+use revoq_state::recovery::{GapMarker, RestoredArchive, epoch, restore_options};
 use revoq_state::{Command, Operation, apply, query};
 use tracing::info;
 

@@ -6,7 +6,7 @@ use revoq_pki::signer::ClusterAuthority;
 use revoq_pki::{KeyEncryptionKey, Seal as _, SealingKey, fresh_ticket_keys};
 use revoq_proto::v1;
 use revoq_state::cluster::key_rotation::{KeyRotationStep, SealedTable, SealedValue, SealingKeyId};
-use revoq_state::{Operation, query};
+use revoq_state::{Operation, plan, query};
 
 use crate::blocking::run_blocking;
 use crate::cluster::{ACTOR, Cluster};
@@ -70,7 +70,7 @@ impl Cluster {
                 return Ok(());
             }
             // A sealed key can move between rows, so only a pass that finds nothing is conclusive.
-            let values = run_blocking(move || Ok(query::values_to_reseal(&reader)?)).await?;
+            let values = run_blocking(move || Ok(plan::values_to_reseal(&reader)?)).await?;
             if values.is_empty() {
                 return self
                     .propose_rotation_step(ACTOR, KeyRotationStep::Finish(keys.current))

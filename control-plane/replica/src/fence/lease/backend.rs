@@ -4,8 +4,8 @@ use std::time::Duration;
 use revoq_consensus::Group;
 use revoq_credentials::{Event, Settings};
 use revoq_lease::{BrokerNodeRow, LeadershipProof};
-use revoq_state::cluster::epoch::{self, PastSetting};
 use revoq_state::query;
+use revoq_state::query::PastSetting;
 
 use crate::error::Error;
 use crate::state::why_closed;
@@ -56,7 +56,7 @@ impl LeaseBackend for Group {
 
     fn lease_history(&self) -> Result<Option<(u64, Vec<PastSetting>)>, Error> {
         let reader = self.reader()?;
-        Ok(Some((reader.applied(), epoch::lease_settings(&reader)?)))
+        Ok(Some((reader.applied(), query::lease_settings(&reader)?)))
     }
 
     /// A cluster that was restored from a backup, or is not migrated yet, may not know of every denial.

@@ -15,7 +15,7 @@ use revoq_proto::v1;
 use revoq_proto::v1::leader_message::Grant;
 use revoq_proto::v1::peer_message;
 use revoq_proto::v1::peer_message::Message;
-use revoq_state::cluster::epoch::PastSetting;
+use revoq_state::query::PastSetting;
 use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, sleep, sleep_until};
 use tokio_util::sync::CancellationToken;

@@ -9,8 +9,8 @@ use revoq_credentials::{Feature, SessionStorageMode};
 use revoq_message_log::events::{AuditCursor, EventBatch};
 use revoq_message_log::{Position, query};
 use revoq_rows::Reader;
-use revoq_state::cluster::epoch;
 use revoq_state::query as credentials;
+use revoq_state::recovery::epoch;
 use tokio::sync::mpsc;
 use tokio::time::sleep;
 

@@ -1,9 +1,8 @@
 //! Certificate queries.
 
-pub mod expiry;
-pub mod lineages;
-pub mod renewals;
-pub mod search;
+pub(crate) mod expiry;
+pub(crate) mod lineages;
+pub(crate) mod renewals;
 
 use std::ops::RangeInclusive;
 
@@ -15,11 +14,14 @@ use revoq_credentials::{
 };
 use revoq_rows::{ReadError, Reader, decode_row};
 
+use super::keys;
 use super::rows::Registration;
-use crate::compat::format_3;
-use crate::keys;
-use crate::limits::{CERTIFICATES_PER_DEVICE_MAX, PAGE_SIZE_MAX};
-use crate::query::{self, Page, SELECTOR_MATCH_MAX, page, restored, row};
+use crate::format::format_3;
+use crate::keys::name_hashes;
+use crate::limits::{CERTIFICATES_PER_DEVICE_MAX, PAGE_SIZE_MAX, count};
+use crate::read::{Page, page, row};
+use crate::recovery::query::restored;
+use crate::{authorities, format, tenants};
 
 /// Filters a list of certificates. Deleted certificates are never listed.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -148,10 +150,12 @@ pub fn certificates_of_issuer(
 ) -> Result<Page<Certificate>, ReadError> {
     let [by_id, exact] = match by {
         IssuerSearchKind::Itself => [keys::registered_by(issuer), keys::issuer(issuer)],
-        IssuerSearchKind::Companion => keys::name_hashes(issuer).map(|name| keys::companion_issuer(&name)),
+        IssuerSearchKind::Companion => {
+            name_hashes(issuer).map(|name| authorities::keys::companion_issuer(&name))
+        }
     };
     // A search that began before the migration was complete continues in its index.
-    let uses_ids = token.map_or(query::has_format_4(reader)?, |token| token.0.starts_with(&by_id));
+    let uses_ids = token.map_or(format::has_format_4(reader)?, |token| token.0.starts_with(&by_id));
     let prefix = if uses_ids { by_id } else { exact };
     page::list(reader, prefix, size, token, |key, _| row_by_id(reader, &id_from_index_key(key)?).map(Some))
 }
@@ -181,9 +185,12 @@ pub fn certificate_statuses(
     certificate: &Certificate,
 ) -> Result<CertificateStatuses, ReadError> {
     let Certificate { tenant, device, authority, status, .. } = certificate;
-    let device: Option<Device> = row(reader, &keys::device(tenant, device))?;
-    let authority = authority.as_ref().map(|name| row(reader, &keys::authority(tenant, name))).transpose()?;
-    let tenant: Option<Tenant> = row(reader, &keys::tenant(tenant))?;
+    let device: Option<Device> = row(reader, &tenants::keys::device(tenant, device))?;
+    let authority = authority
+        .as_ref()
+        .map(|name| row(reader, &authorities::keys::authority(tenant, name)))
+        .transpose()?;
+    let tenant: Option<Tenant> = row(reader, &tenants::keys::tenant(tenant))?;
     Ok(CertificateStatuses {
         certificate: *status,
         device: device.map(|device| device.status),
@@ -300,3 +307,8 @@ pub fn registration(
 ) -> Result<Option<Registration>, ReadError> {
     row(reader, &keys::registration(certificate))
 }
+
+/// The maximum number of credentials that one command can select. Each credential adds about 60 bytes to the
+/// command's event, which must fit into one 4 MiB message on the watch stream. Tenants and authorities are
+/// not expanded into credentials, so the limit does not apply to them.
+pub const SELECTOR_MATCH_MAX: usize = count!(50_000, model: 3);

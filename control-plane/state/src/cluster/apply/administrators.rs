@@ -2,13 +2,13 @@
 
 use revoq_credentials::{Administrator, AdministratorName, Refusal, Role, TenantName};
 
-use crate::apply::transaction::CommandTransaction;
-use crate::apply::{OperationResult, check_limit};
 use crate::cluster::rows::audit_credential_label;
+use crate::cluster::{keys, query};
 use crate::error::Error;
 use crate::limits::ADMINISTRATORS_MAX;
-use crate::query::{self, expect_found};
-use crate::{keys, tenants};
+use crate::read::expect_found;
+use crate::transaction::{CommandTransaction, OperationResult, check_limit};
+use crate::{counts, read, tenants};
 
 /// Adds an administrator whose name must be unique in the cluster.
 pub(crate) fn add(
@@ -46,7 +46,7 @@ fn insert(
     if let Some(tenant) = tenant {
         tenants::apply::expect_usable(transaction, tenant)?;
     }
-    let existing = query::counts(transaction)?.administrators;
+    let existing = counts::counts(transaction)?.administrators;
     let remedy = "remove administrators that are not needed";
     check_limit("administrators_max", existing, ADMINISTRATORS_MAX, remedy)?;
     let key = match transaction.exists(&keys::administrator(name))? {
@@ -68,7 +68,7 @@ pub(crate) fn remove(
     transaction: &mut CommandTransaction<'_>,
     name: &AdministratorName,
 ) -> Result<OperationResult, Error> {
-    let found = query::row(transaction, &keys::administrator(name))?;
+    let found = read::row(transaction, &keys::administrator(name))?;
     delete(transaction, &expect_found(found, "administrator", name.as_str())?)
 }
 

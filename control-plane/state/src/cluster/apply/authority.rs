@@ -3,14 +3,14 @@
 use revoq_credentials::{Fingerprint, NodeId, NodeKind, Refusal};
 use revoq_rows::ReadError;
 
-use crate::apply::transaction::CommandTransaction;
-use crate::apply::{OperationResult, check_length};
 use crate::cluster::authority::{AuthorityRenewals, AuthorityStep, NodeRenewals, RenewedAuthority, SUBJECT};
-use crate::cluster::key_rotation::{self, SealingKeys};
+use crate::cluster::key_rotation::SealingKeys;
+use crate::cluster::{key_rotation, keys, query};
 use crate::error::Error;
-use crate::keys;
 use crate::limits::SEALED_BYTES_MAX;
-use crate::query::{self, expect_found};
+use crate::read;
+use crate::read::expect_found;
+use crate::transaction::{CommandTransaction, OperationResult, check_length};
 
 pub(crate) fn step(
     transaction: &mut CommandTransaction<'_>,
@@ -32,7 +32,7 @@ pub(crate) fn step(
         }
         AuthorityStep::Confirm { node, generation } if overlap == Some(*generation) => {
             expect_found(query::node(transaction, *node)?, "node", &node.to_string())?;
-            let own: NodeRenewals = query::row(transaction, &keys::node_renewals(*node))?.unwrap_or_default();
+            let own: NodeRenewals = read::row(transaction, &keys::node_renewals(*node))?.unwrap_or_default();
             transaction.put(keys::node_renewals(*node), &NodeRenewals { confirmed: *generation, ..own });
             return Ok(OperationResult::default());
         }
@@ -107,7 +107,7 @@ fn renew_broker(
     let holder = query::node_by_fingerprint(transaction, &current)?;
     let holder = holder.filter(|node| node.id == id && node.kind == NodeKind::Broker);
     expect_found(holder, "broker node with fingerprint", &current.to_string())?;
-    let mut own: NodeRenewals = query::row(transaction, &keys::node_renewals(id))?.unwrap_or_default();
+    let mut own: NodeRenewals = read::row(transaction, &keys::node_renewals(id))?.unwrap_or_default();
     for unused in own.certificates.extract_if(.., |one| *one != current) {
         transaction.delete(keys::node_fingerprint(&unused));
     }
@@ -118,8 +118,8 @@ fn renew_broker(
 }
 
 /// Deletes the rows of a node that is being removed.
-pub(super) fn forget_node(transaction: &mut CommandTransaction<'_>, id: NodeId) -> Result<(), ReadError> {
-    if let Some(own) = query::row::<NodeRenewals>(transaction, &keys::node_renewals(id))? {
+pub(crate) fn forget_node(transaction: &mut CommandTransaction<'_>, id: NodeId) -> Result<(), ReadError> {
+    if let Some(own) = read::row::<NodeRenewals>(transaction, &keys::node_renewals(id))? {
         for certificate in &own.certificates {
             transaction.delete(keys::node_fingerprint(certificate));
         }

@@ -5,11 +5,10 @@ use std::time::Duration;
 use revoq_credentials::settings::format_duration;
 use revoq_credentials::{Change, Drained, Node, NodeKind, NodeName, Rebalance, Refusal};
 
-use crate::apply::transaction::CommandTransaction;
-use crate::apply::{OperationResult, check_limit};
+use crate::cluster::{keys, query};
 use crate::error::Error;
 use crate::limits::{DRAIN_DURATION_MS_MAX, DRAINED_MAX};
-use crate::{keys, query};
+use crate::transaction::{CommandTransaction, OperationResult, check_limit};
 
 /// Starts a drain, or stops it if there is no duration.
 pub(crate) fn set(

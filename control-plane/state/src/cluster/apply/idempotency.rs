@@ -3,12 +3,12 @@
 use revoq_credentials::{Millis, Outcome};
 use revoq_rows::{ReadError, Reader};
 
-use crate::apply::check_limit;
-use crate::apply::transaction::CommandTransaction;
 use crate::cluster::idempotency::{IdempotentRequest, StoredOutcome};
+use crate::cluster::{keys, query};
 use crate::error::Error;
 use crate::limits::{PRUNE_MAX, REQUEST_KEPT_MS, REQUESTS_KEPT_MAX};
-use crate::{keys, query};
+use crate::read;
+use crate::transaction::{CommandTransaction, check_limit};
 
 /// Prunes some expired outcomes, and refuses the request if the limit is still reached.
 pub(crate) fn make_room(transaction: &mut CommandTransaction<'_>) -> Result<(), Error> {
@@ -40,7 +40,7 @@ pub(crate) fn store_outcome(
 }
 
 fn remove_outcome(transaction: &mut CommandTransaction<'_>, key: &[u8; 32]) -> Result<(), ReadError> {
-    let Some(StoredOutcome { until, .. }) = query::row(transaction, &keys::request(key))? else {
+    let Some(StoredOutcome { until, .. }) = read::row(transaction, &keys::request(key))? else {
         return Ok(());
     };
     transaction.delete(keys::request(key));

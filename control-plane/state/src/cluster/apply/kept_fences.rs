@@ -2,12 +2,11 @@
 
 use revoq_credentials::Revision;
 
-use crate::apply::OperationResult;
-use crate::apply::transaction::CommandTransaction;
 use crate::cluster::kept_fence::KeptFence;
+use crate::cluster::{keys, query};
 use crate::error::Error;
 use crate::limits::{KEPT_FENCE_NODES_MAX, PRUNE_MAX};
-use crate::{keys, query};
+use crate::transaction::{CommandTransaction, OperationResult};
 
 /// Stores fence results up to revision `until`. If two leaders report the same fence, the first report wins.
 pub(crate) fn store(

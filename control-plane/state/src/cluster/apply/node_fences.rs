@@ -4,12 +4,11 @@ use revoq_credentials::{Change, Feature, NodeFence, NodeFenceStep, NodeFencing, 
 use revoq_rows::ReadError;
 
 use super::nodes;
-use crate::apply::transaction::CommandTransaction;
-use crate::apply::{OperationResult, check_length};
+use crate::cluster::{keys, query};
 use crate::error::Error;
-use crate::keys;
 use crate::limits::ACTOR_BYTES_MAX;
-use crate::query::{self, expect_found};
+use crate::read::expect_found;
+use crate::transaction::{CommandTransaction, OperationResult, check_length};
 
 pub(crate) fn step(
     transaction: &mut CommandTransaction<'_>,

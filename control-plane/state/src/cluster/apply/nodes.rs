@@ -6,14 +6,14 @@ use revoq_credentials::{
 use revoq_rows::ReadError;
 
 use super::{administrators, authority, settings};
-use crate::apply::transaction::CommandTransaction;
-use crate::apply::{OperationResult, check_length, check_limit};
 use crate::cluster::command::NewNode;
 use crate::cluster::rows::{Cluster, JoinToken, Seat};
+use crate::cluster::{keys, query};
 use crate::error::Error;
 use crate::limits::{ADDRESS_BYTES_MAX, JOIN_TOKENS_MAX, NODES_MAX, REPLICAS_MAX, SEALED_BYTES_MAX};
-use crate::query::{self, expect_found};
-use crate::{keys, tenants};
+use crate::read::expect_found;
+use crate::transaction::{CommandTransaction, OperationResult, check_length, check_limit};
+use crate::{counts, tenants};
 
 const CLUSTER_NAME_BYTES_MAX: usize = 64;
 
@@ -44,7 +44,7 @@ pub(crate) fn initialize(
     Ok(OperationResult { node: Some(node.id), ..OperationResult::one() })
 }
 
-pub(super) fn add_node(transaction: &mut CommandTransaction<'_>, node: &Node) -> Result<(), ReadError> {
+pub(crate) fn add_node(transaction: &mut CommandTransaction<'_>, node: &Node) -> Result<(), ReadError> {
     transaction.put(keys::node(node.id), node);
     transaction.put(keys::node_fingerprint(&node.fingerprint), &node.id);
     transaction.count(|counts| {
@@ -73,7 +73,7 @@ pub(crate) fn create_token(
     if transaction.exists(&keys::join_token(&token.hash))? {
         return Err(Refusal::exists("join token", "", "draw another secret").into());
     }
-    let existing = query::counts(transaction)?.join_tokens;
+    let existing = counts::counts(transaction)?.join_tokens;
     check_limit("join_tokens_max", existing, JOIN_TOKENS_MAX, "wait until some have expired")?;
     transaction.put(keys::join_token(&token.hash), token);
     transaction.count(|counts| counts.join_tokens += 1)?;
@@ -93,7 +93,7 @@ fn remove_expired_tokens(transaction: &mut CommandTransaction<'_>) -> Result<(),
     Ok(())
 }
 
-pub(super) fn remove_token(
+pub(crate) fn remove_token(
     transaction: &mut CommandTransaction<'_>,
     token: &JoinToken,
 ) -> Result<(), ReadError> {
@@ -111,7 +111,7 @@ pub(crate) fn join(
     check_token(transaction, &token, new)?;
     check_node(transaction, new)?;
     consume_token(transaction, token)?;
-    let id = NodeId(query::counts(transaction)?.last_node.0 + 1);
+    let id = NodeId(counts::counts(transaction)?.last_node.0 + 1);
     let node = Node {
         id,
         name: new.name.clone(),
@@ -168,7 +168,7 @@ fn check_node(transaction: &CommandTransaction<'_>, new: &NewNode) -> Result<(),
             return Err(Refusal::exists("replica", &new.name, "remove it first, or give another name").into());
         }
     }
-    let existing = query::counts(transaction)?.nodes;
+    let existing = counts::counts(transaction)?.nodes;
     Ok(check_limit("nodes_max", existing, NODES_MAX, "remove nodes that are gone")?)
 }
 

@@ -1,20 +1,22 @@
 //! Settings and ticket keys.
 
-use revoq_credentials::settings::quota::{self, QuotaSettings};
-use revoq_credentials::settings::{MESSAGE_ACCESS, SettingError, Switch, control, definitions, events};
+use revoq_credentials::settings::quota::QuotaSettings;
+use revoq_credentials::settings::{
+    MESSAGE_ACCESS, SettingError, Switch, control, definitions, events, quota,
+};
 use revoq_credentials::{
     Change, Feature, Fingerprint, MessageAccess, Refusal, SealedTicketKeys, SessionStorageMode, TenantName,
 };
 
-use super::{key_rotation, node_fences};
-use crate::apply::transaction::CommandTransaction;
-use crate::apply::{OperationResult, check_length};
+use super::node_fences;
 use crate::cluster::command::{ControlSettingChange, EventSettingChange, SwitchChange};
-use crate::cluster::epoch::ReplacedSetting;
+use crate::cluster::query::lease_settings::ReplacedSetting;
 use crate::cluster::rows::EventSettingRow;
+use crate::cluster::{apply, keys, query};
 use crate::error::Error;
 use crate::limits::{SEALED_BYTES_MAX, SETTING_BYTES_MAX};
-use crate::{keys, query};
+use crate::transaction::{CommandTransaction, OperationResult, check_length};
+use crate::{audit, read, tenants};
 
 pub(crate) fn set(
     transaction: &mut CommandTransaction<'_>,
@@ -97,7 +99,7 @@ pub(crate) fn set_quota(
     };
     let mut inherited = QuotaSettings::default();
     if let Some(tenant) = tenant {
-        query::expect_found(query::tenant(transaction, tenant)?, "tenant", tenant.as_str())?;
+        read::expect_found(tenants::query::tenant(transaction, tenant)?, "tenant", tenant.as_str())?;
         inherited = query::quota_settings(transaction, None)?;
     }
     let old = query::quota_settings(transaction, tenant)?;
@@ -122,7 +124,7 @@ pub(crate) fn set_control(
     transaction: &mut CommandTransaction<'_>,
     change: &ControlSettingChange,
 ) -> Result<OperationResult, Error> {
-    let definition = query::expect_found(control::definition(&change.key), "setting", change.key.as_str())?;
+    let definition = read::expect_found(control::definition(&change.key), "setting", change.key.as_str())?;
     let before = query::control_setting(transaction, definition)?;
     let after = change.value.as_deref().unwrap_or(definition.default).to_owned();
     check_length("setting", after.len(), control::VALUE_BYTES_MAX)?;
@@ -143,7 +145,7 @@ pub(crate) fn set_events(
     let (tenant, subject) = (change.tenant.as_ref(), change.subject());
     check_length("setting", change.value.as_ref().map_or(0, String::len), SETTING_BYTES_MAX)?;
     if let Some(tenant) = tenant {
-        query::expect_found(query::tenant(transaction, tenant)?, "tenant", tenant.as_str())?;
+        read::expect_found(tenants::query::tenant(transaction, tenant)?, "tenant", tenant.as_str())?;
     }
     let enabled = query::events_since(transaction, tenant)?;
     let before = events::show(enabled.is_some());
@@ -160,7 +162,7 @@ pub(crate) fn set_events(
             return Err(Refusal::precondition(subject, "needs the message log", remedy).into());
         }
         Some(events::ON) => {
-            let this_entry = query::audit_head(transaction)?.map_or(0, |head| head.number) + 1;
+            let this_entry = audit::query::audit_head(transaction)?.map_or(0, |head| head.number) + 1;
             transaction.put(key, &row(enabled.or(Some(this_entry))));
         }
         Some(other) => return Err(Refusal::invalid("setting events", other, "give on or off").into()),
@@ -178,7 +180,7 @@ pub(crate) fn set_switch(
     let (tenant, value, subject) = (change.tenant.as_ref(), change.value.as_deref(), change.subject());
     check_length("setting", value.map_or(0, str::len), SETTING_BYTES_MAX)?;
     if let Some(tenant) = tenant {
-        query::expect_found(query::tenant(transaction, tenant)?, "tenant", tenant.as_str())?;
+        read::expect_found(tenants::query::tenant(transaction, tenant)?, "tenant", tenant.as_str())?;
     }
     if let Some(other) = value.filter(|value| ![events::ON, events::OFF].contains(value)) {
         return Err(Refusal::invalid(&subject, other, "give on or off").into());
@@ -213,7 +215,7 @@ fn write_switch(
     key: String,
     value: Option<&str>,
 ) -> Result<bool, Error> {
-    let stored: Option<(String, String)> = query::row(transaction, &keys::switch(&key))?;
+    let stored: Option<(String, String)> = read::row(transaction, &keys::switch(&key))?;
     if stored.map(|(_, stored)| stored).as_deref() == value {
         return Ok(false);
     }
@@ -229,12 +231,12 @@ fn is_default_unset(key: &str) -> bool {
     definitions().iter().any(|definition| definition.key == key && definition.default == definition.unset)
 }
 
-pub(super) fn rotate_ticket_keys(
+pub(crate) fn rotate_ticket_keys(
     transaction: &mut CommandTransaction<'_>,
     keys: &SealedTicketKeys,
 ) -> Result<OperationResult, Error> {
     check_length("ticket keys", keys.0.len(), SEALED_BYTES_MAX)?;
-    key_rotation::check_sealed(transaction, &keys.0)?;
+    apply::check_sealed(transaction, &keys.0)?;
     transaction.put(keys::ticket_keys(), keys);
     transaction.changes.push(Change::TicketKeys(keys.clone()));
     transaction.audit("ticket keys".to_owned());

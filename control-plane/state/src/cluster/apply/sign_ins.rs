@@ -4,13 +4,12 @@ use revoq_credentials::records::USE_RESOLUTION_MS;
 use revoq_credentials::{ConsoleSignIn, Fingerprint, Millis, Refusal};
 use revoq_rows::ReadError;
 
-use crate::apply::transaction::CommandTransaction;
-use crate::apply::{OperationResult, check_limit};
 use crate::cluster::sign_in::SignInStep;
+use crate::cluster::{keys, query};
 use crate::error::Error;
-use crate::keys;
 use crate::limits::SIGN_INS_MAX;
-use crate::query::{self, expect_found};
+use crate::read::expect_found;
+use crate::transaction::{CommandTransaction, OperationResult, check_limit};
 
 pub(crate) fn step(
     transaction: &mut CommandTransaction<'_>,

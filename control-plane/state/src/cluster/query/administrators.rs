@@ -3,9 +3,10 @@
 use revoq_credentials::{Administrator, AdministratorName, ConsoleSignIn, Fingerprint, TenantName};
 use revoq_rows::{ReadError, Reader};
 
-use crate::keys;
+use crate::cluster::keys;
+use crate::keys::table;
 use crate::limits::{ADMINISTRATORS_MAX, SIGN_INS_MAX};
-use crate::query::{row, rows};
+use crate::read::{row, rows};
 
 /// The administrator of this name that is bound to `tenant`, or the cluster-wide one for `None`.
 pub fn administrator_within(
@@ -36,7 +37,7 @@ pub fn administrator_by_fingerprint(
 
 /// All administrators, by name.
 pub fn administrators(reader: &dyn Reader) -> Result<Vec<Administrator>, ReadError> {
-    rows(reader, keys::table(keys::ADMINISTRATORS), usize::try_from(ADMINISTRATORS_MAX).unwrap_or(usize::MAX))
+    rows(reader, table(keys::ADMINISTRATORS), usize::try_from(ADMINISTRATORS_MAX).unwrap_or(usize::MAX))
 }
 
 /// The sign-in with this link or cookie fingerprint.
@@ -46,5 +47,5 @@ pub fn sign_in(reader: &dyn Reader, fingerprint: &Fingerprint) -> Result<Option<
 
 /// All sign-ins, including ended ones that have not been pruned.
 pub fn sign_ins(reader: &dyn Reader) -> Result<Vec<ConsoleSignIn>, ReadError> {
-    rows(reader, keys::table(keys::SIGN_INS), usize::try_from(SIGN_INS_MAX).unwrap_or(usize::MAX))
+    rows(reader, table(keys::SIGN_INS), usize::try_from(SIGN_INS_MAX).unwrap_or(usize::MAX))
 }

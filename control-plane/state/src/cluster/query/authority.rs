@@ -4,8 +4,8 @@ use revoq_credentials::{Administrator, Millis, Node, NodeId};
 use revoq_rows::{ReadError, Reader};
 
 use crate::cluster::authority::{AuthorityRenewals, NodeRenewals};
-use crate::keys;
-use crate::query::{self, row};
+use crate::cluster::keys;
+use crate::read::row;
 
 /// The renewals of the cluster authority.
 pub fn authority_renewals(reader: &dyn Reader) -> Result<AuthorityRenewals, ReadError> {
@@ -31,12 +31,12 @@ pub fn previous_authority_users(
     now: Millis,
 ) -> Result<(Vec<Node>, Vec<Administrator>), ReadError> {
     let (renewals, mut nodes) = (authority_renewals(reader)?, Vec::new());
-    for node in query::nodes(reader)? {
+    for node in super::nodes(reader)? {
         if awaits_confirmation(reader, &renewals, node.id)? {
             nodes.push(node);
         }
     }
-    let mut administrators = query::administrators(reader)?;
+    let mut administrators = super::administrators(reader)?;
     administrators.retain(|one| one.not_after >= now && renewals.administrators.contains(&one.fingerprint));
     Ok((nodes, administrators))
 }

@@ -4,16 +4,18 @@ use revoq_credentials::{Feature, Revision};
 use revoq_rows::{ReadError, Reader, decode_row};
 
 use crate::cluster::kept_fence::{KeptFence, StoredFenceRange};
-use crate::keys;
+use crate::cluster::keys;
+use crate::format;
+use crate::keys::table;
 use crate::limits::{KEPT_FENCE_NODES_MAX, NODES_MAX};
-use crate::query::row;
+use crate::read::row;
 
 /// The range of stored fence results. It starts at the revision at which the cluster began to support them.
 pub fn kept_fences(reader: &dyn Reader) -> Result<StoredFenceRange, ReadError> {
     if let Some(kept) = row(reader, &keys::kept_fences())? {
         return Ok(kept);
     }
-    let since = super::in_use_since(reader, Feature::Access)?;
+    let since = format::in_use_since(reader, Feature::Access)?;
     Ok(StoredFenceRange { until: since.unwrap_or_default(), nodes: 0 })
 }
 
@@ -37,7 +39,7 @@ pub fn kept_fences_after(
     Revision(after): Revision,
     limit: usize,
 ) -> Result<Vec<KeptFence>, ReadError> {
-    let (_, to) = revoq_rows::prefix(keys::table(keys::KEPT_FENCES));
+    let (_, to) = revoq_rows::prefix(table(keys::KEPT_FENCES));
     let rows = reader.scan(&keys::kept_fence(Revision(after + 1)), &to, limit)?;
     rows.iter().map(|(key, bytes)| decode_row(key, bytes)).collect()
 }

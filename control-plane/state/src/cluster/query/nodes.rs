@@ -3,10 +3,11 @@
 use revoq_credentials::{Drained, Fingerprint, Node, NodeFence, NodeId};
 use revoq_rows::{ReadError, Reader};
 
+use crate::cluster::keys;
 use crate::cluster::rows::{JoinToken, Seat};
-use crate::keys;
+use crate::keys::table;
 use crate::limits::{DRAINED_MAX, JOIN_TOKENS_MAX};
-use crate::query::{row, rows};
+use crate::read::{row, rows};
 
 /// Looks up a node.
 pub fn node(reader: &dyn Reader, id: NodeId) -> Result<Option<Node>, ReadError> {
@@ -15,7 +16,7 @@ pub fn node(reader: &dyn Reader, id: NodeId) -> Result<Option<Node>, ReadError> 
 
 /// All nodes, ordered by id. A limit bounds their number.
 pub fn nodes(reader: &dyn Reader) -> Result<Vec<Node>, ReadError> {
-    rows(reader, keys::table(keys::NODES), usize::MAX)
+    rows(reader, table(keys::NODES), usize::MAX)
 }
 
 /// Looks up whether a broker node is fenced.
@@ -25,12 +26,12 @@ pub fn node_fence(reader: &dyn Reader, id: NodeId) -> Result<Option<NodeFence>, 
 
 /// The broker nodes that get no lease, ordered by id. Removed nodes are among them until they have stopped.
 pub fn node_fences(reader: &dyn Reader) -> Result<Vec<NodeFence>, ReadError> {
-    rows(reader, keys::table(keys::NODE_FENCES), usize::MAX)
+    rows(reader, table(keys::NODE_FENCES), usize::MAX)
 }
 
 /// The broker nodes that are drained, by name.
 pub fn drained(reader: &dyn Reader) -> Result<Vec<Drained>, ReadError> {
-    rows(reader, keys::table(keys::DRAINED), DRAINED_MAX)
+    rows(reader, table(keys::DRAINED), DRAINED_MAX)
 }
 
 /// The node with this certificate.
@@ -59,5 +60,5 @@ pub fn join_token(reader: &dyn Reader, hash: &[u8; 32]) -> Result<Option<JoinTok
 
 /// All join tokens, so that the caller can compare them in constant time.
 pub fn join_tokens(reader: &dyn Reader) -> Result<Vec<JoinToken>, ReadError> {
-    rows(reader, keys::table(keys::JOIN_TOKENS), usize::try_from(JOIN_TOKENS_MAX).unwrap_or(usize::MAX))
+    rows(reader, table(keys::JOIN_TOKENS), usize::try_from(JOIN_TOKENS_MAX).unwrap_or(usize::MAX))
 }

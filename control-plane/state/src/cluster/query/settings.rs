@@ -9,9 +9,11 @@ use revoq_credentials::settings::quota::QuotaSettings;
 use revoq_credentials::{Settings, TenantName, settings};
 use revoq_rows::{ReadError, Reader, decode_row, prefix};
 
+use crate::cluster::keys;
 use crate::cluster::rows::EventSettingRow;
-use crate::keys;
-use crate::query::{row, rows, tenant};
+use crate::keys::table;
+use crate::read::{row, rows};
+use crate::tenants::query::tenant;
 
 /// The effective value of a setting; `None` if the key is unknown.
 pub fn setting(reader: &dyn Reader, key: &str) -> Result<Option<String>, ReadError> {
@@ -50,7 +52,7 @@ pub fn events_since(reader: &dyn Reader, tenant: Option<&TenantName>) -> Result<
 
 /// Returns all values that are set.
 pub fn event_settings(reader: &dyn Reader) -> Result<EventSettings, ReadError> {
-    let all: Vec<EventSettingRow> = rows(reader, keys::table(keys::EVENT_SETTINGS), usize::MAX)?;
+    let all: Vec<EventSettingRow> = rows(reader, table(keys::EVENT_SETTINGS), usize::MAX)?;
     let name = |tenant: Option<TenantName>| tenant.map(|tenant| tenant.to_string()).unwrap_or_default();
     Ok(all.into_iter().map(|row| (name(row.tenant), row.since)).collect())
 }
@@ -75,7 +77,7 @@ pub fn quota_settings(reader: &dyn Reader, tenant: Option<&TenantName>) -> Resul
 
 /// Returns the quota settings of each existing tenant that overrides the cluster's settings.
 pub fn tenant_quota_settings(reader: &dyn Reader) -> Result<BTreeMap<String, QuotaSettings>, ReadError> {
-    let (from, to) = prefix(keys::table(keys::QUOTAS));
+    let (from, to) = prefix(table(keys::QUOTAS));
     let mut all = BTreeMap::new();
     for (key, bytes) in reader.scan(&from, &to, usize::MAX)? {
         // The cluster's row has an empty name, which does not parse.

@@ -4,14 +4,15 @@
 use revoq_credentials::{Authority, Certificate, Status};
 use revoq_rows::{ReadError, Reader};
 
-use crate::apply::transaction::CommandTransaction;
-use crate::authorities::apply::links::{check_at_most, update_denial};
 use crate::certificates::Registration;
-use crate::compat::format_3;
+use crate::certificates::query::rows_of_index;
 use crate::error::Error;
-use crate::keys;
+use crate::format::format_3;
+use crate::lifecycle::authorities::links::{check_at_most, update_denial};
 use crate::limits::LINKED_PER_AUTHORITY_MAX;
-use crate::query::{self, row, rows_of_index};
+use crate::read::row;
+use crate::transaction::CommandTransaction;
+use crate::{authorities, certificates};
 
 /// Refuses more links than one command can deny.
 pub(crate) fn check_count(
@@ -21,7 +22,8 @@ pub(crate) fn check_count(
 ) -> Result<(), Error> {
     if !format_3::has_authority_paths(transaction)? {
         let existing =
-            transaction.scan_prefix(keys::linked(tenant, name), LINKED_PER_AUTHORITY_MAX)?.len() + added;
+            transaction.scan_prefix(authorities::keys::linked(tenant, name), LINKED_PER_AUTHORITY_MAX)?.len()
+                + added;
         let remedy = "revoke those that were registered before the authority was trusted by label or by time";
         check_at_most("linked_per_authority_max", existing, LINKED_PER_AUTHORITY_MAX, remedy)?;
     }
@@ -39,8 +41,9 @@ pub(crate) fn inherited_status(
     if format_3::has_authority_paths(reader)? {
         return Ok(worst);
     }
-    for name in query::registration(reader, &certificate.id)?.unwrap_or_default().authorities {
-        let authority: Option<Authority> = row(reader, &keys::authority(&certificate.tenant, &name))?;
+    for name in certificates::query::registration(reader, &certificate.id)?.unwrap_or_default().authorities {
+        let authority: Option<Authority> =
+            row(reader, &authorities::keys::authority(&certificate.tenant, &name))?;
         if let Some(authority) = authority
             && authority.status.state.is_denied()
             && authority.status.state > worst.state
@@ -59,10 +62,13 @@ pub(crate) fn unlink_deleted_authorities(
     registration: &mut Registration,
 ) -> Result<(), ReadError> {
     for name in std::mem::take(&mut registration.authorities) {
-        if query::authority(transaction, &certificate.tenant, &name)?.is_some() {
+        if authorities::query::authority(transaction, &certificate.tenant, &name)?.is_some() {
             registration.authorities.push(name);
         } else {
-            transaction.delete(keys::with_id(keys::linked(&certificate.tenant, &name), &certificate.id));
+            transaction.delete(certificates::keys::with_id(
+                authorities::keys::linked(&certificate.tenant, &name),
+                &certificate.id,
+            ));
         }
     }
     Ok(())
@@ -77,7 +83,7 @@ pub(crate) fn update_linked_denials(
     if format_3::has_authority_paths(transaction)? {
         return Ok(());
     }
-    let (from, to) = revoq_rows::prefix(keys::linked(&authority.tenant, &authority.name));
+    let (from, to) = revoq_rows::prefix(authorities::keys::linked(&authority.tenant, &authority.name));
     for certificate in rows_of_index(transaction, (from, to), LINKED_PER_AUTHORITY_MAX)? {
         update_denial(transaction, &certificate)?;
     }

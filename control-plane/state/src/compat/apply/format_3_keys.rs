@@ -3,7 +3,7 @@
 use revoq_credentials::Feature;
 use revoq_rows::ReadError;
 
-use crate::apply::transaction::CommandTransaction;
+use crate::transaction::CommandTransaction;
 
 impl CommandTransaction<'_> {
     /// Selects the key to write among those of format 4 and format 3.

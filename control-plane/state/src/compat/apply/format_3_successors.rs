@@ -1,5 +1,5 @@
 //! Successors before format 4, in which denials are copied to them. Replicas must write the same rows as
-//! release 0.3.0 until the migration begins; [`ancestry`](crate::certificates::apply::ancestry) takes over from then on.
+//! release 0.3.0 until the migration begins; [`ancestry`](crate::lifecycle::certificates::ancestry) takes over from then on.
 //!
 //! A chain of successors can be as long as a device's limit of certificates. Each function here walks it in a
 //! loop, and in such an order that the nested calls of [`follow`] find nothing left to do.
@@ -7,13 +7,14 @@
 use revoq_credentials::{Certificate, CertificateId, RevocationReason, State, Status, Transition};
 use revoq_rows::{ReadError, Reader};
 
-use crate::apply::transaction::CommandTransaction;
+use crate::certificates::NewCertificate;
+use crate::certificates::query::renewals::{succession, successors};
+use crate::certificates::query::row_by_id;
 use crate::certificates::renewal::Succession;
-use crate::certificates::{self, NewCertificate};
-use crate::keys;
-use crate::query::renewals::{succession, successors};
-use crate::query::{self, row_by_id};
-use crate::revocation::apply::transitions;
+use crate::compat::keys;
+use crate::lifecycle::revocation::transitions;
+use crate::transaction::CommandTransaction;
+use crate::{certificates, lifecycle, tenants};
 
 /// Records a successor, which inherits any denial of its predecessor.
 pub(crate) fn link(
@@ -22,7 +23,8 @@ pub(crate) fn link(
     new: &NewCertificate,
     successor: CertificateId,
 ) -> Result<(), ReadError> {
-    let linked = query::registration(transaction, &predecessor.id)?.unwrap_or_default().authorities;
+    let linked =
+        certificates::query::registration(transaction, &predecessor.id)?.unwrap_or_default().authorities;
     for authority in linked.iter().chain(&predecessor.authority) {
         if Some(authority) != new.authority.as_ref() {
             transaction.put_index_entry(keys::renewed_elsewhere(&new.tenant, authority));
@@ -30,15 +32,17 @@ pub(crate) fn link(
     }
     // The issuer of a certificate that was restored without its DER is a guess, which may change.
     let has_known_ca = predecessor.issuer_text != predecessor.subject_text
-        && !query::certificate_der(transaction, &predecessor.id)?.is_empty();
+        && !certificates::query::certificate_der(transaction, &predecessor.id)?.is_empty();
     if has_known_ca && predecessor.issuer != new.issuer {
         transaction.put_index_entry(exchange_key(predecessor));
     }
     let mut all = successors(transaction, &predecessor.id)?;
     all.push(successor);
-    transaction.put(keys::successors(&predecessor.id), &all);
-    transaction
-        .put(keys::succession(&successor), &Succession { predecessor: predecessor.id, is_held: false });
+    transaction.put(certificates::keys::successors(&predecessor.id), &all);
+    transaction.put(
+        certificates::keys::succession(&successor),
+        &Succession { predecessor: predecessor.id, is_held: false },
+    );
     update_denial(transaction, predecessor)
 }
 
@@ -50,7 +54,7 @@ pub(crate) fn follow(
 ) -> Result<(), ReadError> {
     let Certificate { id, status, .. } = certificate;
     let is_deleted = status.state == State::Deleted;
-    if transaction.exists(&keys::successors(id))? {
+    if transaction.exists(&certificates::keys::successors(id))? {
         let mut holds = is_held(transaction, id)?;
         for Status { state, reason, .. } in listed.into_iter().chain([*status]) {
             holds |= state == State::Suspended && !is_deleted;
@@ -66,7 +70,7 @@ pub(crate) fn follow(
 
 /// The index entry of a certificate that has a successor from another issuer.
 fn exchange_key(certificate: &Certificate) -> Vec<u8> {
-    keys::with_id(keys::exchanged(&certificate.tenant, &certificate.issuer), &certificate.id)
+    certificates::keys::with_id(keys::exchanged(&certificate.tenant, &certificate.issuer), &certificate.id)
 }
 
 fn is_held(reader: &dyn Reader, id: &CertificateId) -> Result<bool, ReadError> {
@@ -88,8 +92,8 @@ fn revoke(
         }
     }
     for (successor, status) in revoked.into_iter().rev() {
-        let device = query::device_status(transaction, &successor.tenant, &successor.device)?;
-        certificates::apply::set_status(transaction, successor, status, device)?;
+        let device = tenants::query::device_status(transaction, &successor.tenant, &successor.device)?;
+        lifecycle::certificates::set_status(transaction, successor, status, device)?;
     }
     Ok(())
 }
@@ -100,7 +104,8 @@ fn hold(transaction: &mut CommandTransaction<'_>, id: CertificateId, holds: bool
     while let Some((predecessor, holds)) = unvisited.pop() {
         for id in successors(transaction, &predecessor)? {
             if is_held(transaction, &id)? != holds {
-                transaction.put(keys::succession(&id), &Succession { predecessor, is_held: holds });
+                transaction
+                    .put(certificates::keys::succession(&id), &Succession { predecessor, is_held: holds });
                 let successor = row_by_id(transaction, &id)?;
                 unvisited.push((id, holds || successor.status.state == State::Suspended));
                 changed.push(successor);
@@ -114,8 +119,8 @@ fn update_denial(
     transaction: &mut CommandTransaction<'_>,
     certificate: &Certificate,
 ) -> Result<(), ReadError> {
-    let device = query::device_status(transaction, &certificate.tenant, &certificate.device)?;
-    certificates::apply::deny(transaction, certificate, device).map(drop)
+    let device = tenants::query::device_status(transaction, &certificate.tenant, &certificate.device)?;
+    lifecycle::certificates::deny(transaction, certificate, device).map(drop)
 }
 
 /// Removes a deleted certificate from its chain. Its predecessor takes over its successors.
@@ -123,23 +128,23 @@ fn unlink(transaction: &mut CommandTransaction<'_>, certificate: &Certificate) -
     let id = &certificate.id;
     let (own, orphans) = (succession(transaction, id)?, successors(transaction, id)?);
     if !orphans.is_empty() {
-        transaction.delete(keys::successors(id));
+        transaction.delete(certificates::keys::successors(id));
         transaction.delete(exchange_key(certificate));
     }
     let Some(own) = own else {
-        orphans.iter().for_each(|orphan| transaction.delete(keys::succession(orphan)));
+        orphans.iter().for_each(|orphan| transaction.delete(certificates::keys::succession(orphan)));
         return Ok(());
     };
-    transaction.delete(keys::succession(id));
-    orphans.iter().for_each(|orphan| transaction.put(keys::succession(orphan), &own));
+    transaction.delete(certificates::keys::succession(id));
+    orphans.iter().for_each(|orphan| transaction.put(certificates::keys::succession(orphan), &own));
     let mut remaining = successors(transaction, &own.predecessor)?;
     remaining.retain(|sibling| sibling != id);
     remaining.extend(orphans);
     if remaining.is_empty() {
-        transaction.delete(keys::successors(&own.predecessor));
+        transaction.delete(certificates::keys::successors(&own.predecessor));
         transaction.delete(exchange_key(&row_by_id(transaction, &own.predecessor)?));
     } else {
-        transaction.put(keys::successors(&own.predecessor), &remaining);
+        transaction.put(certificates::keys::successors(&own.predecessor), &remaining);
     }
     Ok(())
 }

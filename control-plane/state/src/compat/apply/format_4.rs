@@ -8,52 +8,52 @@ use revoq_credentials::records::node_fence::UNKNOWN_BROKERS;
 use revoq_rows::{ReadError, Reader};
 
 use super::{format_4_crls, format_4_history, format_4_jwts};
-use crate::apply::OperationResult;
-use crate::apply::transaction::CommandTransaction;
-use crate::certificates::apply::lost_certificates;
+use crate::compat::keys;
 use crate::compat::unknown_brokers::{are_declared_dead, may_be_hidden_by_pruning};
 use crate::error::Error;
-use crate::keys;
+use crate::lifecycle::logins::jwt::removal;
+use crate::lifecycle::revocation::exemptions;
 use crate::limits::REPAIR_MAX;
-use crate::logins::apply::jwt;
-use crate::query::{self, successor};
-use crate::revocation::apply::exemptions;
+use crate::read::successor;
+use crate::recovery::apply::lost_certificates;
+use crate::transaction::{CommandTransaction, OperationResult};
+use crate::{audit, authorities, certificates, cluster, format, logins, revocation, tenants};
 
 /// Migrates a row, given its key and value.
 type Visit = fn(&mut CommandTransaction<'_>, &[u8], &[u8]) -> Result<(), ReadError>;
 
 /// The stored progress counts these passes, so their order is part of the format.
 const PASSES: &[([u8; 2], Visit)] = &[
-    (keys::AUDIT, format_4_history::audit_entry),
+    (audit::keys::AUDIT, format_4_history::audit_entry),
     (keys::AUDITED, format_4_history::discard),
     (keys::EXCHANGED, format_4_history::discard),
-    (keys::CERTIFICATES, format_4_history::certificate),
-    (keys::DEVICES, format_4_history::device),
-    (keys::UNSEEN_SERIALS, format_4_crls::unseen_serial),
-    (keys::CERTIFICATES, format_4_crls::certificate),
-    (keys::CRL_SOURCES, format_4_crls::source),
-    (keys::AUTHORITIES, format_4_crls::authority),
-    (keys::AUDIT, format_4_jwts::audit_entry),
+    (certificates::keys::CERTIFICATES, format_4_history::certificate),
+    (tenants::keys::DEVICES, format_4_history::device),
+    (revocation::keys::UNSEEN_SERIALS, format_4_crls::unseen_serial),
+    (certificates::keys::CERTIFICATES, format_4_crls::certificate),
+    (revocation::keys::CRL_SOURCES, format_4_crls::source),
+    (authorities::keys::AUTHORITIES, format_4_crls::authority),
+    (audit::keys::AUDIT, format_4_jwts::audit_entry),
     (keys::JWT_PAST_ISSUERS, format_4_jwts::past_issuer),
-    (keys::JWT_ISSUERS, format_4_jwts::issuer),
-    (keys::TENANTS, jwt::removal::migrate_tenant),
+    (logins::keys::JWT_ISSUERS, format_4_jwts::issuer),
+    (tenants::keys::TENANTS, removal::migrate_tenant),
 ];
 
 pub(crate) fn step(
     transaction: &mut CommandTransaction<'_>,
     has_unknown_brokers: bool,
 ) -> Result<OperationResult, Error> {
-    let mut progress = query::format_4_progress(transaction)?;
-    if !query::derives_denials(transaction)? {
+    let mut progress = format::format_4_progress(transaction)?;
+    if !format::derives_denials(transaction)? {
         progress.start = Some(transaction.revision);
-        transaction.put(keys::format_4(), &progress);
+        transaction.put(crate::keys::format_4(), &progress);
         exemptions::exempt_earlier_denials(transaction)?;
     }
     let mut left = REPAIR_MAX;
     while left > 0
         && let Some((table, visit)) = PASSES.get(progress.passes)
     {
-        let (start, end) = revoq_rows::prefix(keys::table(*table));
+        let (start, end) = revoq_rows::prefix(table.to_vec());
         for (key, bytes) in transaction.scan(&start.max(progress.next.clone()), &end, left)? {
             visit(transaction, &key, &bytes)?;
             (progress.next, left) = (successor(&key), left - 1);
@@ -66,7 +66,7 @@ pub(crate) fn step(
     if completes {
         progress.end = Some(transaction.revision);
     }
-    transaction.put(keys::format_4(), &progress);
+    transaction.put(crate::keys::format_4(), &progress);
     if completes && (has_unknown_brokers || may_be_hidden_by_pruning(transaction)?) {
         await_unknown_brokers(transaction)?;
     }
@@ -78,7 +78,7 @@ pub(crate) fn step(
 fn await_unknown_brokers(transaction: &mut CommandTransaction<'_>) -> Result<(), ReadError> {
     if !are_declared_dead(transaction)? {
         transaction.put(
-            keys::node_fence(UNKNOWN_BROKERS),
+            cluster::keys::node_fence(UNKNOWN_BROKERS),
             &NodeFence::without_row(UNKNOWN_BROKERS, transaction.revision),
         );
     }

@@ -4,13 +4,13 @@
 use revoq_credentials::{Authority, Certificate, RevokedSerial};
 use revoq_rows::{ReadError, decode_row};
 
-use crate::apply::transaction::CommandTransaction;
-use crate::authorities::apply::links;
-use crate::keys;
-use crate::plan::KnownCas;
-use crate::query::{self, crls};
-use crate::revocation::apply::crls::{entries, issuers, sources, unseen};
+use crate::lifecycle::authorities::links;
+use crate::lifecycle::revocation::crls::{entries, issuers, sources, unseen};
+use crate::plan::authorities::KnownCas;
 use crate::revocation::crl::CrlSource;
+use crate::revocation::query::crls;
+use crate::transaction::CommandTransaction;
+use crate::{certificates, revocation};
 
 pub(super) fn unseen_serial(
     transaction: &mut CommandTransaction<'_>,
@@ -18,7 +18,7 @@ pub(super) fn unseen_serial(
     row: &[u8],
 ) -> Result<(), ReadError> {
     let revoked: RevokedSerial = decode_row(key, row)?;
-    let [new, _] = keys::unseen_serial(&revoked);
+    let [new, _] = revocation::keys::unseen_serial(&revoked);
     if !transaction.exists(&new)? {
         transaction.delete(key.to_vec());
         transaction.put(new, &revoked);
@@ -33,11 +33,12 @@ pub(super) fn certificate(
 ) -> Result<(), ReadError> {
     let certificate: Certificate = decode_row(key, row)?;
     let Certificate { id, tenant, authority, .. } = &certificate;
-    let registration = query::registration(transaction, id)?;
+    let registration = certificates::query::registration(transaction, id)?;
     if registration.is_none() && authority.is_some() {
         return Ok(());
     }
-    let (registration, der) = (registration.unwrap_or_default(), query::certificate_der(transaction, id)?);
+    let (registration, der) =
+        (registration.unwrap_or_default(), certificates::query::certificate_der(transaction, id)?);
     links::index_by_issuer(transaction, &certificate, &registration)?;
     if let Some(revoked) = unseen::revocation_of(transaction, tenant, &der)? {
         entries::update_leaf(transaction, id, Some(revoked.reason))?;

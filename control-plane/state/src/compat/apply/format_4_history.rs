@@ -10,21 +10,23 @@ use revoq_credentials::{
 };
 use revoq_rows::{ReadError, decode_row};
 
-use crate::apply::transaction::CommandTransaction;
-use crate::certificates::apply::lost_certificates::{self, pending};
-use crate::certificates::apply::{ancestry, lineages};
+use crate::certificates::NewCertificate;
+use crate::certificates::query::renewals::succession;
 use crate::certificates::renewal::{RenewalCommand, RenewalProof};
-use crate::certificates::{self, NewCertificate};
-use crate::cluster::apply::restore::OPENING_DETAIL;
-use crate::cluster::epoch::ReplacedSetting;
+use crate::cluster::query::lease_settings::ReplacedSetting;
 use crate::command::Operation;
 use crate::compat::format_4::aliases;
 use crate::compat::format_4::rules::{NEEDS_CONFIRMATION, keep_rule};
-use crate::compat::{follows_gap, replay};
-use crate::keys;
-use crate::query::renewals::succession;
-use crate::query::{self, row};
-use crate::revocation::apply::device_denials;
+use crate::compat::unrecorded_recovery::follows_gap;
+use crate::compat::{keys, replay};
+use crate::lifecycle::certificates::{ancestry, lineages};
+use crate::lifecycle::revocation::device_denials;
+use crate::read::row;
+use crate::recovery::apply::lost_certificates;
+use crate::recovery::apply::lost_certificates::pending;
+use crate::recovery::apply::restore::OPENING_DETAIL;
+use crate::transaction::CommandTransaction;
+use crate::{audit, authorities, certificates, lifecycle, recovery, tenants};
 
 pub(super) fn audit_entry(
     transaction: &mut CommandTransaction<'_>,
@@ -57,7 +59,7 @@ pub(super) fn audit_entry(
         }
         Some(other) if transaction.uses(Feature::Renewal)? => {
             let Some((new, predecessor)) = added_certificate(other) else { return Ok(()) };
-            match query::row_by_fingerprint(transaction, &new.fingerprint)? {
+            match certificates::query::row_by_fingerprint(transaction, &new.fingerprint)? {
                 Some(known) if known.status.state != State::Deleted => {
                     restore_predecessors(transaction, known, predecessor)?;
                 }
@@ -79,7 +81,7 @@ fn earlier_entry(
     digest: &Fingerprint,
 ) -> Result<Option<AuditEntry>, ReadError> {
     let Some(number) = row(transaction, &keys::audited(digest))? else { return Ok(None) };
-    row(transaction, &keys::audit(number))
+    row(transaction, &audit::keys::audit(number))
 }
 
 /// Keeps the first-use rule that an entry has replaced after a recovery. The record of the entry that set the rule is
@@ -87,7 +89,7 @@ fn earlier_entry(
 fn keep_replaced_rule(transaction: &mut CommandTransaction<'_>, entry: &AuditEntry) -> Result<(), ReadError> {
     if let Some((tenant, name)) = replay::authority_of_rule(entry)
         && follows_recovery(transaction, entry)?
-        && let Some(authority) = row(transaction, &keys::authority(&tenant, &name))?
+        && let Some(authority) = row(transaction, &authorities::keys::authority(&tenant, &name))?
     {
         let earlier = earlier_entry(transaction, &Fingerprint::of(entry.subject.as_bytes()))?;
         let rule = match earlier.as_ref().and_then(operation) {
@@ -107,7 +109,7 @@ fn keep_replaced_rule(transaction: &mut CommandTransaction<'_>, entry: &AuditEnt
 }
 
 fn follows_recovery(transaction: &CommandTransaction<'_>, entry: &AuditEntry) -> Result<bool, ReadError> {
-    Ok(query::lineages::gaps(transaction)?.first().is_some_and(|gap| gap.revision < entry.revision))
+    Ok(recovery::query::gaps(transaction)?.first().is_some_and(|gap| gap.revision < entry.revision))
 }
 
 fn past_transition(
@@ -120,14 +122,14 @@ fn past_transition(
         return Ok(());
     }
     if let (Selector::Authority { tenant, name }, Transition::Delete) = (selector, transition)
-        && let Some(deleted) = row::<Authority>(transaction, &keys::authority(tenant, name))?
+        && let Some(deleted) = row::<Authority>(transaction, &authorities::keys::authority(tenant, name))?
     {
         keep_rule(transaction, &deleted, deleted.first_use.as_ref())?;
     }
     let at = (entry.revision, replay::original_time(entry));
     if pending::note(transaction, selector, transition, at, entry.time)?
         && let Selector::Device { tenant, name } = selector
-        && query::device(transaction, tenant, name)?.is_none()
+        && tenants::query::device(transaction, tenant, name)?.is_none()
         && let Ok(deleted) = Status::ACTIVE.apply(transition)
     {
         device_denials::set(transaction, tenant, name, deleted)?;
@@ -159,11 +161,11 @@ fn restore_predecessors(
         let predecessor = match audited {
             Some(((old, earlier), issued)) if old.tenant == successor.tenant => {
                 next = earlier;
-                Some(certificates::apply::restore_deleted(transaction, &old, issued)?)
+                Some(lifecycle::certificates::restore_deleted(transaction, &old, issued)?)
             }
             // It may have been deleted and registered again.
             _ if succession(transaction, &successor.id)?.is_none() => {
-                query::row_by_fingerprint(transaction, &fingerprint)?
+                certificates::query::row_by_fingerprint(transaction, &fingerprint)?
                     .filter(|old| old.tenant == successor.tenant && old.status.state != State::Deleted)
             }
             _ => None,

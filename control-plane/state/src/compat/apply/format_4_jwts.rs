@@ -5,12 +5,13 @@ use revoq_credentials::login::jwt::{JwtIssuer, JwtKey};
 use revoq_credentials::{AuditEntry, JwtIssuerName, Selector, TenantName};
 use revoq_rows::{ReadError, decode_row};
 
-use crate::apply::transaction::CommandTransaction;
 use crate::command::Operation;
-use crate::compat::replay;
+use crate::compat::{keys, replay};
+use crate::lifecycle::logins::jwt::{identities, issuers};
 use crate::logins::JwtStep;
-use crate::logins::apply::jwt::{identities, issuers};
-use crate::{keys, query};
+use crate::logins::query::jwt;
+use crate::transaction::CommandTransaction;
+use crate::{read, tenants};
 
 pub(super) fn audit_entry(
     transaction: &mut CommandTransaction<'_>,
@@ -21,14 +22,14 @@ pub(super) fn audit_entry(
     if entry.action == "delete"
         && entry.outcome == "ok"
         && let Some(Selector::Device { tenant, name }) = replay::denial_from_text(&entry)
-        && query::tenant(transaction, &tenant)?.is_some()
+        && tenants::query::tenant(transaction, &tenant)?.is_some()
     {
         identities::record_past_deletion(transaction, &tenant, &name, replay::original_time(&entry))?;
     }
     if entry.subject.starts_with("jwt-issuer ")
         && let Some(record) = &entry.record
         && let Operation::Jwt { tenant, issuer, step } = decode_row(key, record)?
-        && query::tenant(transaction, &tenant)?.is_some()
+        && tenants::query::tenant(transaction, &tenant)?.is_some()
     {
         past_step(transaction, &tenant, &issuer, &step)?;
     }
@@ -53,8 +54,8 @@ fn past_step(
         _ => return Ok(()),
     };
     // The entry that set `iss` may have been pruned.
-    let current = query::jwt::issuer(transaction, tenant, name)?.map(|issuer| issuer.config.issuer);
-    let Some(iss) = query::row::<String>(transaction, &key)?.or(current) else { return Ok(()) };
+    let current = jwt::issuer(transaction, tenant, name)?.map(|issuer| issuer.config.issuer);
+    let Some(iss) = read::row::<String>(transaction, &key)?.or(current) else { return Ok(()) };
     issuers::extend_history(transaction, tenant, &iss, listed, removed.as_slice())
 }
 

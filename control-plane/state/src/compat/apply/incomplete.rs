@@ -7,10 +7,10 @@
 use revoq_credentials::{Certificate, State};
 use revoq_rows::ReadError;
 
-use crate::apply::transaction::CommandTransaction;
 use crate::certificates::NewCertificate;
-use crate::compat::format_3;
-use crate::{keys, query};
+use crate::format::format_3;
+use crate::transaction::CommandTransaction;
+use crate::{authorities, certificates};
 
 /// Indexes a certificate if it is incomplete, and returns whether it is. A certificate issued by this cluster
 /// needs no DER, because its authority is its whole path.
@@ -21,12 +21,14 @@ pub(crate) fn index_if_incomplete(
     // Only restored certificates can lack a subject.
     if !certificate.subject_text.is_empty()
         || !format_3::has_link_indexes(transaction)?
-        || !query::certificate_der(transaction, &certificate.id)?.is_empty()
+        || !certificates::query::certificate_der(transaction, &certificate.id)?.is_empty()
     {
         return Ok(false);
     }
-    let issuer =
-        certificate.authority.as_ref().map(|name| query::authority(transaction, &certificate.tenant, name));
+    let issuer = certificate
+        .authority
+        .as_ref()
+        .map(|name| authorities::query::authority(transaction, &certificate.tenant, name));
     let is_incomplete = issuer.transpose()?.flatten().is_none_or(|issuer| issuer.sealed_key.is_none());
     if is_incomplete {
         transaction.put_index_entry(key(certificate));
@@ -49,12 +51,14 @@ pub(crate) fn completed_by(
     transaction: &CommandTransaction<'_>,
     new: &NewCertificate,
 ) -> Result<Option<Certificate>, ReadError> {
-    let Some(known) = query::row_by_fingerprint(transaction, &new.fingerprint)? else { return Ok(None) };
+    let Some(known) = certificates::query::row_by_fingerprint(transaction, &new.fingerprint)? else {
+        return Ok(None);
+    };
     let is_same =
         (&known.tenant, &known.device) == (&new.tenant, &new.device) && known.status.state != State::Deleted;
     Ok((is_same && transaction.exists(&key(&known))?).then_some(known))
 }
 
 fn key(certificate: &Certificate) -> Vec<u8> {
-    keys::with_id(keys::incomplete(&certificate.tenant), &certificate.id)
+    certificates::keys::with_id(certificates::keys::incomplete(&certificate.tenant), &certificate.id)
 }

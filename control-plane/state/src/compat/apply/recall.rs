@@ -2,15 +2,14 @@
 
 use revoq_credentials::{Millis, Status, x509};
 
-use crate::apply::OperationResult;
-use crate::apply::transaction::CommandTransaction;
-use crate::authorities::apply::first_use;
-use crate::certificates::{self, NewCertificate};
-use crate::cluster::RecalledCertificate;
-use crate::cluster::apply::restore::expect_restored;
-use crate::compat::format_3;
+use crate::certificates::NewCertificate;
 use crate::error::Error;
-use crate::query;
+use crate::format::format_3;
+use crate::lifecycle::authorities::first_use;
+use crate::recovery::RecalledCertificate;
+use crate::recovery::apply::restore::expect_restored;
+use crate::transaction::{CommandTransaction, OperationResult};
+use crate::{authorities, lifecycle};
 
 /// Adds a certificate that was issued or registered after the backup, from the text of its audit entry.
 pub(crate) fn certificate(
@@ -19,7 +18,10 @@ pub(crate) fn certificate(
 ) -> Result<OperationResult, Error> {
     expect_restored(transaction)?;
     let RecalledCertificate { tenant, authority, .. } = recalled;
-    let authority = authority.as_ref().map(|name| query::authority(transaction, tenant, name)).transpose()?;
+    let authority = authority
+        .as_ref()
+        .map(|name| authorities::query::authority(transaction, tenant, name))
+        .transpose()?;
     // An external authority is only the likely issuer: an intermediate may have signed the certificate.
     let guesses = format_3::has_authority_paths(transaction)?;
     let issuer = authority.flatten().filter(|authority| guesses || authority.sealed_key.is_some());
@@ -44,7 +46,7 @@ pub(crate) fn certificate(
         taken: None,
     };
     let status = if recalled.is_suspended { Status::SUSPENDED_UNUSED } else { Status::INACTIVE };
-    certificates::apply::restore(transaction, &new, status, recalled.issued)
+    lifecycle::certificates::restore(transaction, &new, status, recalled.issued)
 }
 
 /// Adds a certificate that was issued or registered after the backup, from the record of its audit entry.
@@ -54,6 +56,6 @@ pub(crate) fn from_record(
     issued: Millis,
 ) -> Result<OperationResult, Error> {
     expect_restored(transaction)?;
-    certificates::apply::check_fields(new)?;
-    certificates::apply::restore(transaction, new, first_use::status(new), issued)
+    lifecycle::certificates::check_fields(new)?;
+    lifecycle::certificates::restore(transaction, new, first_use::status(new), issued)
 }

@@ -14,25 +14,31 @@ use revoq_credentials::{AuditEntry, Authority, Certificate, Denial, Selector, St
 use revoq_rows::{ReadError, Reader, decode_row};
 
 use super::incomplete;
-use crate::apply::OperationResult;
-use crate::apply::transaction::CommandTransaction;
-use crate::authorities::apply::links;
 use crate::command::Operation;
 use crate::compat::replay;
 use crate::error::Error;
+use crate::format::UpkeepRepairProgress;
+use crate::lifecycle::authorities::links;
+use crate::lifecycle::logins::jwt::removal;
+use crate::lifecycle::logins::tokens;
+use crate::lifecycle::revocation::{compromised, denials};
 use crate::limits::REPAIR_MAX;
-use crate::logins::apply::{jwt, tokens};
-use crate::query::{self, UpkeepRepairProgress, successor};
-use crate::revocation::apply::{compromised, denials};
-use crate::{certificates, keys};
+use crate::read::successor;
+use crate::transaction::{CommandTransaction, OperationResult};
+use crate::{audit, authorities, certificates, format, keys, lifecycle, logins, revocation, tenants};
 
 /// In key order.
-const TABLES: [[u8; 2]; 4] = [keys::AUDIT, keys::AUTHORITIES, keys::CERTIFICATES, keys::TOKENS];
+const TABLES: [[u8; 2]; 4] = [
+    audit::keys::AUDIT,
+    authorities::keys::AUTHORITIES,
+    certificates::keys::CERTIFICATES,
+    logins::keys::TOKENS,
+];
 
 pub(crate) fn step(transaction: &mut CommandTransaction<'_>) -> Result<OperationResult, Error> {
     denials::unprune(transaction)?;
-    jwt::removal::resume(transaction)?;
-    let mut repair = query::repair(transaction)?;
+    removal::resume(transaction)?;
+    let mut repair = format::repair(transaction)?;
     if let Some(from) = repair.next.take() {
         repair.next = visit(transaction, &mut repair, from)?;
         transaction.put(keys::repair(), &repair);
@@ -54,16 +60,18 @@ fn visit(
 ) -> Result<Option<Vec<u8>>, ReadError> {
     let mut left = REPAIR_MAX;
     for table in TABLES {
-        let (start, end) = revoq_rows::prefix(keys::table(table));
+        let (start, end) = revoq_rows::prefix(table.to_vec());
         if from >= end {
             continue;
         }
         from = from.max(start);
         for (key, bytes) in transaction.scan(&from, &end, left)? {
             match table {
-                keys::AUDIT => audit_entry(transaction, repair, &decode_row(&key, &bytes)?)?,
-                keys::AUTHORITIES => authority(transaction, &decode_row(&key, &bytes)?)?,
-                keys::CERTIFICATES => certificate(transaction, repair, decode_row(&key, &bytes)?)?,
+                audit::keys::AUDIT => audit_entry(transaction, repair, &decode_row(&key, &bytes)?)?,
+                authorities::keys::AUTHORITIES => authority(transaction, &decode_row(&key, &bytes)?)?,
+                certificates::keys::CERTIFICATES => {
+                    certificate(transaction, repair, decode_row(&key, &bytes)?)?;
+                }
                 _ => token(transaction, &decode_row(&key, &bytes)?)?,
             }
             (from, left) = (successor(&key), left - 1);
@@ -85,8 +93,8 @@ fn audit_entry(
         return Ok(());
     }
     if let Some(Operation::Recall { certificate }) = replay::operation_from_text(entry)
-        && query::row_by_fingerprint(transaction, &certificate.fingerprint)?.is_none()
-        && query::denied(transaction, &certificate.fingerprint)?.is_none()
+        && certificates::query::row_by_fingerprint(transaction, &certificate.fingerprint)?.is_none()
+        && revocation::query::denied(transaction, &certificate.fingerprint)?.is_none()
     {
         let (fingerprint, not_after) = (certificate.fingerprint, certificate.not_after);
         let denial = Denial { fingerprint, state: State::Deleted, reason: None, not_after };
@@ -115,8 +123,8 @@ fn certificate(
     repair: &UpkeepRepairProgress,
     certificate: Certificate,
 ) -> Result<(), ReadError> {
-    let device = query::device_status(transaction, &certificate.tenant, &certificate.device)?;
-    certificates::apply::deny(transaction, &certificate, device)?;
+    let device = tenants::query::device_status(transaction, &certificate.tenant, &certificate.device)?;
+    lifecycle::certificates::deny(transaction, &certificate, device)?;
     if certificate.status.state == State::Deleted {
         return Ok(());
     }
@@ -132,12 +140,12 @@ fn certificate(
             .before(status.state.to_string())
             .after(suspended.state.to_string())
             .detail("restored without its issuer, and an authority was denied after the backup".to_owned());
-        certificates::apply::set_status(transaction, certificate, suspended, device)?;
+        lifecycle::certificates::set_status(transaction, certificate, suspended, device)?;
     }
     Ok(())
 }
 
 fn token(transaction: &mut CommandTransaction<'_>, token: &Token) -> Result<(), ReadError> {
-    let device = query::device_status(transaction, &token.tenant, &token.device)?;
+    let device = tenants::query::device_status(transaction, &token.tenant, &token.device)?;
     tokens::deny(transaction, token, device).map(drop)
 }

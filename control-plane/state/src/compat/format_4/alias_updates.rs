@@ -6,12 +6,13 @@ use revoq_rows::{ReadError, Reader};
 
 use super::aliases::Reregistration;
 use super::registrations::LostRegistration;
-use crate::apply::transaction::CommandTransaction;
-use crate::certificates::apply::lost_certificates;
+use crate::compat::keys;
 use crate::error::Error;
 use crate::limits::REPAIR_MAX;
-use crate::query::lineages::gaps;
-use crate::{keys, query};
+use crate::recovery::apply::lost_certificates;
+use crate::recovery::query::gaps;
+use crate::transaction::CommandTransaction;
+use crate::{authorities, certificates, read};
 
 /// The number of certificates that one command updates. Each is parsed, and the commands of other tenants wait.
 const UPDATES_MAX: usize = 100;
@@ -46,7 +47,7 @@ pub(super) fn has_begun_since(
     of: &Authority,
     revision: Revision,
 ) -> Result<bool, ReadError> {
-    let progress: Option<AliasUpdate> = query::row(reader, &keys::alias_update(&of.tenant, &of.name))?;
+    let progress: Option<AliasUpdate> = read::row(reader, &keys::alias_update(&of.tenant, &of.name))?;
     Ok(progress.is_some_and(|progress| progress.requested >= revision && !progress.next.is_empty()))
 }
 
@@ -59,22 +60,22 @@ pub(crate) fn advance(
     scanned: Option<Revision>,
 ) -> Result<bool, Error> {
     let progress = keys::alias_update(tenant, authority);
-    let Some(AliasUpdate { requested, next }) = query::row(transaction, &progress)? else { return Ok(false) };
+    let Some(AliasUpdate { requested, next }) = read::row(transaction, &progress)? else { return Ok(false) };
     if scanned.is_some_and(|scanned| scanned < requested) {
         return Ok(false);
     }
     let start = gaps(transaction)?.iter().map(|gap| gap.from.min(gap.until)).min().unwrap_or_default();
     let mut page = Vec::new();
-    let below = match query::authority(transaction, tenant, authority)? {
-        Some(_) => keys::of_authority(tenant, Some(authority)),
+    let below = match authorities::query::authority(transaction, tenant, authority)? {
+        Some(_) => certificates::keys::of_authority(tenant, Some(authority)),
         // It may have been deleted before all certificates were linked. This index sorts after the authority's, so the
         // update starts again.
-        None => keys::of_tenant(tenant),
+        None => certificates::keys::of_tenant(tenant),
     };
     // A deleted certificate may have left its device a successor. The indexes are in key order.
-    for index in [below, keys::deleted_predecessors(tenant)] {
+    for index in [below, certificates::keys::deleted_predecessors(tenant)] {
         let (index, end) = revoq_rows::prefix(index);
-        let from = keys::issued(index, start).max(next.clone());
+        let from = certificates::keys::issued(index, start).max(next.clone());
         page.extend(transaction.scan(&from, &end, REPAIR_MAX + 1 - page.len())?);
     }
     let mut updated = 0;
@@ -83,7 +84,8 @@ pub(crate) fn advance(
             transaction.put(progress, &AliasUpdate { requested, next: key.to_vec() });
             return Ok(true);
         }
-        let certificate = query::row_by_id(transaction, &query::id_from_index_key(&key)?)?;
+        let certificate =
+            certificates::query::row_by_id(transaction, &certificates::query::id_from_index_key(&key)?)?;
         updated += usize::from(update(transaction, &certificate)?);
     }
     transaction.delete(progress);

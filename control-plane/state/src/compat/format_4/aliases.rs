@@ -11,15 +11,15 @@ use revoq_credentials::{
 use revoq_rows::{ReadError, Reader};
 
 use super::registrations::{Identity, LostRegistration};
-use super::rules::{self, NEEDS_CONFIRMATION};
-use super::unknown_issuers;
-use crate::apply::transaction::CommandTransaction;
-use crate::certificates::apply::lost_certificates::pending;
-use crate::certificates::apply::lost_certificates::registrations::{LostPeriod, denial_in_force};
-use crate::certificates::command::NewCertificate;
-use crate::certificates::rows::{Alias, AliasedDevice};
-use crate::query::lineages::gaps;
-use crate::{keys, query};
+use super::rules::NEEDS_CONFIRMATION;
+use super::{rules, unknown_issuers};
+use crate::certificates::NewCertificate;
+use crate::compat::{keys, query};
+use crate::recovery::apply::lost_certificates::pending;
+use crate::recovery::apply::lost_certificates::registrations::{LostPeriod, denial_in_force};
+use crate::recovery::query::gaps;
+use crate::transaction::CommandTransaction;
+use crate::{certificates, read, revocation};
 
 /// A certificate that may be registered for the second time.
 #[derive(Encode, Decode)]
@@ -45,7 +45,7 @@ pub(super) struct Reregistration {
 
 impl Reregistration {
     pub(super) fn of(reader: &dyn Reader, certificate: &Certificate) -> Result<Option<Self>, ReadError> {
-        query::row(reader, &keys::reregistration(&certificate.fingerprint, &certificate.id))
+        read::row(reader, &keys::reregistration(&certificate.fingerprint, &certificate.id))
     }
 
     /// Stores the row, with the aliases that it does not have yet.
@@ -59,7 +59,7 @@ impl Reregistration {
         let (tenant, mut prefixes) = (&device.tenant, Vec::new());
         let own = keys::reregistration(&certificate.fingerprint, &certificate.id);
         if lost.time < self.issued && !transaction.exists(&own)? {
-            prefixes.push(keys::issued(keys::time_aliases(tenant), self.issued));
+            prefixes.push(certificates::keys::issued(keys::time_aliases(tenant), self.issued));
         }
         for Identity { name, labels, .. } in &lost.identities {
             if self.names.insert(name.clone()) {
@@ -73,8 +73,10 @@ impl Reregistration {
         }
         for name in lost.possible_names(transaction, certificate)? {
             if name != device.name && self.successor_names.insert(name.clone()) {
-                transaction
-                    .put_index_entry(keys::with_id(keys::renamed_from(tenant, &name), &certificate.id));
+                transaction.put_index_entry(certificates::keys::with_id(
+                    keys::renamed_from(tenant, &name),
+                    &certificate.id,
+                ));
             }
         }
         transaction.put(own, &self);
@@ -82,7 +84,7 @@ impl Reregistration {
             return Ok(());
         }
         let key = keys::aliased_device(tenant, &device.name);
-        let earlier = query::row::<AliasedDevice>(transaction, &key)?.map_or(0, |row| row.aliases);
+        let earlier = read::row::<AliasedDevice>(transaction, &key)?.map_or(0, |row| row.aliases);
         let (changed, aliases) = (transaction.revision, earlier + prefixes.len() as u64);
         transaction.put(key, &AliasedDevice { changed, aliases });
         let total = query::alias_count(transaction)? + prefixes.len() as u64;
@@ -90,7 +92,7 @@ impl Reregistration {
         let Reregistration { certificate, device: owner, granted, .. } = self;
         let alias = Alias { device: owner, created: device.created, certificate, time: lost.time, granted };
         for prefix in prefixes {
-            transaction.put(keys::with_id(prefix, &certificate), &alias);
+            transaction.put(certificates::keys::with_id(prefix, &certificate), &alias);
         }
         Ok(())
     }
@@ -166,7 +168,7 @@ pub(crate) fn migrate(
             note_use_of_rule(transaction, certificate)?;
             None
         } else {
-            let registration = query::registration(transaction, &certificate.id)?;
+            let registration = certificates::query::registration(transaction, &certificate.id)?;
             Some(registration.and_then(|of| of.registered_at).unwrap_or_default())
         };
         add(transaction, &lost, certificate, &device, granted)?;
@@ -230,7 +232,7 @@ pub(crate) fn note_denial(
 ) -> Result<(), ReadError> {
     let (key, changed) =
         (keys::aliased_device(&certificate.tenant, &certificate.device), transaction.revision);
-    if let Some(row) = query::row::<AliasedDevice>(transaction, &key)? {
+    if let Some(row) = read::row::<AliasedDevice>(transaction, &key)? {
         transaction.put(key, &AliasedDevice { changed, ..row });
     }
     Ok(())
@@ -241,7 +243,7 @@ pub(crate) fn remove_unused(
     transaction: &mut CommandTransaction<'_>,
     fingerprint: &Fingerprint,
 ) -> Result<(), ReadError> {
-    if transaction.exists(&keys::denied(fingerprint))? {
+    if transaction.exists(&revocation::keys::denied(fingerprint))? {
         Ok(())
     } else {
         remove_deleted(transaction, fingerprint)
@@ -253,8 +255,8 @@ fn remove_deleted(
     transaction: &mut CommandTransaction<'_>,
     fingerprint: &Fingerprint,
 ) -> Result<(), ReadError> {
-    for known in query::rows::<Reregistration>(transaction, keys::reregistrations(fingerprint), usize::MAX)? {
-        if !transaction.exists(&keys::certificate(&known.certificate))? {
+    for known in read::rows::<Reregistration>(transaction, keys::reregistrations(fingerprint), usize::MAX)? {
+        if !transaction.exists(&certificates::keys::certificate(&known.certificate))? {
             transaction.delete(keys::reregistration(fingerprint, &known.certificate));
             remove(transaction, known)?;
         }
@@ -267,15 +269,16 @@ fn remove(transaction: &mut CommandTransaction<'_>, known: Reregistration) -> Re
         certificate, device: (tenant, device), issued, names, labels, successor_names, ..
     } = known;
     for name in &successor_names {
-        transaction.delete(keys::with_id(keys::renamed_from(&tenant, name), &certificate));
+        transaction.delete(certificates::keys::with_id(keys::renamed_from(&tenant, name), &certificate));
     }
     let device = keys::aliased_device(&tenant, &device);
-    let Some(mut row) = query::row::<AliasedDevice>(transaction, &device)? else { return Ok(()) };
+    let Some(mut row) = read::row::<AliasedDevice>(transaction, &device)? else { return Ok(()) };
     let mut total = query::alias_count(transaction)?;
     let names = names.iter().map(|name| keys::name_aliases(&tenant, Some(name)));
     let labels = labels.iter().map(|(key, value)| keys::label_aliases(&tenant, key, value));
-    for prefix in names.chain(labels).chain([keys::issued(keys::time_aliases(&tenant), issued)]) {
-        let alias = keys::with_id(prefix, &certificate);
+    for prefix in names.chain(labels).chain([certificates::keys::issued(keys::time_aliases(&tenant), issued)])
+    {
+        let alias = certificates::keys::with_id(prefix, &certificate);
         if transaction.exists(&alias)? {
             transaction.delete(alias);
             (row.aliases, total) = (row.aliases - 1, total.saturating_sub(1));
@@ -287,4 +290,38 @@ fn remove(transaction: &mut CommandTransaction<'_>, known: Reregistration) -> Re
         _ => transaction.put(device, &row),
     }
     Ok(())
+}
+
+/// A device name, label or time by which a denial may have selected a registration that a recovery lost, but does not
+/// select the certificate's new registration.
+///
+/// It is unknown whether the lost registration ever existed. A later denial therefore does not follow an alias, but is
+/// in doubt until the device is denied too.
+#[derive(Encode, Decode)]
+pub(crate) struct Alias {
+    /// The device of the new registration.
+    #[n(0)]
+    pub(crate) device: (TenantName, DeviceName),
+    /// When that device was created. The alias can outlast it, and does not apply to a later device with its name.
+    #[n(1)]
+    pub(crate) created: Millis,
+    #[n(2)]
+    pub(crate) certificate: CertificateId,
+    /// The earliest time of the lost registration.
+    #[n(3)]
+    pub(crate) time: Millis,
+    /// The revision of a manual registration, which overrides the denials before it.
+    #[n(4)]
+    pub(crate) granted: Option<Revision>,
+}
+
+/// A device name that aliases refer to.
+#[derive(Encode, Decode)]
+pub(crate) struct AliasedDevice {
+    /// The revision that last added an alias, or changed the denial of one of the device's certificates.
+    #[n(0)]
+    pub(crate) changed: Revision,
+    /// The number of aliases.
+    #[n(1)]
+    pub(crate) aliases: u64,
 }

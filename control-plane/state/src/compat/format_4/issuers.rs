@@ -11,8 +11,10 @@ use revoq_credentials::lineage::HistoryGap;
 use revoq_credentials::{Authority, AuthorityName, Revision, State, TenantName};
 use revoq_rows::{ReadError, Reader};
 
-use super::past_rules::{self, NamedPath};
-use crate::{keys, query};
+use super::past_rules;
+use super::past_rules::NamedPath;
+use crate::compat::keys;
+use crate::{authorities, format, read};
 
 #[derive(PartialEq, Encode, Decode)]
 pub(crate) enum IssuerConfirmation {
@@ -55,10 +57,10 @@ pub(crate) fn may_have_lost_issuers(
     name: &AuthorityName,
     gap: HistoryGap,
 ) -> Result<bool, ReadError> {
-    let authority: Option<Authority> = query::row(reader, &keys::authority(tenant, name))?;
+    let authority: Option<Authority> = read::row(reader, &authorities::keys::authority(tenant, name))?;
     Ok(authority.is_some_and(|of| of.created > gap.from || of.created >= gap.until)
-        && query::derives_denials(reader)?
-        && query::row(reader, &keys::issuer_confirmation(tenant, name))? != Some(IssuerConfirmation::Given))
+        && format::derives_denials(reader)?
+        && read::row(reader, &keys::issuer_confirmation(tenant, name))? != Some(IssuerConfirmation::Given))
 }
 
 /// The external authorities that a tenant has had since a recovery.
@@ -70,7 +72,8 @@ pub(crate) struct PossibleIssuers {
 impl PossibleIssuers {
     pub(crate) fn of(reader: &dyn Reader, tenant: &TenantName) -> Result<PossibleIssuers, ReadError> {
         let mut all = Vec::new();
-        for authority in query::rows::<Authority>(reader, keys::authorities(tenant), usize::MAX)? {
+        for authority in read::rows::<Authority>(reader, authorities::keys::authorities(tenant), usize::MAX)?
+        {
             let past = past_rules::of_ca(reader, &authority)?;
             if authority.sealed_key.is_none()
                 && (authority.status.state != State::Deleted || !past.is_empty())

@@ -4,9 +4,11 @@ use minicbor::{Decode, Encode};
 use revoq_credentials::{Revision, Selector, TenantName, Transition};
 use revoq_rows::{ReadError, Reader};
 
-use crate::apply::transaction::CommandTransaction;
-use crate::query::future_dates::{self, FutureDate};
-use crate::{keys, query};
+use crate::admission::future_dates;
+use crate::admission::future_dates::FutureDate;
+use crate::compat::keys;
+use crate::transaction::CommandTransaction;
+use crate::{format, read, recovery};
 
 /// The first and the last denial that missed a future date.
 #[derive(Encode, Decode)]
@@ -26,17 +28,17 @@ pub(crate) fn note(
     transition: Transition,
 ) -> Result<(), ReadError> {
     let Selector::IssuedBefore { tenant, .. } = selector else { return Ok(()) };
-    let (time, mut gaps) = (transaction.effective_time, query::lineages::gaps(transaction)?);
+    let (time, mut gaps) = (transaction.effective_time, recovery::query::gaps(transaction)?);
     // A replayed denial preceded the recovery that replays it.
     gaps.pop_if(|_| time != transaction.time);
     if transition != Transition::Reactivate
-        && query::derives_denials(transaction)?
-        && !query::has_format_5(transaction)?
+        && format::derives_denials(transaction)?
+        && !format::has_format_5(transaction)?
         && let Some(date) = future_dates::missed_by(transaction, selector, time, &gaps)?
     {
         let last = transaction.revision;
         for key in [Some(tenant), None].map(keys::missed_dates) {
-            let earlier: Option<MissedDates> = query::row(transaction, &key)?;
+            let earlier: Option<MissedDates> = read::row(transaction, &key)?;
             let (first, latest) = earlier.map_or((last, date), |of| (of.first, of.latest.max(date)));
             transaction.put(key, &MissedDates { first, last, latest });
         }
@@ -50,6 +52,6 @@ pub(super) fn includes(
     scope: Option<&TenantName>,
     revision: Revision,
 ) -> Result<bool, ReadError> {
-    let missed: Option<MissedDates> = query::row(reader, &keys::missed_dates(scope))?;
+    let missed: Option<MissedDates> = read::row(reader, &keys::missed_dates(scope))?;
     Ok(missed.is_some_and(|of| (of.first..=of.last).contains(&revision)))
 }

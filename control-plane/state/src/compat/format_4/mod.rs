@@ -15,12 +15,12 @@ pub(crate) mod unknown_issuers;
 use revoq_credentials::{Revision, TenantName};
 use revoq_rows::{ReadError, Reader};
 
-use crate::query;
+use crate::{audit, format, recovery};
 
 /// Whether the cluster was recovered before format 5.
 pub fn has_recovery(reader: &dyn Reader) -> Result<bool, ReadError> {
-    let first = query::lineages::gaps(reader)?.first().copied();
-    first.map_or(Ok(false), |gap| query::precedes_format_5(reader, gap.revision))
+    let first = recovery::query::gaps(reader)?.first().copied();
+    first.map_or(Ok(false), |gap| format::precedes_format_5(reader, gap.revision))
 }
 
 /// Whether a revision may be a denial whose fence release 0.4.0 has withheld. Always false until the upgrade is final.
@@ -31,14 +31,14 @@ pub fn needs_repeat(
 ) -> Result<bool, ReadError> {
     let is_denial =
         |action: &str| matches!(action, "suspend" | "revoke" | "delete") || action.starts_with("crl.");
-    Ok(query::precedes_format_5(reader, revision)?
-        && query::has_format_5(reader)?
-        && (query::lineages::gaps(reader)?.first().is_some_and(|gap| gap.revision <= revision)
+    Ok(format::precedes_format_5(reader, revision)?
+        && format::has_format_5(reader)?
+        && (recovery::query::gaps(reader)?.first().is_some_and(|gap| gap.revision <= revision)
             || missed_dates::includes(reader, scope, revision)?)
-        && query::audit_at(reader, revision, 1)?.iter().all(|entry| is_denial(&entry.action)))
+        && audit::query::audit_at(reader, revision, 1)?.iter().all(|entry| is_denial(&entry.action)))
 }
 
 /// Whether commands add aliases and past rules.
 fn keeps_aliases(reader: &dyn Reader) -> Result<bool, ReadError> {
-    Ok(query::tracks_lost_certificates(reader)? && !query::has_format_5(reader)?)
+    Ok(recovery::query::tracks_lost_certificates(reader)? && !format::has_format_5(reader)?)
 }

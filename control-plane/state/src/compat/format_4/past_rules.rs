@@ -13,10 +13,12 @@ use revoq_credentials::{
 };
 use revoq_rows::{ReadError, Reader};
 
-use crate::authorities::plan::intermediates::registered_with_subject;
+use crate::compat::keys;
 use crate::error::Error;
 use crate::limits::{PAST_RULES_MAX, REPAIR_MAX};
-use crate::{keys, query};
+use crate::plan::authorities::intermediates::registered_with_subject;
+use crate::revocation::query::crls;
+use crate::{authorities, certificates, format, read, recovery};
 
 #[derive(Encode, Decode)]
 pub(super) struct PastRule {
@@ -68,10 +70,10 @@ pub(crate) fn check_limit(reader: &dyn Reader, authority: &Authority) -> Result<
     if reader.get(&new.key(&prefix))?.is_some() {
         return Ok(());
     }
-    let kept = query::rows::<PastRule>(reader, prefix, usize::MAX)?;
+    let kept = read::rows::<PastRule>(reader, prefix, usize::MAX)?;
     // A replay must repeat every change.
     if kept.iter().filter(|past| past.rule.is_some()).count() >= PAST_RULES_MAX
-        && query::restored(reader)?.is_none()
+        && recovery::query::restored(reader)?.is_none()
     {
         let remedy = "a recovered cluster keeps the templates that a CA has had; give one of those sets, which \
                       `revoqctl audit list` shows";
@@ -113,7 +115,7 @@ pub(crate) fn path<'a>(
     let linked = BTreeSet::from_iter(authorities);
     let (mut deleted, mut linked_names) = (Vec::new(), BTreeSet::new());
     for Authority { name, der, first_use, status, changed, .. } in
-        query::rows(reader, keys::authorities(tenant), usize::MAX)?
+        read::rows(reader, authorities::keys::authorities(tenant), usize::MAX)?
     {
         let Some(CertificateSummary { subject, issuer, .. }) = CertificateSummary::of(&der) else { continue };
         if status.state == State::Deleted {
@@ -126,10 +128,10 @@ pub(crate) fn path<'a>(
     names.extend(&linked_names);
     while let Some(name) = names.pop() {
         if searched.insert(name) {
-            let announced = query::crls::announced(reader, tenant, Some(&name))?;
+            let announced = crls::announced(reader, tenant, Some(&name))?;
             names.extend(announced.iter().filter_map(|der| CertificateSummary::of(der)).map(|ca| ca.issuer));
             let current = trusted.extract_if(.., |(subject, _)| *subject == name).map(|(_, rule)| rule);
-            let past = query::rows(reader, keys::past_rules(tenant, Some(&name)), usize::MAX)?;
+            let past = read::rows(reader, keys::past_rules(tenant, Some(&name)), usize::MAX)?;
             for PastRule { issuer, rule } in current.chain(past) {
                 names.push(issuer);
                 rules.extend(rule);
@@ -154,7 +156,7 @@ pub(crate) fn any_derives_label(
 pub(crate) fn of_ca(reader: &dyn Reader, authority: &Authority) -> Result<Vec<Option<FirstUse>>, ReadError> {
     let Some(ca) = CertificateSummary::of(&authority.der) else { return Ok(Vec::new()) };
     let kept =
-        query::rows::<PastRule>(reader, keys::past_rules(&authority.tenant, Some(&ca.subject)), usize::MAX)?;
+        read::rows::<PastRule>(reader, keys::past_rules(&authority.tenant, Some(&ca.subject)), usize::MAX)?;
     Ok(kept.into_iter().map(|past| past.rule).collect())
 }
 
@@ -172,16 +174,19 @@ pub(crate) fn may_be_extended_by(
         return Ok(false);
     }
     let mut known = registered_with_subject(reader, tenant, [new.subject; 2])?;
-    known.extend(query::crls::announced(reader, tenant, None)?);
+    known.extend(crls::announced(reader, tenant, None)?);
     known.extend(
-        query::rows::<Authority>(reader, keys::authorities(tenant), usize::MAX)?.into_iter().map(|of| of.der),
+        read::rows::<Authority>(reader, authorities::keys::authorities(tenant), usize::MAX)?
+            .into_iter()
+            .map(|of| of.der),
     );
     let is_extended = |ca: CertificateSummary| {
         ca.issuer == new.subject || (ca.subject == new.subject && ca.issuer != new.issuer)
     };
-    let chains = reader.scan_prefix(keys::companion_issuer(&new.subject), REPAIR_MAX)?;
+    let chains = reader.scan_prefix(authorities::keys::companion_issuer(&new.subject), REPAIR_MAX)?;
     for (key, _) in &chains {
-        let certificate = query::row_by_id(reader, &query::id_from_index_key(key)?)?;
+        let certificate =
+            certificates::query::row_by_id(reader, &certificates::query::id_from_index_key(key)?)?;
         if certificate.tenant == *tenant
             && reader.get(&keys::reregistration(&certificate.fingerprint, &certificate.id))?.is_some()
         {
@@ -190,8 +195,8 @@ pub(crate) fn may_be_extended_by(
     }
     // A full page may omit a match, and the indexes are incomplete during the migration.
     Ok(chains.len() == REPAIR_MAX
-        || query::is_migrating(reader)?
-        || query::row(reader, &keys::manual_issuers(tenant, Some(&new.subject)))? == Some(true)
+        || format::is_migrating(reader)?
+        || read::row(reader, &keys::manual_issuers(tenant, Some(&new.subject)))? == Some(true)
         || known.iter().filter_map(|der| CertificateSummary::of(der)).any(is_extended))
 }
 
@@ -203,8 +208,10 @@ pub(crate) fn differ(reader: &dyn Reader, tenant: &TenantName) -> Result<bool, R
 
 /// One rule for each current or past set of templates.
 pub(crate) fn of_tenant(reader: &dyn Reader, tenant: &TenantName) -> Result<Vec<FirstUse>, ReadError> {
-    let current = query::list_authorities(reader, tenant)?.into_iter().map(|authority| authority.first_use);
-    let past = query::rows::<PastRule>(reader, keys::past_rules(tenant, None), usize::MAX)?;
+    let current = authorities::query::list_authorities(reader, tenant)?
+        .into_iter()
+        .map(|authority| authority.first_use);
+    let past = read::rows::<PastRule>(reader, keys::past_rules(tenant, None), usize::MAX)?;
     Ok(distinct(current.chain(past.into_iter().map(|past| past.rule)).flatten()))
 }
 

@@ -12,15 +12,16 @@ use revoq_credentials::{
 use revoq_rows::{ReadError, Reader};
 
 use super::issuers::{IssuerConfirmation, PossibleIssuers, may_have_lost_issuers};
-use super::past_rules::{self, NamedPath};
-use crate::certificates::apply::lost_certificates::pending;
-use crate::certificates::apply::lost_certificates::registrations::{
-    LostPeriod, denial_in_force, lost_labels,
-};
-use crate::certificates::command::NewCertificate;
-use crate::certificates::rows::{Registration, authorities_above};
+use super::past_rules;
+use super::past_rules::NamedPath;
+use crate::certificates::rows::authorities_above;
+use crate::certificates::{NewCertificate, Registration};
+use crate::compat::keys;
+use crate::recovery::apply::lost_certificates::pending;
+use crate::recovery::apply::lost_certificates::registrations::{LostPeriod, denial_in_force, lost_labels};
 use crate::revocation::crl::CrlSource;
-use crate::{keys, query};
+use crate::revocation::query::crls;
+use crate::{certificates, format, read, revocation, tenants};
 
 /// The registration that a certificate may have had.
 pub(crate) struct LostRegistration {
@@ -76,13 +77,13 @@ impl LostRegistration {
     ) -> Result<Option<(LostRegistration, Device)>, ReadError> {
         let Certificate { id, tenant, device, authority, not_before, .. } = certificate;
         let (Some(registration), Some(device), Some(period)) = (
-            query::registration(reader, id)?,
-            query::device(reader, tenant, device)?,
+            certificates::query::registration(reader, id)?,
+            tenants::query::device(reader, tenant, device)?,
             LostPeriod::of(reader, *not_before)?,
         ) else {
             return Ok(None);
         };
-        let (owner, der) = ((tenant, authority.as_ref()), query::certificate_der(reader, id)?);
+        let (owner, der) = ((tenant, authority.as_ref()), certificates::query::certificate_der(reader, id)?);
         let lost = LostRegistration::of(reader, owner, Some(&registration), (period, &der), None)?;
         Ok(Some((lost, device)))
     }
@@ -96,7 +97,7 @@ impl LostRegistration {
         let mut names = Vec::from_iter(self.identities.iter().map(|identity| identity.name.clone()));
         let is_in_doubt = match authority {
             Some(name) => matches!(
-                query::row(reader, &keys::issuer_confirmation(tenant, name))?,
+                read::row(reader, &keys::issuer_confirmation(tenant, name))?,
                 Some(IssuerConfirmation::Needed(_))
             ),
             None => true,
@@ -110,7 +111,7 @@ impl LostRegistration {
 
     /// Whether a denial that is still in force may have selected it. `new` is the new registration.
     pub(crate) fn may_be_denied(&self, reader: &dyn Reader, new: &NewCertificate) -> Result<bool, ReadError> {
-        Ok((self.path.deletion >= Some(self.gap.revision) && query::derives_denials(reader)?)
+        Ok((self.path.deletion >= Some(self.gap.revision) && format::derives_denials(reader)?)
             || self.is_any_denied(reader, new, &self.identities, None)?)
     }
 
@@ -154,9 +155,9 @@ impl LostRegistration {
         let may_list = |source: &CrlSource| {
             (source.entries > 0 || source.pending.is_some()) && !self.path.contains(&source.config.issuer)
         };
-        Ok(!reader.scan_prefix(keys::revoked_serials(tenant), 1)?.is_empty()
-            || !reader.scan_prefix(keys::unseen_serials_of(tenant), 1)?.is_empty()
-            || query::crls::sources(reader, Some(tenant))?.iter().any(may_list))
+        Ok(!reader.scan_prefix(revocation::keys::revoked_serials(tenant), 1)?.is_empty()
+            || !reader.scan_prefix(revocation::keys::unseen_serials_of(tenant), 1)?.is_empty()
+            || crls::sources(reader, Some(tenant))?.iter().any(may_list))
     }
 
     fn is_any_denied(
@@ -192,7 +193,7 @@ fn identities(
 ) -> Result<Vec<Identity>, ReadError> {
     let mut identities = Vec::new();
     for (name, labels) in BTreeSet::from_iter(derived) {
-        let device = query::device(reader, tenant, &name)?;
+        let device = tenants::query::device(reader, tenant, &name)?;
         let labels = lost_labels(labels, device.as_ref(), gap);
         identities.push(Identity { name, labels, state: device.map(|device| device.status.state) });
     }

@@ -4,10 +4,11 @@ use revoq_credentials::{Authority, AuthorityName, FirstUse, Revision, State, Ten
 use revoq_rows::{ReadError, Reader};
 
 use super::past_rules;
-use crate::apply::transaction::CommandTransaction;
-use crate::authorities::apply::links;
+use crate::compat::keys;
 use crate::error::Error;
-use crate::{keys, query};
+use crate::lifecycle::authorities::links;
+use crate::transaction::CommandTransaction;
+use crate::{authorities, format, read, recovery};
 
 /// Stored instead of the revision of a confirmation, to keep a rule in doubt even if it ends. That applies once an
 /// unconfirmed rule has registered a certificate, and if the authority's past templates are uncertain.
@@ -19,7 +20,7 @@ pub(crate) fn authority_of_rule(
     tenant: &TenantName,
     name: &AuthorityName,
 ) -> Result<Option<Authority>, ReadError> {
-    let Some(found) = query::row::<Authority>(reader, &keys::authority(tenant, name))? else {
+    let Some(found) = read::row::<Authority>(reader, &authorities::keys::authority(tenant, name))? else {
         return Ok(None);
     };
     Ok((found.status.state != State::Deleted || needs_confirmation(reader, &found)?).then_some(found))
@@ -37,8 +38,8 @@ pub(crate) fn predates_recovery(
     tenant: &TenantName,
     name: &AuthorityName,
 ) -> Result<bool, ReadError> {
-    let recovered = query::lineages::gaps(reader)?.last().map(|gap| gap.revision);
-    Ok(confirmed(reader, tenant, name)? < recovered && query::derives_denials(reader)?)
+    let recovered = recovery::query::gaps(reader)?.last().map(|gap| gap.revision);
+    Ok(confirmed(reader, tenant, name)? < recovered && format::derives_denials(reader)?)
 }
 
 pub(crate) fn needs_confirmation(reader: &dyn Reader, authority: &Authority) -> Result<bool, ReadError> {
@@ -50,7 +51,7 @@ fn confirmed(
     tenant: &TenantName,
     name: &AuthorityName,
 ) -> Result<Option<Revision>, ReadError> {
-    query::row(reader, &keys::confirmed_rule(tenant, name))
+    read::row(reader, &keys::confirmed_rule(tenant, name))
 }
 
 /// Records that the rule of an authority is about to change.
@@ -106,7 +107,7 @@ pub(crate) fn admit_intermediate(
     if !note_extension(transaction, tenant, der)? {
         return Ok(());
     }
-    let all = query::rows::<Authority>(transaction, keys::authorities(tenant), usize::MAX)?;
+    let all = read::rows::<Authority>(transaction, authorities::keys::authorities(tenant), usize::MAX)?;
     let external = all.iter().filter(|authority| authority.sealed_key.is_none());
     let (deleted, present): (Vec<_>, Vec<_>) =
         external.partition(|authority| authority.status.state == State::Deleted);
@@ -128,7 +129,7 @@ fn note_extension(
         return Ok(false);
     }
     // The fences of earlier denials wait for the end of the migration.
-    if !query::is_migrating(transaction)? {
+    if !format::is_migrating(transaction)? {
         let revision = transaction.revision;
         transaction.put(keys::path_extended(tenant), &revision);
     }
@@ -158,18 +159,18 @@ fn confirm_rule(
     let (Authority { tenant, name, .. }, now) = (authority, transaction.revision);
     let is_needed = needs_confirmation(transaction, authority)?;
     if (authority.first_use.is_none() && !is_needed)
-        || !query::derives_denials(transaction)?
-        || query::has_format_5(transaction)?
-        || query::restored(transaction)?.is_some()
+        || !format::derives_denials(transaction)?
+        || format::has_format_5(transaction)?
+        || recovery::query::restored(transaction)?.is_some()
     {
         return Ok(());
     }
     // Release 0.4.0 withholds the fences of denials before this revision.
-    let since = match query::lineages::gaps(transaction)?.last() {
+    let since = match recovery::query::gaps(transaction)?.last() {
         Some(_) if !predates_recovery(transaction, tenant, name)? => return Ok(()),
         // The rule is not in doubt, but only a denial in format 4 reaches the certificates that the rule will register.
         Some(gap) if !is_needed && !before.is_some_and(accepts_unknown) => {
-            gap.revision.max(query::migration_end(transaction)?.unwrap_or(now))
+            gap.revision.max(format::migration_end(transaction)?.unwrap_or(now))
         }
         _ => now,
     };

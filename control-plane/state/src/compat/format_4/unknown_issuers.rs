@@ -5,12 +5,12 @@ use revoq_credentials::x509::name_id;
 use revoq_credentials::{Authority, AuthorityName, Certificate, Refusal, Revision, TenantName};
 use revoq_rows::ReadError;
 
-use super::alias_updates;
-use super::issuers::{self, IssuerConfirmation, UnknownIssuer, may_have_lost_issuers};
-use crate::apply::OperationResult;
-use crate::apply::transaction::CommandTransaction;
+use super::issuers::{IssuerConfirmation, UnknownIssuer, may_have_lost_issuers};
+use super::{alias_updates, issuers};
+use crate::compat::keys;
 use crate::error::Error;
-use crate::{keys, query};
+use crate::transaction::{CommandTransaction, OperationResult};
+use crate::{authorities, read, recovery};
 
 /// Records that a rule has registered a certificate whose earlier registration may lie in `gap`.
 pub(super) fn note_first_use(
@@ -33,7 +33,7 @@ pub(super) fn note_manual(
 ) -> Result<(), ReadError> {
     let Certificate { tenant, authority, issuer, issuer_text, .. } = certificate;
     let key = keys::manual_issuers(tenant, Some(&name_id(issuer)));
-    let was_unknown = query::row(transaction, &key)? == Some(true);
+    let was_unknown = read::row(transaction, &key)? == Some(true);
     transaction.put(key, &(was_unknown || authority.is_none()));
     let first = keys::unknown_issuer(Some(tenant));
     if let Some(name) = authority {
@@ -52,7 +52,7 @@ fn require_confirmation(
 ) -> Result<(), ReadError> {
     let (key, needed) = (keys::issuer_confirmation(tenant, name), transaction.revision);
     if !transaction.exists(&key)?
-        && query::authority(transaction, tenant, name)?.is_none_or(|of| of.sealed_key.is_none())
+        && authorities::query::authority(transaction, tenant, name)?.is_none_or(|of| of.sealed_key.is_none())
     {
         transaction.put(key, &IssuerConfirmation::Needed(needed));
     }
@@ -68,9 +68,9 @@ pub(crate) fn note_selection_by_links(
     if !super::keeps_aliases(transaction)? {
         return Ok(());
     }
-    let Some(extended) = query::row(transaction, &keys::path_extended(tenant))? else { return Ok(()) };
+    let Some(extended) = read::row(transaction, &keys::path_extended(tenant))? else { return Ok(()) };
     let next = Revision(transaction.revision.0 + 1);
-    for authority in query::queued_for_linking(transaction, Some(tenant))? {
+    for authority in authorities::query::queued_for_linking(transaction, Some(tenant))? {
         if !alias_updates::has_begun_since(transaction, &authority, extended)? {
             transaction.put(keys::path_extended(tenant), &next);
         }
@@ -85,9 +85,9 @@ pub(crate) fn confirm(
     name: &AuthorityName,
 ) -> Result<OperationResult, Error> {
     let (path, subject) = (format!("{tenant}/{name}"), format!("authority {tenant}/{name}"));
-    let authority: Option<Authority> = query::row(transaction, &keys::authority(tenant, name))?;
-    if query::expect_found(authority, "authority", &path)?.sealed_key.is_some()
-        || !query::tracks_lost_certificates(transaction)?
+    let authority: Option<Authority> = read::row(transaction, &authorities::keys::authority(tenant, name))?;
+    if read::expect_found(authority, "authority", &path)?.sealed_key.is_some()
+        || !recovery::query::tracks_lost_certificates(transaction)?
     {
         let remedy = "only an external authority in a recovered cluster does";
         return Err(Refusal::precondition(subject, "needs no confirmation of its issuers", remedy).into());

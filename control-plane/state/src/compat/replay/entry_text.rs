@@ -10,8 +10,9 @@ use revoq_credentials::{
     RevocationReason, Role, Selector, Shown, State, TenantName, Transition,
 };
 
-use crate::cluster::{RecalledCertificate, audit_credential_label};
+use crate::cluster::audit_credential_label;
 use crate::command::Operation;
+use crate::recovery::RecalledCertificate;
 
 /// The selector of a suspension, revocation or deletion, whether it succeeded or not.
 pub(crate) fn denied(entry: &AuditEntry) -> Option<Selector> {

@@ -15,8 +15,7 @@ use crate::authorities::SubordinateOperation;
 use crate::certificates::ExpiryCommand;
 use crate::cluster::{ControlSettingChange, EventSettingChange, SwitchChange};
 use crate::command::Operation;
-use crate::command::declarations::Replay;
-use crate::{limits, query};
+use crate::{limits, recovery, tenants};
 pub(crate) use entry_text::{
     authority_of_rule, denied as denial_from_text, operation as operation_from_text, rule as rule_from_text,
 };
@@ -94,11 +93,13 @@ pub fn missing_device(reader: &dyn Reader, entry: &AuditEntry) -> Result<Option<
     let selector = match entry.action.as_str() {
         _ if entry.outcome != "ok" => None,
         // In an open cluster, the device may have been deleted since.
-        "password.set" | "token.add" if query::restored(reader)?.is_some() => entry_text::owner(entry),
+        "password.set" | "token.add" if recovery::query::restored(reader)?.is_some() => {
+            entry_text::owner(entry)
+        }
         _ => entry_text::denied(entry),
     };
     let Some(Selector::Device { tenant, name }) = selector else { return Ok(None) };
-    let is_missing = query::device(reader, &tenant, &name)?.is_none();
+    let is_missing = tenants::query::device(reader, &tenant, &name)?.is_none();
     Ok(is_missing.then(|| Operation::CreateDevice { tenant, name, labels: Labels::new() }))
 }
 
@@ -122,22 +123,6 @@ pub fn action_for(entry: &AuditEntry) -> Result<ReplayAction, DamagedAuditRecord
 pub fn original_time(entry: &AuditEntry) -> Millis {
     let stated = || Millis::parse(entry.detail.strip_prefix("as of ")?.split_once(": ")?.0);
     stated().unwrap_or(entry.time)
-}
-
-/// States the original time at the start of a detail, where no comment can imitate it. The text is frozen.
-pub(crate) fn dated_detail(original_time: Option<Millis>, detail: &str) -> String {
-    original_time.map_or_else(|| detail.to_owned(), |time| format!("as of {time}: {detail}"))
-}
-
-/// The record for the audit entry of a successful operation. `replaces` is true if the entry has a previous
-/// state.
-pub(crate) fn record(operation: &Operation, replaces: bool) -> Option<Vec<u8>> {
-    match operation.replay() {
-        Replay::Never => None,
-        Replay::Itself => Some(revoq_rows::encode(operation)),
-        Replay::As(other) => Some(revoq_rows::encode(&other)),
-        Replay::IfReplacing(other) => replaces.then(|| revoq_rows::encode(&other)),
-    }
 }
 
 fn from_record(entry: &AuditEntry, record: &[u8]) -> Option<Operation> {

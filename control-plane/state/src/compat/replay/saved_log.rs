@@ -6,14 +6,16 @@ use revoq_credentials::{
 };
 use revoq_rows::{ReadError, Reader};
 
-use super::ReplayAction;
+use super::{ReplayAction, entry_text};
 use crate::certificates::renewal::RenewalCommand;
-use crate::cluster::epoch::{self, RecoveryStep, repeat_denial};
 use crate::command::Operation;
+use crate::lifecycle::revocation::crls::of_lost_registration;
 use crate::logins::JwtStep;
-use crate::revocation::apply::crls::of_lost_registration;
+use crate::recovery::reports::repeat_denial;
+use crate::recovery::{RecoveryStep, epoch};
 use crate::revocation::crl::CrlStep;
-use crate::{keys, query};
+use crate::revocation::query::crls;
+use crate::{audit, logins, read, recovery, revocation, tenants};
 
 /// The actions whose replay only takes access away.
 const DENYING_ACTIONS: &[&str] = &[
@@ -59,8 +61,8 @@ pub fn only_denial(
     let skipped = ReplayAction { operation: None, is_lost: true };
     let note = |id, fingerprint| {
         // The replayed deletion of an earlier device with the same name has deleted this certificate too.
-        let is_deleted =
-            query::denied(reader, &fingerprint)?.is_some_and(|denial| denial.state == State::Deleted);
+        let is_deleted = revocation::query::denied(reader, &fingerprint)?
+            .is_some_and(|denial| denial.state == State::Deleted);
         let operation = Some(RecoveryStep::NoteCertificate(id, fingerprint).into());
         Ok::<_, ReadError>(ReplayAction { operation, is_lost: is_deleted || entry.action == "register" })
     };
@@ -72,8 +74,8 @@ pub fn only_denial(
         }
         Operation::Recall { certificate } => note(certificate.id, certificate.fingerprint)?,
         Operation::Transition { transition, .. }
-            if let Some(Selector::Id(id)) = super::denial_from_text(entry)
-                && let Some(fingerprint) = query::row(reader, &keys::lost_certificate_id(&id))?
+            if let Some(Selector::Id(id)) = entry_text::denied(entry)
+                && let Some(fingerprint) = read::row(reader, &recovery::keys::lost_certificate_id(&id))?
                 && let Ok(Status { state, reason, .. }) = Status::ACTIVE.apply(*transition) =>
         {
             let denial = Denial { fingerprint, state, reason, not_after: Millis(u64::MAX) };
@@ -83,7 +85,7 @@ pub fn only_denial(
         Operation::Transition { selector: Selector::Password { tenant, username }, .. }
             if entry.action == "password.set" =>
         {
-            let password = query::password(reader, tenant, username)?;
+            let password = logins::query::password(reader, tenant, username)?;
             if password.is_some_and(|password| password.set <= entry.time) { action } else { skipped }
         }
         Operation::Jwt { step, .. } if matches!(**step, JwtStep::RemoveKey { .. }) => action,
@@ -93,7 +95,7 @@ pub fn only_denial(
         // A new source only denies, and the entries that follow need it.
         Operation::Crl { tenant, source, step }
             if matches!(**step, CrlStep::Configure { .. })
-                && query::crls::source(reader, tenant, source)?.is_none() =>
+                && crls::source(reader, tenant, source)?.is_none() =>
         {
             action
         }
@@ -114,7 +116,7 @@ pub fn precaution_for_labels(
     else {
         return Ok(None);
     };
-    let changed = query::row(reader, &keys::labels_changed())?;
+    let changed = read::row(reader, &tenants::keys::labels_changed())?;
     if !has_skipped && changed.map_or(Ok(true), |revision| epoch::is_earlier(reader, revision))? {
         return Ok(None);
     }
@@ -126,7 +128,7 @@ pub fn precaution_for_labels(
 /// The survivor's own entry that a saved entry follows, if any. The survivor may have kept it without knowing that
 /// it was committed.
 pub fn kept_predecessor(reader: &dyn Reader, saved: &AuditEntry) -> Result<Option<AuditHead>, ReadError> {
-    let own: Option<AuditEntry> = query::row(reader, &keys::audit(saved.number.saturating_sub(1)))?;
+    let own: Option<AuditEntry> = read::row(reader, &audit::keys::audit(saved.number.saturating_sub(1)))?;
     Ok(own
         .filter(|own| own.hash == saved.previous_hash)
         .map(|own| AuditHead { number: own.number, hash: own.hash }))

@@ -1,42 +1,17 @@
 //! Reads JWT issuers, identities and revocations, and evaluates a JWT against them.
 
-use std::sync::Arc;
-
 use revoq_credentials::ids::PageToken;
-use revoq_credentials::login::jwt::{InvalidJwt, JwtIdentity, JwtIssuer, UnverifiedJwt, VerifiedJwt};
-use revoq_credentials::names::shorten;
-use revoq_credentials::{
-    AdmissionVerdict, DeviceName, Fingerprint, JwtIssuerName, Millis, RejectionCause, State, TenantName,
-};
+use revoq_credentials::login::jwt::{JwtIdentity, JwtIssuer};
+use revoq_credentials::{DeviceName, Fingerprint, JwtIssuerName, TenantName};
 use revoq_rows::{ReadError, Reader, decode_row};
 
-use crate::keys;
-use crate::limits::{JWT_CONNECTION_MS_MAX, JWT_REVOKED_BYTES_MAX};
-use crate::logins::{FilterEntry, JwtKeyHistory, RevokedJwt};
-use crate::query::{AdmissionEvaluator, Page, device, page, row, rows};
-
-/// Why a JWT is rejected.
-#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum JwtRejection {
-    /// No issuer of the tenant has this `iss`.
-    #[error("tenant {0} has no JWT issuer for `iss` {1:?}")]
-    UnknownIssuer(TenantName, String),
-    /// No key of this issuer verifies the signature, but its URL may have a new key, even under a known `kid`.
-    #[error("the JWT's signing key is unknown, or its signature is invalid")]
-    UnknownKey(JwtIssuerName),
-    /// The JWT does not satisfy the issuer's settings.
-    #[error(transparent)]
-    Invalid(InvalidJwt),
-    /// The device does not exist, and the JWT may not create it.
-    #[error("the JWT's device {0} does not exist")]
-    UnknownDevice(DeviceName),
-    /// The JWT predates the deletion of its device, or of that device's credentials.
-    #[error("the JWTs of device {0} were deleted: a new JWT needs an `iat` after {1}")]
-    Deleted(DeviceName, Millis),
-    /// The verdict on the JWT of this device.
-    #[error("{1}")]
-    Denied(DeviceName, RejectionCause),
-}
+use crate::keys::table;
+use crate::limits::JWT_REVOKED_BYTES_MAX;
+use crate::logins::key_history::JwtKeyHistory;
+use crate::logins::keys;
+use crate::logins::revocation_filter::FilterEntry;
+use crate::logins::rows::RevokedJwt;
+use crate::read::{Page, page, row, rows};
 
 /// Looks up an issuer.
 pub fn issuer(
@@ -54,7 +29,7 @@ pub fn issuers(reader: &dyn Reader, tenant: &TenantName) -> Result<Vec<JwtIssuer
 
 /// The issuers of all tenants.
 pub fn all_issuers(reader: &dyn Reader) -> Result<Vec<JwtIssuer>, ReadError> {
-    rows(reader, keys::table(keys::JWT_ISSUERS), usize::MAX)
+    rows(reader, table(keys::JWT_ISSUERS), usize::MAX)
 }
 
 /// The keys that a tenant has trusted for a value of `iss`.
@@ -67,7 +42,7 @@ pub fn is_revocation_list_full(reader: &dyn Reader, tenant: &TenantName) -> Resu
     Ok(row::<u64>(reader, &keys::jwt_rows(keys::REVOKED_JWT_BYTES, tenant))? >= Some(JWT_REVOKED_BYTES_MAX))
 }
 
-fn is_revoked(reader: &dyn Reader, issuer: &JwtIssuer, id: &str) -> Result<bool, ReadError> {
+pub(crate) fn is_revoked(reader: &dyn Reader, issuer: &JwtIssuer, id: &str) -> Result<bool, ReadError> {
     let entry = FilterEntry(issuer.id_fingerprint(id));
     let block = reader.get(&keys::revoked_jwt_block(&issuer.tenant, entry.block()))?;
     Ok(block.is_some_and(|block| entry.is_in(&block))
@@ -76,7 +51,7 @@ fn is_revoked(reader: &dyn Reader, issuer: &JwtIssuer, id: &str) -> Result<bool,
 
 /// A deleted tenant whose rows are not all removed yet.
 pub(crate) fn next_removal(reader: &dyn Reader) -> Result<Option<TenantName>, ReadError> {
-    Ok(rows(reader, keys::table(keys::JWT_REMOVALS), 1)?.pop())
+    Ok(rows(reader, table(keys::JWT_REMOVALS), 1)?.pop())
 }
 
 /// The listed revocations of an issuer, in no particular order.
@@ -115,82 +90,4 @@ pub fn identity_by_fingerprint(
         Some((tenant, device)) => row(reader, &keys::jwt_identity(&tenant, &device)),
         None => Ok(None),
     }
-}
-
-/// Decides whether a tenant accepts a JWT. `open` decrypts a sealed secret. The setting `client_certificate`
-/// is left to the broker node, which knows whether the client has a certificate too.
-pub fn evaluate(
-    reader: &dyn Reader,
-    tenant: &TenantName,
-    token: &[u8],
-    now: Millis,
-    open: &dyn Fn(&[u8]) -> Option<Vec<u8>>,
-) -> Result<Result<VerifiedJwt, JwtRejection>, ReadError> {
-    let token = match UnverifiedJwt::parse(token) {
-        Ok(token) => token,
-        Err(invalid) => return Ok(Err(JwtRejection::Invalid(invalid))),
-    };
-    let named = token.issuer().unwrap_or_default();
-    let Some(issuer) = issuers(reader, tenant)?.into_iter().find(|issuer| issuer.config.issuer == named)
-    else {
-        return Ok(Err(JwtRejection::UnknownIssuer(tenant.clone(), shorten(named))));
-    };
-    let claims = match token.verify(&issuer, now, open) {
-        Ok(claims) => claims,
-        Err(InvalidJwt::UnknownKey | InvalidJwt::Signature) if issuer.config.jwks_url.is_some() => {
-            return Ok(Err(JwtRejection::UnknownKey(issuer.name)));
-        }
-        Err(invalid) => return Ok(Err(JwtRejection::Invalid(invalid))),
-    };
-    let Some(identity) = usable_identity(reader, &issuer, &claims.device)? else {
-        return Ok(Err(JwtRejection::UnknownDevice(claims.device)));
-    };
-    if let Some(after) = identity.issued_after.filter(|after| claims.issued <= Some(*after)) {
-        return Ok(Err(JwtRejection::Deleted(claims.device, after)));
-    }
-    let jwt = VerifiedJwt {
-        tenant: tenant.clone(),
-        device: claims.device,
-        identity: identity.fingerprint(),
-        not_after: claims.not_after.min(now.plus(JWT_CONNECTION_MS_MAX)),
-        basis: Arc::new(claims.basis),
-        is_first_use: identity.first_used.is_none(),
-    };
-    Ok(match denial(reader, &issuer, &identity, &jwt, now)? {
-        Some(cause) => Err(JwtRejection::Denied(jwt.device, cause)),
-        None => Ok(jwt),
-    })
-}
-
-/// The identity of a device that exists, or that the issuer may create.
-pub(crate) fn usable_identity(
-    reader: &dyn Reader,
-    issuer: &JwtIssuer,
-    name: &DeviceName,
-) -> Result<Option<JwtIdentity>, ReadError> {
-    let exists = device(reader, &issuer.tenant, name)?.is_some();
-    let identity = identity(reader, &issuer.tenant, name)?;
-    Ok(identity.filter(|identity| exists || (issuer.config.create_devices && identity.generation == 0)))
-}
-
-fn denial(
-    reader: &dyn Reader,
-    issuer: &JwtIssuer,
-    identity: &JwtIdentity,
-    jwt: &VerifiedJwt,
-    now: Millis,
-) -> Result<Option<RejectionCause>, ReadError> {
-    // The denied set keeps a revoked ID only as long as a connection can last.
-    if is_revoked(reader, issuer, &jwt.basis.id)? {
-        return Ok(Some(RejectionCause::Jwt(State::Revoked)));
-    }
-    let mut admissions = AdmissionEvaluator::new(reader)?;
-    let principal = admissions.jwt_principal(identity, Some(jwt))?;
-    Ok(match admissions.view().verdict(&principal, now) {
-        AdmissionVerdict::Allow | AdmissionVerdict::Deny(RejectionCause::CertificateRequired) => {
-            // The denied set lacks an identity that was denied while the tenant had no issuer.
-            identity.status.state.is_denied().then_some(RejectionCause::Jwt(identity.status.state))
-        }
-        AdmissionVerdict::Deny(cause) => Some(cause),
-    })
 }

@@ -1,8 +1,8 @@
 //! Queries about passwords, tokens and JWTs.
 
-pub mod jwt;
+pub(crate) mod jwt;
 mod passwords;
 mod tokens;
 
 pub use passwords::{PasswordFilter, list_passwords, password, password_by_fingerprint, passwords_of_device};
-pub use tokens::{TokenFilter, bridge_denial, list_tokens, token, token_by_id, tokens_of_device};
+pub use tokens::{TokenFilter, list_tokens, token, token_by_id, tokens_of_device};

@@ -4,9 +4,9 @@ use revoq_credentials::ids::PageToken;
 use revoq_credentials::{DeviceName, Fingerprint, Password, State, TenantName, Username};
 use revoq_rows::{ReadError, Reader, decode_row};
 
-use crate::keys;
 use crate::limits::PASSWORDS_PER_DEVICE_MAX;
-use crate::query::{Page, page, row};
+use crate::logins::keys;
+use crate::read::{Page, page, row};
 
 /// Filters a list of passwords.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]

@@ -1,16 +1,12 @@
 //! Reads tokens. Deleted tokens have no row.
 
 use revoq_credentials::ids::PageToken;
-use revoq_credentials::{
-    AdmissionVerdict, DeviceCredential, DeviceName, Fingerprint, Millis, RejectionCause, State, TenantName,
-    Token, TokenId,
-};
+use revoq_credentials::{DeviceName, Fingerprint, State, TenantName, Token, TokenId};
 use revoq_rows::{ReadError, Reader};
 
-use crate::keys;
 use crate::limits::TOKENS_PER_DEVICE_MAX;
-use crate::logins::BridgeDevice;
-use crate::query::{AdmissionEvaluator, Page, device_status, page, row, rows};
+use crate::logins::keys;
+use crate::read::{Page, page, row, rows};
 
 /// Filters a list of tokens.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -24,28 +20,6 @@ pub struct TokenFilter {
 /// The token with this fingerprint.
 pub fn token(reader: &dyn Reader, fingerprint: &Fingerprint) -> Result<Option<Token>, ReadError> {
     row(reader, &keys::token(fingerprint))
-}
-
-/// Why broker nodes reject a bridge that publishes as this device, if they do.
-pub fn bridge_denial(
-    reader: &dyn Reader,
-    tenant: &TenantName,
-    device: &BridgeDevice,
-    now: Millis,
-) -> Result<Option<RejectionCause>, ReadError> {
-    let Some(token) = token(reader, &device.token)? else {
-        return Ok(Some(RejectionCause::Token(State::Deleted)));
-    };
-    let mut evaluator = AdmissionEvaluator::new(reader)?;
-    let principal = evaluator.principal(&DeviceCredential::Token(Box::new(token)))?;
-    let device = device_status(reader, tenant, &device.name)?.state;
-    Ok(match evaluator.view().verdict(&principal, now) {
-        AdmissionVerdict::Allow => None,
-        AdmissionVerdict::Deny(RejectionCause::Token(state)) if state == device => {
-            Some(RejectionCause::Device(state))
-        }
-        AdmissionVerdict::Deny(cause) => Some(cause),
-    })
 }
 
 /// The token with this id.

@@ -7,7 +7,7 @@ use crate::logins::JwtStep;
 use crate::model::cluster::{ModelCluster, READ_SUCCEEDS};
 use crate::model::promises::{Ban, Basis, Observation};
 use crate::model::steps::name;
-use crate::query::{AdmissionEvaluator, renewals};
+use crate::query::AdmissionEvaluator;
 use crate::*;
 use revoq_credentials::*;
 
@@ -39,8 +39,10 @@ impl Client {
     pub(super) fn row(&self, cluster: &ModelCluster) -> Option<DeviceCredential> {
         let store = &cluster.store;
         let found = match &self.holds {
-            Held::Certificate(_, own) => query::credential_by_fingerprint(store, &own.fingerprint),
-            Held::Token(fingerprint) => query::credential_by_fingerprint(store, fingerprint),
+            Held::Certificate(_, own) => {
+                revocation::query::credential_by_fingerprint(store, &own.fingerprint)
+            }
+            Held::Token(fingerprint) => revocation::query::credential_by_fingerprint(store, fingerprint),
             Held::Password(username) => query::password(store, &tenant(), username)
                 .map(|found| found.map(|password| DeviceCredential::Password(Box::new(password)))),
             Held::Jwt(_) => Ok(None),
@@ -161,8 +163,7 @@ impl History {
             self.trace.push(format!("{index} returns without a row, accepted: {is_accepted}"));
         }
         let Some((_, used)) = client.certificate().filter(|_| is_accepted) else { return };
-        for operation in renewals::supersessions(&self.cluster.store, &used.fingerprint).expect(READ_SUCCEEDS)
-        {
+        for operation in plan::supersessions(&self.cluster.store, &used.fingerprint).expect(READ_SUCCEEDS) {
             let Operation::Renewal { command: RenewalCommand::Supersede { certificate, .. } } = operation
             else {
                 continue;

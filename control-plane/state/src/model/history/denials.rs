@@ -5,13 +5,13 @@ use std::sync::Arc;
 use super::certificates::{CAS, LINE, OWN, REKEYED, ROOT};
 use super::clients::Held;
 use super::{DEVICES, History, tenant};
+use crate::crl_import::CrlImport;
 use crate::logins::JwtStep;
 use crate::model::cluster::READ_SUCCEEDS;
 use crate::model::fixtures;
 use crate::model::promises::{Ban, Basis};
 use crate::model::steps::name;
 use crate::revocation::crl::{CrlHeader, CrlNumber, CrlSourceConfig, CrlStep, RevocationList};
-use crate::revocation::crl_import::CrlImport;
 use crate::*;
 use revoq_credentials::*;
 

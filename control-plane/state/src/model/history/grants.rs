@@ -24,7 +24,10 @@ impl History {
 
     /// `None` if the CA was never an authority.
     pub(super) fn authority_state(&self, ca: usize) -> Option<State> {
-        let row = query::row::<Authority>(&self.cluster.store, &keys::authority(&tenant(), &name("a", ca)));
+        let row = read::row::<Authority>(
+            &self.cluster.store,
+            &authorities::keys::authority(&tenant(), &name("a", ca)),
+        );
         row.expect(READ_SUCCEEDS).map(|authority| authority.status.state)
     }
 
@@ -124,7 +127,7 @@ impl History {
         let ca = OWN + usize::from(self.random.one_in(2) && self.authority_state(OWN + 1).is_some());
         let old = predecessor.and_then(|old| self.clients[old].certificate()).map(|(_, old)| old.fingerprint);
         let random = certificates::serial(self.clients.len());
-        let position = query::lineages::position(&self.cluster.store).expect(READ_SUCCEEDS);
+        let position = query::position(&self.cluster.store).expect(READ_SUCCEEDS);
         let current = lineage::issued_serial(random, position, old.as_ref());
         let serial = if self.cluster.may_use_format_4 { &current[..] } else { &random };
         let certificate = Box::new(certificates::leaf(ca, serial, None, device, self.cluster.time));

@@ -4,11 +4,12 @@ use super::certificates::{self, ROOT};
 use super::clients::Held;
 use super::recoveries::Recovery;
 use super::{DEVICES, History, Script, Step, tenant};
-use crate::cluster::epoch::{self, ChangesSinceRecovery};
 use crate::model::SeededRng;
 use crate::model::cluster::READ_SUCCEEDS;
 use crate::model::promises::{Ban, Basis, Provenance};
 use crate::model::steps::name;
+use crate::recovery::RecoveryStep;
+use crate::recovery::reports::ChangesSinceRecovery;
 use crate::{limits, *};
 use revoq_credentials::*;
 
@@ -165,7 +166,7 @@ impl History {
             }
         }
         let confirm = match query::has_format_5(&self.cluster.store).expect(READ_SUCCEEDS) {
-            true => epoch::RecoveryStep::NoteReplay(None).into(),
+            true => RecoveryStep::NoteReplay(None).into(),
             false => Operation::SetFirstUse {
                 tenant: tenant(),
                 authority: name("a", ROOT),

@@ -4,9 +4,9 @@ use super::History;
 use super::certificates::OWN;
 use super::clients::{Client, Held};
 use crate::Operation;
-use crate::cluster::epoch;
 use crate::model::cluster::{ModelCluster, READ_SUCCEEDS};
 use crate::model::promises::{Ban, Basis, Confirmed, Promises, is_of_device};
+use crate::recovery::{epoch, reports};
 use revoq_credentials::{AffectedPrincipals, Feature};
 
 /// A backup, or a replica that has fallen behind.
@@ -88,7 +88,7 @@ impl History {
             RestoreAndReplay => true,
             // The operator is told of a denial that cannot be repeated.
             ForceWithBrokerNode => {
-                self.cluster.repeat_denials_of(&self.view, &epoch::ChangesSinceRecovery::default())
+                self.cluster.repeat_denials_of(&self.view, &reports::ChangesSinceRecovery::default())
             }
             ForceWithLateReport => self.report_late(),
             ForceAndReplay => self.cluster.replay_denials(&lost),

@@ -13,9 +13,9 @@ use revoq_state::bridges::{BridgeAddress, BridgeConfig, BridgeOperation, BridgeS
 use revoq_state::certificates::ExpiryCommand;
 use revoq_state::certificates::renewal::{RenewalCommand, RenewalPolicy, RenewalProof};
 use revoq_state::cluster::authority::{AuthorityStep, PreviousAuthority, RenewedAuthority};
-use revoq_state::cluster::epoch::RecoveryStep;
 use revoq_state::cluster::key_rotation::{KeyRotationStep, SealedTable, SealedValue, SealingKeyId};
 use revoq_state::logins::JwtStep;
+use revoq_state::recovery::RecoveryStep;
 use revoq_state::revocation::NewCrlEdition;
 use revoq_state::revocation::crl::{CrlBatch, CrlStep, CrlVersion};
 use revoq_state::sso::{SsoMapping, SsoPerson, SsoProvider, SsoSession, SsoStep};

@@ -295,7 +295,7 @@ impl ModelTestRun {
             let deleted = self.jwts.identities.get(&client.owner).and_then(|identity| identity.deleted);
             // A first use may have moved the horizon since the view was updated.
             let is_timely = now < client.expires
-                && query::horizon(&self.cluster.store).expect(READ_SUCCEEDS) <= now
+                && crate::revocation::query::horizon(&self.cluster.store).expect(READ_SUCCEEDS) <= now
                 && deleted.is_none_or(|(_, time)| client.issued > time.plus(JWT_CLOCK_SKEW_MS));
             match fresh {
                 Ok(principal) if view.verdict(&principal, now) != AdmissionVerdict::Allow => {

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use super::{ModelTestRun, chain, tenant_name};
+use crate::crl_import::{CrlImport, CrlImportReport};
 use crate::limits::{CRL_ENTRIES_PER_TENANT_MAX, CRL_SOURCES_PER_TENANT_MAX};
 use crate::model::cluster::READ_SUCCEEDS;
 use crate::model::fixtures::{config, entry};
@@ -12,7 +13,6 @@ use crate::model::reference::ModelCredentialId;
 use crate::model::reference_lifecycle::{HOLD, ModelSourceId};
 use crate::query::{AdmissionEvaluator, crls};
 use crate::revocation::crl::{CrlEntry, CrlHeader, CrlSourceConfig, CrlStep, ListedSerial, RevocationList};
-use crate::revocation::crl_import::{CrlImport, CrlImportReport};
 use crate::*;
 use revoq_credentials::*;
 

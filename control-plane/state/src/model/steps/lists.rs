@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 
 use super::{CheckResult, ModelTestRun, name, tenant_name};
-use crate::Operation;
+use crate::crl_import::CrlImport;
 use crate::model::cluster::READ_SUCCEEDS;
 use crate::model::fixtures::config;
 use crate::model::list_issuer::{ListIssuer, PublishedList};
@@ -12,7 +12,7 @@ use crate::model::pki::{FIRST_OWN_CA, PKI};
 use crate::model::reference_lifecycle::{HOLD, ModelSourceId, ReferenceEntries, ReferenceSource};
 use crate::query::crls;
 use crate::revocation::crl::CrlStep;
-use crate::revocation::crl_import::CrlImport;
+use crate::{Operation, plan};
 use revoq_credentials::{CrlSourceName, Outcome, Refusal, RevocationReason};
 
 #[derive(Default)]
@@ -86,7 +86,7 @@ impl ModelTestRun {
 
     pub(super) fn maintain_lists(&mut self) {
         let now = self.cluster.time;
-        while let Some(due) = crls::due_operations(&self.cluster.store, now).expect(READ_SUCCEEDS).pop() {
+        while let Some(due) = plan::due_operations(&self.cluster.store, now).expect(READ_SUCCEEDS).pop() {
             self.cluster.commit(due).expect("maintenance is never refused");
         }
         for source in self.reference.lifecycle.sources.values_mut() {

@@ -5,8 +5,7 @@ use crate::certificates::renewal::{RenewalCommand, RenewalPolicy, RenewalProof};
 use crate::model::cluster::READ_SUCCEEDS;
 use crate::model::pki::{DAY, FIRST_OWN_CA, PKI};
 use crate::model::reference::{ModelCredentialId, TENANTS, TransitionTarget};
-use crate::query::renewals;
-use crate::{NewCertificate, Operation};
+use crate::{NewCertificate, Operation, plan};
 use revoq_credentials::{DeviceCredential, RevocationReason, State, Transition};
 
 impl ModelTestRun {
@@ -68,7 +67,7 @@ impl ModelTestRun {
     pub(super) fn connect_with_successor(&mut self) {
         let successors: Vec<_> = self.reference.lifecycle.predecessors.keys().copied().collect();
         let Some(used) = self.random.pick(&successors) else { return };
-        let due = renewals::supersessions(&self.cluster.store, &PKI.leaves[used].parsed.fingerprint);
+        let due = plan::supersessions(&self.cluster.store, &PKI.leaves[used].parsed.fingerprint);
         for operation in due.expect(READ_SUCCEEDS) {
             let Operation::Renewal { command: RenewalCommand::Supersede { certificate, .. } } = operation
             else {

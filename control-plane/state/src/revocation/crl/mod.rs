@@ -13,12 +13,11 @@
 //! A hold ends with its entry. A revocation outlasts both the entry and the source.
 
 mod list;
-mod sequence;
+pub(crate) mod sequence;
 mod source;
 mod step;
 
 pub use list::{CrlEntry, CrlHeader, CrlNumber, CrlVersion, ListedSerial, RevocationList};
-pub(super) use sequence::ImportMode;
 pub use source::{
     CertificateListing, CrlFailure, CrlRematch, CrlSource, CrlSourceConfig, PendingImport, subject,
 };

@@ -3,7 +3,8 @@
 use minicbor::{Decode, Encode};
 use revoq_credentials::{Fingerprint, Millis, Refusal, Revision, RevocationReason};
 
-use super::{CrlEntry, CrlHeader, CrlNumber, CrlSource, CrlVersion, PendingImport};
+use super::list::{CrlEntry, CrlHeader, CrlNumber, CrlVersion};
+use super::source::{CrlSource, PendingImport};
 use crate::limits::{CRL_ENTRIES_PER_TENANT_MAX, HELD_ISSUERS_PER_CRL_MAX};
 
 /// The changes that a list may make to the stored entries.

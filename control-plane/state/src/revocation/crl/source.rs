@@ -5,13 +5,14 @@ use std::collections::BTreeSet;
 use minicbor::bytes::ByteVec;
 use minicbor::{Decode, Encode};
 use revoq_credentials::authority_path::IssuerMatching;
-use revoq_credentials::x509::{self, CertificateSummary, CrlScope};
+use revoq_credentials::x509::{CertificateSummary, CrlScope};
 use revoq_credentials::{
     CrlSourceName, Fingerprint, IssuerHold, LockoutCause, Millis, PathCertificate, Refusal, Revision,
-    RevocationReason, RevokedSerial, TenantName,
+    RevocationReason, RevokedSerial, TenantName, x509,
 };
 
-use super::{CrlEntry, CrlHeader, CrlVersion, ImportMode, ListedSerial};
+use super::list::{CrlEntry, CrlHeader, CrlVersion, ListedSerial};
+use super::sequence::ImportMode;
 
 /// Names a source. This text is frozen because `apply` writes it to the audit log.
 pub fn subject(tenant: &TenantName, name: &CrlSourceName) -> String {

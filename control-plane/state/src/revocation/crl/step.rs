@@ -2,10 +2,10 @@
 
 use minicbor::{Decode, Encode};
 use revoq_credentials::x509::CrlScope;
-use revoq_credentials::{CrlSourceName, Fingerprint, Revision, TenantName};
+use revoq_credentials::{Fingerprint, Revision};
 
-use super::{CrlEntry, CrlHeader, CrlRematch, CrlSourceConfig, CrlVersion};
-use crate::command::Operation;
+use super::list::{CrlEntry, CrlHeader, CrlVersion};
+use super::source::{CrlRematch, CrlSourceConfig};
 
 /// A change to a source.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
@@ -176,10 +176,5 @@ impl CrlStep {
     /// Ties the record of an audit entry to the entry's text, which the hash chain protects.
     pub(crate) fn digest(&self) -> Fingerprint {
         Fingerprint::of(&revoq_rows::encode(self))
-    }
-
-    /// The operation that applies this step to a source.
-    pub fn on(self, tenant: &TenantName, source: &CrlSourceName) -> Operation {
-        Operation::Crl { tenant: tenant.clone(), source: source.clone(), step: Box::new(self) }
     }
 }

@@ -1,18 +1,21 @@
 //! Queries about revocation lists.
 
-use revoq_credentials::x509::{self, CertificateSummary};
+use revoq_credentials::x509::CertificateSummary;
 use revoq_credentials::{
-    Authority, CertificateId, CrlSourceName, Feature, Fingerprint, KnownIntermediate, Millis, Refusal,
-    Revision, RevocationReason, RevokedSerial, Serial, Status, TenantName,
+    Authority, CertificateId, CrlSourceName, Feature, Fingerprint, KnownIntermediate, Refusal, Revision,
+    RevocationReason, RevokedSerial, Serial, Status, TenantName, x509,
 };
 use revoq_rows::{ReadError, Reader, decode_row};
 
-use crate::command::Operation;
+use crate::certificates::query::{renewals, rows_by_der_serial};
 use crate::error::Error;
-use crate::keys;
+use crate::format::is_in_use;
+use crate::keys::table;
 use crate::limits::CRL_BATCH_MAX;
-use crate::query::{self, is_in_use, renewals, row, rows, rows_by_der_serial, successor};
-use crate::revocation::crl::{self, CertificateListing, CrlEntry, CrlSource, CrlStep, ListedSerial};
+use crate::read::{row, rows, successor};
+use crate::revocation::crl::{CertificateListing, CrlEntry, CrlSource, CrlStep, ListedSerial};
+use crate::revocation::{crl, keys};
+use crate::{authorities, certificates, format};
 
 /// Looks up a source.
 pub fn source(
@@ -76,7 +79,7 @@ pub(crate) fn check_unchanged(
 
 /// The sources of one tenant or of all tenants, by tenant and name.
 pub fn sources(reader: &dyn Reader, tenant: Option<&TenantName>) -> Result<Vec<CrlSource>, ReadError> {
-    rows(reader, tenant.map_or_else(|| keys::table(keys::CRL_SOURCES), keys::crl_sources), usize::MAX)
+    rows(reader, tenant.map_or_else(|| table(keys::CRL_SOURCES), keys::crl_sources), usize::MAX)
 }
 
 /// The sources that hold a registered certificate or have revoked it. Revocations come first.
@@ -94,16 +97,7 @@ pub(crate) fn is_new_revocation(reader: &dyn Reader, new: &RevokedSerial) -> Res
     let Some(old) = row::<RevokedSerial>(reader, &keys::revoked_serial(new))? else { return Ok(true) };
     let severity =
         |reason: RevocationReason| (reason != RevocationReason::Superseded, reason.is_compromise());
-    Ok(severity(new.reason) > severity(old.reason) && query::derives_denials(reader)?)
-}
-
-/// The commands that the leader should propose now: changes of lockouts, and one step of a sweep.
-pub fn due_operations(reader: &dyn Reader, now: Millis) -> Result<Vec<Operation>, ReadError> {
-    let due = sources(reader, None)?.into_iter().filter(|one| one.is_locked_out != one.is_lockout_due(now));
-    let lockouts = due.map(|source| CrlStep::UpdateLockout {}.on(&source.tenant, &source.name));
-    let removed = rows::<CrlSource>(reader, keys::table(keys::REMOVED_CRL_SOURCES), 1)?.pop();
-    let sweep = removed.map(|source| CrlStep::Sweep { id: source.id }.on(&source.tenant, &source.name));
-    Ok(lockouts.chain(sweep).collect())
+    Ok(severity(new.reason) > severity(old.reason) && format::derives_denials(reader)?)
 }
 
 /// The suspended status, if any source holds a registered certificate.
@@ -152,8 +146,8 @@ pub(crate) fn entries_with_certificates(
     issuer: &[u8],
     entries: &[CrlEntry],
 ) -> Result<Vec<CrlEntry>, ReadError> {
-    let mut found = entries_in_index(reader, keys::issuer(issuer), entries)?;
-    let mut more = entries_in_index(reader, keys::registered_by(issuer), entries)?;
+    let mut found = entries_in_index(reader, certificates::keys::issuer(issuer), entries)?;
+    let mut more = entries_in_index(reader, certificates::keys::registered_by(issuer), entries)?;
     more.retain(|entry| found.binary_search_by_key(&entry.serial, |known| known.serial).is_err());
     found.extend(more);
     found.sort_by_key(|entry| entry.serial);
@@ -169,7 +163,7 @@ fn entries_in_index(
     let (prefix, to) = revoq_rows::prefix(index);
     let mut found = Vec::new();
     while let [first, rest @ ..] = entries {
-        let from = keys::with_serial(prefix.clone(), &first.serial.unsigned());
+        let from = certificates::keys::with_serial(prefix.clone(), &first.serial.unsigned());
         let Some((key, _)) = reader.scan(&from, &to, 1)?.pop() else { break };
         if key.starts_with(&from) {
             found.push(*first);
@@ -235,7 +229,7 @@ pub(crate) fn authority_certificates(
     reader: &dyn Reader,
     tenant: &TenantName,
 ) -> Result<Vec<Vec<u8>>, ReadError> {
-    let all = rows::<Authority>(reader, keys::authorities(tenant), usize::MAX)?;
+    let all = rows::<Authority>(reader, authorities::keys::authorities(tenant), usize::MAX)?;
     Ok(all.iter().flat_map(Authority::chain).map(<[u8]>::to_vec).collect())
 }
 
@@ -245,7 +239,11 @@ pub(crate) fn announced(
     tenant: &TenantName,
     subject: Option<&Fingerprint>,
 ) -> Result<Vec<Vec<u8>>, ReadError> {
-    let all = rows::<KnownIntermediate>(reader, keys::announced_intermediates(tenant, subject), usize::MAX)?;
+    let all = rows::<KnownIntermediate>(
+        reader,
+        authorities::keys::announced_intermediates(tenant, subject),
+        usize::MAX,
+    )?;
     Ok(all.into_iter().map(|intermediate| intermediate.der).collect())
 }
 
@@ -259,7 +257,7 @@ pub(crate) fn is_unannounced(
     if announced(reader, tenant, Some(&ca.subject))?.iter().any(|known| known == der) {
         return Ok(false);
     }
-    let authorities = rows::<Authority>(reader, keys::authorities(tenant), usize::MAX)?;
+    let authorities = rows::<Authority>(reader, authorities::keys::authorities(tenant), usize::MAX)?;
     let mut trusted = authorities.iter().filter_map(|authority| CertificateSummary::of(&authority.der));
     Ok(!trusted.any(|other| other.subject == ca.subject && other.public_key == ca.public_key)
         && !x509::is_signed_by(der, der))

@@ -1,20 +1,17 @@
 //! Queries about denials and revocation lists.
 
-mod admissions;
 pub mod crls;
-pub mod dependents;
-pub mod future_dates;
-mod select;
 
 use revoq_credentials::{Denial, DeviceCredential, Fingerprint, Millis, State, TenantName};
 use revoq_rows::{ReadError, Reader};
 
-use crate::keys;
-use crate::query::{jwt, password_by_fingerprint, row, row_by_fingerprint, tenant, token};
-pub use admissions::AdmissionEvaluator;
-pub(crate) use admissions::{chain, revoked_and_deleted};
-pub(crate) use select::expect_found;
-pub use select::{SELECTOR_MATCH_MAX, SelectorMatches, select};
+use super::keys;
+use crate::certificates::query::row_by_fingerprint;
+use crate::keys::{table, tenant_of};
+use crate::limits;
+use crate::logins::query::{jwt, password_by_fingerprint, token};
+use crate::read::row;
+use crate::tenants::query::tenant;
 
 /// The credential of any kind with this fingerprint.
 pub(crate) fn credential_by_fingerprint(
@@ -40,10 +37,10 @@ pub fn denied(reader: &dyn Reader, fingerprint: &Fingerprint) -> Result<Option<D
 
 /// A page of the denials that were pruned, which continues `after` the last of the previous page.
 pub fn pruned_denials(reader: &dyn Reader, after: Option<&Denial>) -> Result<Vec<Denial>, ReadError> {
-    let (first, end) = revoq_rows::prefix(keys::table(keys::PRUNED));
+    let (first, end) = revoq_rows::prefix(table(keys::PRUNED));
     let from =
         after.map_or(first, |last| [keys::pruned(last.not_after, &last.fingerprint), vec![0]].concat());
-    let rows = reader.scan(&from, &end, crate::limits::PAGE_SIZE_MAX)?;
+    let rows = reader.scan(&from, &end, limits::PAGE_SIZE_MAX)?;
     rows.iter().map(|(key, bytes)| revoq_rows::decode_row(key, bytes)).collect()
 }
 
@@ -55,10 +52,10 @@ pub fn still_ends_sessions(reader: &dyn Reader, pruned: &Denial) -> Result<bool,
 
 /// The tenants that follow the CRL distribution points in their certificates, unless they are revoked or deleted.
 pub fn crl_discovery_tenants(reader: &dyn Reader) -> Result<Vec<TenantName>, ReadError> {
-    let (from, to) = revoq_rows::prefix(keys::table(keys::CRL_DISCOVERY));
+    let (from, to) = revoq_rows::prefix(table(keys::CRL_DISCOVERY));
     let mut names = Vec::new();
     for (key, _) in reader.scan(&from, &to, usize::MAX)? {
-        let found = tenant(reader, &keys::tenant_of(&key)?)?;
+        let found = tenant(reader, &tenant_of(&key)?)?;
         names.extend(found.filter(|found| found.status.state < State::Revoked).map(|found| found.name));
     }
     Ok(names)

@@ -2,11 +2,10 @@
 
 use revoq_credentials::{Change, DeviceName, LabelChange, LabelKey, Labels, Refusal, TenantName};
 
-use crate::apply::OperationResult;
-use crate::apply::transaction::CommandTransaction;
 use crate::error::Error;
-use crate::keys;
-use crate::query::{self, expect_found};
+use crate::read::expect_found;
+use crate::tenants::{keys, query};
+use crate::transaction::{CommandTransaction, OperationResult};
 
 pub(crate) fn set(
     transaction: &mut CommandTransaction<'_>,

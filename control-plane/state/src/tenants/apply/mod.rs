@@ -7,13 +7,13 @@ use revoq_credentials::{
 };
 use revoq_rows::ReadError;
 
-use crate::apply::transaction::CommandTransaction;
-use crate::apply::{OperationResult, check_limit};
-use crate::certificates::apply::enrolment_tokens;
+use super::rows::TenantRowCounts;
+use super::{keys, query};
+use crate::counts;
 use crate::error::Error;
 use crate::limits::{LABELS_PER_DEVICE_MAX, TENANTS_MAX};
-use crate::query::{self, expect_found, row};
-use crate::{keys, policies};
+use crate::read::{expect_found, row};
+use crate::transaction::{CommandTransaction, OperationResult, check_limit};
 
 pub(crate) const NAMES_ARE_NOT_USED_TWICE: &str =
     "it was deleted, and names are not used twice; give another name";
@@ -29,7 +29,7 @@ pub(crate) fn create_tenant(
         };
         return Err(Refusal::exists("tenant", name, remedy).into());
     }
-    let existing = query::counts(transaction)?.tenants;
+    let existing = counts::counts(transaction)?.tenants;
     check_limit("tenants_max", existing, TENANTS_MAX, "delete tenants that are not used")?;
     let tenant = Tenant { name: name.clone(), status: Status::ACTIVE, created: transaction.time };
     transaction.put(keys::tenant(name), &tenant);
@@ -92,22 +92,6 @@ pub(crate) fn add_device(
     Ok(device)
 }
 
-/// Removes a device whose certificates are deleted.
-pub(crate) fn remove_device(
-    transaction: &mut CommandTransaction<'_>,
-    device: &Device,
-) -> Result<(), ReadError> {
-    let Device { tenant, name, labels, .. } = device;
-    policies::apply::detach_all_from_device(transaction, tenant, name)?;
-    enrolment_tokens::remove(transaction, tenant, name)?;
-    transaction.delete(keys::device(tenant, name));
-    for (key, value) in labels {
-        transaction.delete(keys::label(tenant, key, value, name));
-    }
-    transaction.count(|counts| counts.devices -= 1)?;
-    transaction.count_tenant(tenant, |counts| counts.devices -= 1)
-}
-
 /// Refuses a tenant that does not exist or no longer accepts additions.
 pub(crate) fn expect_usable(transaction: &CommandTransaction<'_>, name: &TenantName) -> Result<(), Error> {
     let tenant = expect_found(query::tenant(transaction, name)?, "tenant", name.as_str())?;
@@ -125,4 +109,18 @@ pub(crate) fn expect_usable(transaction: &CommandTransaction<'_>, name: &TenantN
 pub(crate) fn created(transaction: &mut CommandTransaction<'_>, subject: String, detail: String) {
     let after = State::Active.to_string();
     transaction.audit(subject).after(after).detail(detail);
+}
+
+impl CommandTransaction<'_> {
+    /// Changes the counts of a tenant.
+    pub(crate) fn count_tenant(
+        &mut self,
+        tenant: &TenantName,
+        change: impl FnOnce(&mut TenantRowCounts),
+    ) -> Result<(), ReadError> {
+        let mut counts = query::tenant_counts(self, tenant)?;
+        change(&mut counts);
+        self.put(keys::tenant_counts(tenant), &counts);
+        Ok(())
+    }
 }

@@ -1,6 +1,7 @@
 //! A recovery in format 5 accounts for what devices did, and does not guess what administrators did.
 
 use super::*;
+use revoq_state::recovery::RecoveryStep;
 
 /// The rows that only release 0.4.0 adds.
 fn frozen_rows(plane: &TestControlPlane) -> usize {
@@ -63,8 +64,8 @@ fn opening_without_loss_ends_only_the_latest_recovery() {
         force(&mut plane);
         plane.transition(device("pump"), Transition::Delete).expect("deletes");
         refused(&mut plane, &stock, "predates a recovery");
-        plane.run(epoch::RecoveryStep::OpenWithoutLoss.into()).expect("opens");
-        plane.run(epoch::RecoveryStep::OpenWithoutLoss.into()).expect_err("is open");
+        plane.run(RecoveryStep::OpenWithoutLoss.into()).expect("opens");
+        plane.run(RecoveryStep::OpenWithoutLoss.into()).expect_err("is open");
         assert_eq!(register(&mut plane, &stock).is_err(), has_earlier);
         assert_eq!(epoch::awaits_unknown_brokers(&plane.store).expect("reads"), has_earlier);
         let issued = plane.add("pump", 3, Some("ca"));

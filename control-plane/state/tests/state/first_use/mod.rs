@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 
 use proptest::prelude::*;
 use revoq_credentials::*;
-use revoq_state::cluster::epoch;
+use revoq_state::recovery::{RecoveryStep, epoch};
 use revoq_state::*;
 
 use crate::epochs::{confirm_time, finalize, finalized, migrated};
@@ -533,7 +533,7 @@ fn der_below(subject: &str, issuer: &str) -> Vec<u8> {
 
 fn announce(plane: &mut TestControlPlane, subject: &str, issuer: &str) {
     let intermediate = KnownIntermediate { tenant: TenantName::default(), der: der_below(subject, issuer) };
-    plane.run(epoch::RecoveryStep::Announce(intermediate).into()).expect("announces");
+    plane.run(RecoveryStep::Announce(intermediate).into()).expect("announces");
 }
 
 #[test]

@@ -317,11 +317,11 @@ fn a_key_rotation_reseals_secrets() {
     let ticket_keys = SealedTicketKeys(key.label(vec![1]));
     rotate(&mut plane, KeyRotationStep::Activate { ticket_keys, cluster_authority: vec![9] });
     run(&mut plane, set_keys(vec![secret_key(SECRET)])).expect_err("sealed with the previous key");
-    let values = query::values_to_reseal(&plane.store).expect("reads");
+    let values = plan::values_to_reseal(&plane.store).expect("reads");
     assert!(values.iter().any(|value| value.sealed == SECRET));
     let values = values.into_iter().map(|value| (value.clone(), key.label(value.sealed).into()));
     rotate(&mut plane, KeyRotationStep::Reseal(values.collect()));
-    assert_eq!(query::values_to_reseal(&plane.store).expect("reads"), []);
+    assert_eq!(plan::values_to_reseal(&plane.store).expect("reads"), []);
     assert_eq!(evaluate(&plane, token(&json!({}))), before);
 }
 

@@ -1,6 +1,6 @@
 //! The denials of JWTs that a broker node reports after a forced recovery.
 
-use revoq_state::cluster::epoch;
+use revoq_state::recovery::reports;
 
 use super::*;
 use crate::epochs::{force, report};
@@ -22,7 +22,7 @@ fn reported_denials_outlast_a_key_fetch_and_a_reactivation_of_the_device() {
         deny(&mut lost).expect("denies");
         force(&mut survivor);
         assert_result(&survivor, &token, "OK");
-        report(&mut survivor, &lost.view, &epoch::ChangesSinceRecovery::default());
+        report(&mut survivor, &lost.view, &reports::ChangesSinceRecovery::default());
         let keys = vec![secret_key(SECRET), secret_key(&[7; 32])];
         run(&mut survivor, JwtStep::Fetched { keys, expected: None }).expect("fetches");
         for transition in [Transition::Suspend, Transition::Reactivate] {

@@ -1,0 +1,154 @@
+//! Finds the certificates that a tenant's revocation lists seem to cover, but do not.
+
+use std::collections::BTreeMap;
+
+use revoq_credentials::x509::{CertificateSummary, CrlPartition, CrlScope};
+use revoq_credentials::{CrlSourceName, Fingerprint, Millis, PathCertificate, Revision, TenantName, x509};
+use revoq_rows::{ReadError, Reader};
+
+use crate::certificates;
+use crate::error::Error;
+use crate::plan::authorities::{KnownCas, listable_issuers};
+use crate::revocation::crl::{CrlSource, CrlSourceConfig, ListedSerial, RevocationList};
+use crate::revocation::query::crls;
+
+const OTHER_KEY: &str = "if the CA changed its key, trust the root or the link certificate that connects both \
+                         keys, and the other key's certificate; otherwise follow that key's own CRL";
+
+/// For each of one tenant's sources whose issuer has certificates that no list covers, a description of the
+/// first such gap.
+pub fn coverage_gaps(
+    reader: &dyn Reader,
+    sources: &[CrlSource],
+    now: Millis,
+) -> Result<BTreeMap<CrlSourceName, String>, ReadError> {
+    let (mut gaps, mut by_issuer) = (BTreeMap::new(), BTreeMap::<_, Vec<_>>::new());
+    let Some(CrlSource { tenant, .. }) = sources.first() else { return Ok(gaps) };
+    for source in sources.iter().filter(|source| source.full.is_some()) {
+        by_issuer.entry(x509::name_id(&source.issuer_name)).or_default().push(source);
+    }
+    let cas = listable_issuers(reader, tenant)?;
+    let cas: Vec<_> = cas.iter().filter_map(|der| Some((CertificateSummary::of(der)?, der))).collect();
+    for (issuer, sources) in by_issuer {
+        let mut samples = sample_leaves(reader, tenant, &issuer, now)?;
+        let issued = cas.iter().filter(|(ca, _)| ca.issuer == issuer && !ca.is_self_issued());
+        samples.extend(issued.map(|(_, der)| (*der).clone()));
+        let is_whole =
+            |one: &&CrlSource| !one.is_scoped() || one.scope().is_some_and(CrlScope::is_unpartitioned);
+        if samples.is_empty() && !sources.iter().any(is_whole) {
+            let gap = "the CRL covers only one partition, and no certificate shows yet which others exist; add a \
+                       source for each partition";
+            gaps.extend(sources.iter().map(|source| (source.name.clone(), gap.to_owned())));
+        }
+        for (affected, gap) in samples.iter().filter_map(|der| gap_of(&sources, der)) {
+            for source in affected {
+                gaps.entry(source.name.clone()).or_insert_with(|| gap.clone());
+            }
+        }
+    }
+    Ok(gaps)
+}
+
+/// One unexpired DER certificate of each partition of an issuer.
+fn sample_leaves(
+    reader: &dyn Reader,
+    tenant: &TenantName,
+    issuer: &Fingerprint,
+    now: Millis,
+) -> Result<Vec<Vec<u8>>, ReadError> {
+    let (mut from, to) = revoq_rows::prefix(certificates::keys::partitions(tenant, issuer));
+    let (length, mut samples) = (from.len() + size_of::<Fingerprint>(), Vec::new());
+    while let Some((mut key, _)) = reader.scan(&from, &to, 1)?.pop() {
+        let last_to_expire =
+            certificates::query::certificate_by_id(reader, &certificates::query::id_from_index_key(&key)?)?;
+        samples.extend(last_to_expire.filter(|one| now <= one.not_after).map(|one| one.der));
+        key.truncate(length);
+        (_, from) = revoq_rows::prefix(key);
+    }
+    Ok(samples)
+}
+
+/// Why the sources with the name of a DER certificate's issuer do not cover it, and which are concerned.
+fn gap_of<'a>(sources: &[&'a CrlSource], der: &[u8]) -> Option<(Vec<&'a CrlSource>, String)> {
+    let (certificate, partition) = (PathCertificate::new(der)?, CrlPartition::of(der)?);
+    let subject = x509::parse(der).ok()?.subject_text;
+    let own: Vec<_> = sources.iter().copied().filter(|source| source.is_issuer_of(&certificate)).collect();
+    if own.is_empty() {
+        let gap = format!(
+            "certificates such as {subject} name this issuer, but another key signed them; {OTHER_KEY}"
+        );
+        return Some((sources.to_vec(), gap));
+    }
+    if own.iter().any(|one| !one.is_scoped())
+        || partition.is_covered_by(own.iter().filter_map(|one| one.scope()))
+    {
+        return None;
+    }
+    let url = partition.url.as_deref().and_then(|url| url.split('?').next());
+    let gap = format!(
+        "only some partitions of this issuer's CRL may be followed: none is known to cover every revocation of \
+         certificates such as {subject} ({}); add a source for each partition, or follow the complete CRL",
+        url.unwrap_or("no distribution point URL")
+    );
+    Some((own, gap))
+}
+
+/// The warnings about a list, as they apply once it is imported into a source with this configuration.
+pub fn import_warnings(
+    reader: &dyn Reader,
+    (tenant, name): (&TenantName, &CrlSourceName),
+    config: &CrlSourceConfig,
+    (list, scope): (&RevocationList, Option<CrlScope>),
+    now: Millis,
+) -> Result<Vec<String>, Error> {
+    let mut sources = crls::sources(reader, Some(tenant))?;
+    let stored = sources.extract_if(.., |source| source.name == *name).next();
+    let mut source = stored.map_or_else(|| CrlSource::new(tenant, name, config, Revision(0), now), Ok)?;
+    source.full = Some(*list.header());
+    source.coverage_mut().scope = scope;
+    let cas = KnownCas::new(reader, tenant, &[&sources[..], std::slice::from_ref(&source)].concat())?;
+    cas.add_other_keys(reader, &mut source)?;
+    let mut warnings: Vec<_> = unapplied_entries(reader, &source, list)?.into_iter().collect();
+    for (above, _) in crls::entries_for(reader, tenant, &config.issuer)? {
+        warnings.push(format!(
+            "{} lists this CRL's issuer, which denies the certificates below it",
+            above.subject()
+        ));
+    }
+    sources.push(source);
+    warnings.extend(coverage_gaps(reader, &sources, now)?.remove(name));
+    Ok(warnings)
+}
+
+/// Warns of entries that match a certificate by issuer name and serial number, but not by key.
+fn unapplied_entries(
+    reader: &dyn Reader,
+    source: &CrlSource,
+    list: &RevocationList,
+) -> Result<Option<String>, ReadError> {
+    let (tenant, issuer, entries) = (&source.tenant, &source.issuer_name, list.entries());
+    let name = x509::name_id(issuer);
+    let unapplied = |der: &[u8]| {
+        let serial = ListedSerial::of_certificate(der)?;
+        entries[entries.binary_search_by_key(&serial, |entry| entry.serial).ok()?].reason?;
+        let parsed = x509::parse(der).ok()?;
+        (x509::name_id(&parsed.issuer) == name && !source.covers(der))
+            .then(|| format!("{} (serial {})", parsed.subject_text, parsed.serial))
+    };
+    let mut found: Vec<_> =
+        listable_issuers(reader, tenant)?.iter().filter_map(|der| unapplied(der)).collect();
+    for entry in crls::entries_with_certificates(reader, issuer, entries)? {
+        for id in crls::candidates(reader, tenant, issuer, &entry.serial.unsigned())? {
+            if crls::listings(reader, &id)?.is_empty() {
+                found.extend(unapplied(&certificates::query::certificate_der(reader, &id)?));
+            }
+        }
+    }
+    Ok(found.first().map(|first| {
+        format!(
+            "the CRL is not applied to {} of the certificates that it lists, such as {first}: another key with the \
+             issuer's name signed them, and no common anchor is known; {OTHER_KEY}",
+            found.len()
+        )
+    }))
+}

@@ -1,0 +1,30 @@
+//! Reads and decodes rows.
+
+pub(crate) mod page;
+
+use minicbor::Decode;
+use revoq_credentials::Refusal;
+use revoq_rows::{ReadError, Reader, decode_row};
+
+pub use page::Page;
+pub(crate) use page::successor;
+
+pub(crate) fn row<T: for<'b> Decode<'b, ()>>(
+    reader: &dyn Reader,
+    key: &[u8],
+) -> Result<Option<T>, ReadError> {
+    reader.get(key)?.map(|bytes| decode_row(key, &bytes)).transpose()
+}
+
+/// Decodes at most `limit` rows under a prefix.
+pub(crate) fn rows<T: for<'b> Decode<'b, ()>>(
+    reader: &dyn Reader,
+    prefix: Vec<u8>,
+    limit: usize,
+) -> Result<Vec<T>, ReadError> {
+    reader.scan_prefix(prefix, limit)?.iter().map(|(key, bytes)| decode_row(key, bytes)).collect()
+}
+
+pub(crate) fn expect_found<T>(found: Option<T>, what: &str, value: &str) -> Result<T, Refusal> {
+    found.ok_or_else(|| Refusal::not_found(what, value))
+}

@@ -1,0 +1,168 @@
+//! A command's pending writes, layered over the stored rows, and its result. Reads see earlier writes.
+
+use minicbor::Encode;
+use revoq_credentials::{CertificateId, Change, Feature, Millis, NodeId, Refusal, Revision, TokenId};
+use revoq_rows::{CachedReader, ReadError, Reader, Rows, Write, WriteBuffer};
+
+use crate::command::Command;
+use crate::counts::ClusterRowCounts;
+use crate::{counts, format, keys};
+
+/// A command in progress. Dropping it discards its writes.
+pub(crate) struct CommandTransaction<'a> {
+    reader: CachedReader<'a>,
+    pending: WriteBuffer,
+    pub(crate) revision: Revision,
+    pub(crate) time: Millis,
+    /// When the change first took effect. It differs from `time` only in a replayed transition.
+    pub(crate) effective_time: Millis,
+    pub(crate) changes: Vec<Change>,
+    pub(crate) entries: Vec<AuditEntryDraft>,
+    /// The changes that the operation has caused, whose audit entries follow its own.
+    pub(crate) consequences: Vec<(Command, Vec<AuditEntryDraft>)>,
+}
+
+/// The operation's part of an audit entry. The command supplies the rest. The wording of every field is
+/// frozen, because replicas of different releases must compute the same hash.
+#[derive(Debug, Default)]
+pub(crate) struct AuditEntryDraft {
+    pub(crate) subject: String,
+    pub(crate) before: String,
+    pub(crate) after: String,
+    pub(crate) detail: String,
+    /// The code of a refusal; empty means `ok`.
+    pub(crate) outcome: String,
+}
+
+impl AuditEntryDraft {
+    pub(crate) fn before(&mut self, text: String) -> &mut Self {
+        self.before = text;
+        self
+    }
+
+    pub(crate) fn after(&mut self, text: String) -> &mut Self {
+        self.after = text;
+        self
+    }
+
+    pub(crate) fn detail(&mut self, text: String) -> &mut Self {
+        self.detail = text;
+        self
+    }
+}
+
+impl<'a> CommandTransaction<'a> {
+    pub(crate) fn new(reader: &'a dyn Reader, revision: Revision, time: Millis) -> CommandTransaction<'a> {
+        CommandTransaction {
+            reader: CachedReader::new(reader),
+            pending: WriteBuffer::default(),
+            revision,
+            time,
+            effective_time: time,
+            changes: Vec::new(),
+            entries: Vec::new(),
+            consequences: Vec::new(),
+        }
+    }
+
+    /// Adds an audit entry about `subject`, and returns it so that the caller can set its other fields.
+    pub(crate) fn audit(&mut self, subject: String) -> &mut AuditEntryDraft {
+        self.entries.push(AuditEntryDraft { subject, ..AuditEntryDraft::default() });
+        self.entries.last_mut().expect("an entry was just added")
+    }
+
+    pub(crate) fn put<T: Encode<()>>(&mut self, key: Vec<u8>, value: &T) {
+        self.pending.put(key, revoq_rows::encode(value));
+    }
+
+    /// Writes a row without encoding it.
+    pub(crate) fn put_bytes(&mut self, key: Vec<u8>, value: Vec<u8>) {
+        self.pending.put(key, value);
+    }
+
+    /// Writes an index entry, which has a key and no value.
+    pub(crate) fn put_index_entry(&mut self, key: Vec<u8>) {
+        self.pending.put(key, Vec::new());
+    }
+
+    pub(crate) fn delete(&mut self, key: Vec<u8>) {
+        self.pending.delete(key);
+    }
+
+    pub(crate) fn exists(&self, key: &[u8]) -> Result<bool, ReadError> {
+        Ok(self.get(key)?.is_some())
+    }
+
+    /// Whether a feature is in use. Rows that depend on a feature are written only then, so that replicas of
+    /// different releases stay identical.
+    pub(crate) fn uses(&self, feature: Feature) -> Result<bool, ReadError> {
+        format::is_in_use(self, feature)
+    }
+
+    /// Changes the counts of the cluster.
+    pub(crate) fn count(&mut self, change: impl FnOnce(&mut ClusterRowCounts)) -> Result<(), ReadError> {
+        let mut counts = counts::counts(self)?;
+        change(&mut counts);
+        self.put(keys::counts(), &counts);
+        Ok(())
+    }
+
+    pub(crate) fn into_writes(self) -> Vec<Write> {
+        self.pending.into_writes().collect()
+    }
+}
+
+impl Reader for CommandTransaction<'_> {
+    fn get(&self, key: &[u8]) -> Result<Option<Vec<u8>>, ReadError> {
+        self.pending.get(key, &self.reader)
+    }
+
+    fn scan(&self, from: &[u8], to: &[u8], limit: usize) -> Result<Rows, ReadError> {
+        self.pending.scan(from, to, limit, &self.reader)
+    }
+}
+
+/// The result of an operation that was not refused.
+#[derive(Debug, Default)]
+pub(crate) struct OperationResult {
+    pub(crate) changed: u64,
+    pub(crate) unchanged: u64,
+    pub(crate) node: Option<NodeId>,
+    pub(crate) certificate: Option<CertificateId>,
+    pub(crate) token: Option<TokenId>,
+    /// Whether to emit an event, even one without changes for broker nodes.
+    pub(crate) announce: bool,
+}
+
+impl OperationResult {
+    /// The result for one changed row, with an event.
+    pub(crate) fn one() -> OperationResult {
+        OperationResult { changed: 1, announce: true, ..OperationResult::default() }
+    }
+
+    /// The result for one row that either changed or was already in the requested state.
+    pub(crate) fn one_if(changed: bool) -> OperationResult {
+        if changed {
+            OperationResult::one()
+        } else {
+            OperationResult { unchanged: 1, ..OperationResult::default() }
+        }
+    }
+}
+
+/// Refuses a text or byte string that is too long.
+pub(crate) fn check_length(field: &str, length: usize, most: usize) -> Result<(), Refusal> {
+    if length > most {
+        return Err(Refusal::invalid(
+            field,
+            &format!("{length} bytes"),
+            format!("give at most {most} bytes"),
+        ));
+    }
+    Ok(())
+}
+
+/// Refuses an addition that would exceed a limit.
+pub(crate) fn check_limit(name: &str, existing: u64, limit: u64, remedy: &str) -> Result<(), Refusal> {
+    if existing >= limit { Err(Refusal::limit(name, limit, remedy)) } else { Ok(()) }
+}
