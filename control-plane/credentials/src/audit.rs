@@ -14,8 +14,8 @@
 
 use sha2::{Digest, Sha256};
 
-use crate::names::TenantName;
-use crate::records::{AuditEntry, AuditHead};
+use crate::Selector;
+use crate::records::{AuditEntry, AuditHead, AuditTarget};
 
 /// The domain separator for entry hashes.
 const DOMAIN: &[u8] = b"revoq-audit-1\n";
@@ -40,6 +40,17 @@ pub fn is_broker_node(actor: &str) -> bool {
 /// The detail of the entry that records a pruning up to and including `last`. The text is frozen.
 pub fn prune_detail(last: AuditHead) -> String {
     format!("up to entry {}, hash {}", last.number, hex::encode(last.hash))
+}
+
+impl From<&Selector> for AuditTarget {
+    fn from(selector: &Selector) -> AuditTarget {
+        match selector {
+            Selector::Device { tenant, name } | Selector::DeviceTokens { tenant, name } => {
+                AuditTarget::device(tenant, name)
+            }
+            _ => AuditTarget::tenant(selector.tenant()),
+        }
+    }
 }
 
 /// A break in the hash chain.
@@ -117,33 +128,6 @@ impl AuditChainVerifier {
 pub fn verify<'a>(entries: impl IntoIterator<Item = &'a AuditEntry>) -> Result<(), AuditChainError> {
     let mut verifier = AuditChainVerifier::new();
     entries.into_iter().try_for_each(|entry| verifier.check(entry))
-}
-
-/// The tenant named in an entry's subject. `None` if the entry concerns the whole cluster, or an object that
-/// was not found in any tenant.
-pub fn tenant(entry: &AuditEntry) -> Option<TenantName> {
-    let subject = entry.subject.strip_prefix("sessions of ").unwrap_or(&entry.subject);
-    if subject.starts_with("label ") {
-        // The value may contain any words.
-        return subject.rsplit_once(" of tenant ")?.1.parse().ok();
-    }
-    let words: Vec<&str> = subject.split(' ').take(5).collect();
-    let name = match words.as_slice() {
-        ["tenant", name, ..]
-        | ["sso", "in", "tenant", name, ..]
-        | ["certificates", "of", "tenant", name, ..]
-        | ["serial", _, "of", "tenant", name] => name,
-        ["device" | "authority" | "password" | "policy" | "administrator", name, ..]
-        | ["topic", "map", name, ..]
-        | ["webhook" | "bridge", name]
-        | ["revocation", "list", name, ..]
-        | ["certificates", "of", "authority", name, ..]
-        | ["jwt-issuer", name]
-        | ["tokens" | "JWTs", "of", "device", name, ..]
-        | ["certificate" | "token", _, "of", "device", name] => name.split_once('/')?.0,
-        _ => return None,
-    };
-    name.parse().ok()
 }
 
 /// The hash of an entry, from its fields and `previous_hash`.

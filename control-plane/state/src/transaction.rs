@@ -1,6 +1,7 @@
 //! A command's pending writes, layered over the stored rows, and its result. Reads see earlier writes.
 
 use minicbor::Encode;
+use revoq_credentials::records::AuditTarget;
 use revoq_credentials::{CertificateId, Change, Feature, Millis, NodeId, Refusal, Revision, TokenId};
 use revoq_rows::{CachedReader, ReadError, Reader, Rows, Write, WriteBuffer};
 
@@ -32,9 +33,16 @@ pub(crate) struct AuditEntryDraft {
     pub(crate) detail: String,
     /// The code of a refusal; empty means `ok`.
     pub(crate) outcome: String,
+    /// Set if the entry concerns something that the operation does not name.
+    pub(crate) target: Option<AuditTarget>,
 }
 
 impl AuditEntryDraft {
+    pub(crate) fn target(&mut self, target: AuditTarget) -> &mut Self {
+        self.target = Some(target);
+        self
+    }
+
     pub(crate) fn before(&mut self, text: String) -> &mut Self {
         self.before = text;
         self

@@ -311,6 +311,7 @@ impl TryFrom<v1::AuditEntry> for AuditEntry {
             previous_hash: array("entry.previous_hash", &wire.previous_hash)?,
             hash: array("entry.hash", &wire.hash)?,
             record: (!wire.record.is_empty()).then(|| wire.record.to_vec()),
+            target: None,
         })
     }
 }

@@ -119,6 +119,7 @@ fn devices_administrators_audit_entries() {
         outcome: "ok".to_owned(),
         previous_hash: [4; 32],
         hash: [5; 32],
+        target: None,
     };
     assert_eq!(AuditEntry::try_from(v1::AuditEntry::from(&entry)), Ok(entry));
 }

@@ -224,6 +224,7 @@ fn log(count: u64) -> Vec<v1::AuditEntry> {
             outcome: "ok".to_owned(),
             previous_hash,
             hash: GENESIS,
+            target: None,
         };
         entry.hash = hash(&entry);
         previous_hash = entry.hash;

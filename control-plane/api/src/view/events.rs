@@ -237,6 +237,7 @@ impl TryFrom<AuditEntry> for revoq_credentials::AuditEntry {
             after: view.after,
             detail: view.detail,
             outcome: view.outcome,
+            target: None,
         })
     }
 }

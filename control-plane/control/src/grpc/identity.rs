@@ -5,19 +5,12 @@ use revoq_credentials::records::node_fence::UNKNOWN_BROKERS;
 use revoq_credentials::{AuditEntry, Millis, NodeKind};
 use revoq_pki::PeerCertificate;
 use revoq_rows::{ReadError, Reader};
-use revoq_state::certificates::RENEW_REPLICA_ACTION;
 use revoq_state::query;
 use revoq_state::recovery::epoch;
 
 /// An unknown replica is presumed to have just joined, unless the newest applied audit entry was written more
 /// than this many milliseconds after the replica's certificate was issued.
 const RECENT_JOIN_MS: u64 = 60_000;
-
-/// The audit actions that introduce a replica's certificate. A renewal is treated like a join.
-const JOIN_ACTIONS: [&str; 2] = ["node.join", RENEW_REPLICA_ACTION];
-
-/// The audit action of bootstrapping the cluster.
-const BOOTSTRAP_ACTION: &str = "initialize";
 
 /// The number of audit entries per read when searching for a join.
 const JOIN_PAGE: u64 = 256;
@@ -95,17 +88,14 @@ fn newest_entry(reader: &dyn Reader) -> Result<Millis, ReadError> {
 /// clock skew.
 fn has_joined(reader: &dyn Reader, peer: &PeerCertificate, issued: Millis) -> Result<bool, ReadError> {
     let Some(head) = query::audit_head(reader)? else { return Ok(false) };
-    let (fingerprint, founder) = (peer.fingerprint.to_string(), format!("({})", peer.name));
     let mut end = head.number;
     for _ in 0..JOIN_PAGES_MAX {
         let after = end.saturating_sub(JOIN_PAGE);
         let entries = query::audit(reader, after, usize::try_from(end - after).unwrap_or(usize::MAX))?;
         let joined = |entry: &AuditEntry| {
-            (JOIN_ACTIONS.contains(&entry.action.as_str())
-                && entry.outcome == "ok"
-                && entry.detail.contains(&fingerprint))
+            (entry.outcome == "ok" && query::audit_target(entry).node_certificate == Some(peer.fingerprint))
                 // The first replica never joined. A later replica with the same name has a later certificate.
-                || (entry.action == BOOTSTRAP_ACTION && entry.time >= issued && entry.detail.ends_with(&founder))
+                || (entry.time >= issued && query::is_bootstrap_by(entry, &peer.name))
         };
         if entries.iter().any(joined) {
             return Ok(true);

@@ -416,6 +416,35 @@ pub struct AuditEntry {
     /// is not part of the hash, so that earlier releases can verify the entry.
     #[cbor(n(12), with = "minicbor::bytes")]
     pub record: Option<Vec<u8>>,
+    /// Stored since format 5. It is neither hashed nor exported.
+    #[n(13)]
+    pub target: Option<AuditTarget>,
+}
+
+/// What an audit entry concerns. The default stands for the whole cluster, or an object that no tenant has.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Encode, Decode)]
+pub struct AuditTarget {
+    /// The tenant, whose administrators may read the entry.
+    #[n(0)]
+    pub tenant: Option<TenantName>,
+    /// The device.
+    #[n(1)]
+    pub device: Option<DeviceName>,
+    /// The certificate with which a node joins, or that a replica has renewed.
+    #[n(2)]
+    pub node_certificate: Option<Fingerprint>,
+}
+
+impl AuditTarget {
+    /// A tenant, or else the whole cluster.
+    pub fn tenant<'a>(tenant: impl Into<Option<&'a TenantName>>) -> AuditTarget {
+        AuditTarget { tenant: tenant.into().cloned(), ..AuditTarget::default() }
+    }
+
+    /// A device, or one of its credentials.
+    pub fn device(tenant: &TenantName, device: &DeviceName) -> AuditTarget {
+        AuditTarget { device: Some(device.clone()), ..AuditTarget::tenant(tenant) }
+    }
 }
 
 /// The number and hash of the last audit entry.

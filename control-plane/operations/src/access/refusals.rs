@@ -60,6 +60,7 @@ impl RejectionAuditor {
         let operation = Operation::RecordRefusal {
             action: action.trim_start_matches("/revoq.v1.").to_owned(),
             subject: actor.clone(),
+            target: None,
             code: code.to_owned(),
             detail: detail.to_owned(),
         };

@@ -31,6 +31,7 @@ use std::time::Duration;
 use async_recursion::async_recursion as boxed;
 use revoq_api::{AdminAction, AuthenticatedCaller};
 use revoq_consensus::StateReader;
+use revoq_credentials::records::AuditTarget;
 use revoq_credentials::settings::format_duration;
 use revoq_credentials::{Millis, Outcome, Refusal, Revision, TenantName};
 use revoq_pki::Keyring;
@@ -188,11 +189,13 @@ impl AdminOperations {
         &self,
         permit: AuthorizationProof<'_>,
         action: &str,
-        subject: String,
+        (subject, tenant): (String, Option<&TenantName>),
         detail: String,
     ) -> Result<(), Error> {
-        let (action, code) = (action.to_owned(), "ok".to_owned());
-        self.change(permit, Operation::RecordRefusal { action, subject, code, detail }).await.map(|_| ())
+        let (action, code, target) = (action.to_owned(), "ok".to_owned(), Some(AuditTarget::tenant(tenant)));
+        self.change(permit, Operation::RecordRefusal { action, subject, code, detail, target })
+            .await
+            .map(|_| ())
     }
 
     /// Performs a dry run of a change: runs the same code, but discards the writes.

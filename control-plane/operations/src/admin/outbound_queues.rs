@@ -122,7 +122,13 @@ impl AdminOperations {
         };
         let count = last as u64 + 1;
         let detail = format!("{count} messages, through {through}");
-        self.audit(permit, &format!("{kind}.skip"), format!("{kind} {tenant}/{name}"), detail).await?;
+        self.audit(
+            permit,
+            &format!("{kind}.skip"),
+            (format!("{kind} {tenant}/{name}"), Some(&tenant.parse()?)),
+            detail,
+        )
+        .await?;
         let discard = WebhookCommand::discard(page.subscription.id, page.positions[last]);
         self.propose_to_log(&LogCommand::Webhook(discard)).await?;
         Ok(v1::SkippedWebhookMessages { count })

@@ -148,7 +148,17 @@ impl Cluster {
                 error!(action, subject, "cannot repeat a denial that the recovery lost; repeat it manually");
                 let (code, detail) =
                     ("failed_precondition".to_owned(), "lost in a recovery: repeat it".to_owned());
-                self.propose(actor, Operation::RecordRefusal { action, subject, code, detail }).await??;
+                self.propose(
+                    actor,
+                    Operation::RecordRefusal {
+                        action,
+                        subject,
+                        code,
+                        detail,
+                        target: Some(operation.target()),
+                    },
+                )
+                .await??;
                 return Ok(Repetition::Failed);
             }
             // A refusal usually means that another node's report came first.

@@ -61,6 +61,9 @@ fn entry(
         previous_hash: head.hash,
         hash: audit::GENESIS,
         record: None,
+        target: transaction
+            .uses(Feature::Format5)?
+            .then(|| draft.target.clone().unwrap_or_else(|| command.operation.target())),
     };
     entry.hash = audit::hash(&entry);
     Ok(entry)

@@ -4,9 +4,10 @@
 pub(crate) mod audit_entries;
 pub(crate) mod declarations;
 mod steps;
+mod targets;
 
 use minicbor::{Decode, Encode};
-use revoq_credentials::records::AuditHead;
+use revoq_credentials::records::{AuditHead, AuditTarget};
 use revoq_credentials::settings::{MESSAGE_ACCESS, Switch, control, events, quota};
 use revoq_credentials::{
     Administrator, AdministratorName, Attachment, Authority, AuthorityName, CertificateId, CrlSourceName,
@@ -710,6 +711,9 @@ pub enum Operation {
         /// The message of the refusal.
         #[n(3)]
         detail: String,
+        /// What the subject names. Release 0.4.0 omits and ignores this.
+        #[n(4)]
+        target: Option<AuditTarget>,
     },
     /// Deletes up to [`AUDIT_PRUNE_MAX`](revoq_credentials::limits::AUDIT_PRUNE_MAX) of the oldest audit entries.
     #[n(151)]

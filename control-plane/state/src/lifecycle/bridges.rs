@@ -1,6 +1,7 @@
 //! Creating, updating and deleting bridges.
 
 use revoq_credentials::bridge::BridgeRule;
+use revoq_credentials::records::AuditTarget;
 use revoq_credentials::{DeviceName, Refusal, State, TenantName};
 use revoq_rows::{ReadError, Reader as _};
 
@@ -101,6 +102,7 @@ fn store(
         // A replay cannot repeat the update, but deletes the token that this entry names.
         transaction
             .audit(format!("token {} of device {}/{}", token.id(), token.tenant, token.device))
+            .target(AuditTarget::device(&token.tenant, &token.device))
             .before(token.status.state.to_string())
             .after(State::Deleted.to_string())
             .detail(format!("no longer used by {}", operation.subject()));

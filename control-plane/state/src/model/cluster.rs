@@ -75,6 +75,15 @@ fn check_dependents(store: &MemoryStore, tenant: &TenantName, changes: &[Change]
     }
 }
 
+/// Checks that the typed target of each new audit entry is the one that its text names.
+fn check_audit_targets(store: &MemoryStore, revision: Revision) {
+    for mut entry in query::audit_at(store, revision, 1_000).expect(READ_SUCCEEDS) {
+        let mut typed = entry.target.take().expect("format 5 stores the target");
+        typed.node_certificate.take_if(|_| entry.outcome != "ok");
+        assert_eq!(typed, query::audit_target(&entry), "{entry:?}");
+    }
+}
+
 impl ModelCluster {
     /// A new cluster, as the first release would have written it.
     pub(super) fn initialized(reverted: Option<DisabledBugFix>) -> ModelCluster {
@@ -124,6 +133,9 @@ impl ModelCluster {
         let tenant = changes.iter().find_map(query::dependents::tenant);
         let before = tenant.map(|tenant| (tenant, ended_certificates(&self.store, tenant)));
         self.store.commit(&applied.writes);
+        if query::has_format_5(&self.store).expect(READ_SUCCEEDS) {
+            check_audit_targets(&self.store, self.revision);
+        }
         if let Some((tenant, ended)) = before {
             check_dependents(&self.store, tenant, changes, ended);
         }

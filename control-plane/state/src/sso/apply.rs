@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use revoq_credentials::records::AuditTarget;
 use revoq_credentials::{Fingerprint, Refusal, TenantName};
 use revoq_rows::ReadError;
 
@@ -170,7 +171,7 @@ fn sign_out(txn: &mut CommandTransaction<'_>, cookie: &Fingerprint) -> Result<Op
     let key = keys::sso_session(cookie);
     let session: SsoSession = expect_found(read::row(txn, &key)?, "sign-in", "of this browser")?;
     txn.delete(key);
-    txn.audit(session_subject(&session));
+    txn.audit(session_subject(&session)).target(AuditTarget::tenant(&session.mapping.tenant));
     Ok(OperationResult { changed: 1, ..OperationResult::default() })
 }
 

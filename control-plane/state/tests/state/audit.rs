@@ -79,6 +79,7 @@ fn the_hash_is_stable() {
         outcome: "ok".to_owned(),
         previous_hash: [0; 32],
         hash: [0; 32],
+        target: None,
     };
     // The `sha256sum` of `revoq-audit-1\n` followed by the fields, as the `audit` module documents them.
     assert_eq!(
@@ -109,6 +110,7 @@ fn entries_say_who_what_and_why() {
 fn a_recorded_refusal_only_adds_an_audit_entry() {
     let mut plane = TestControlPlane::new();
     let operation = Operation::RecordRefusal {
+        target: None,
         action: "authority.create".to_owned(),
         subject: "authority default/x".to_owned(),
         code: "permission_denied".to_owned(),
@@ -129,7 +131,7 @@ fn an_entry_names_its_tenant() {
     let (_, entries) = chain();
     let of = |subject: &str| {
         let entry = AuditEntry { subject: subject.to_owned(), ..entries[0].clone() };
-        audit::tenant(&entry).map(|tenant| tenant.to_string())
+        query::audit_target(&entry).tenant.map(|tenant| tenant.to_string())
     };
     for subject in [
         "tenant acme",

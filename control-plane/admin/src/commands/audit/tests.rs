@@ -28,6 +28,7 @@ fn log(count: u64) -> Vec<ExportedEntry> {
             outcome: "ok".to_owned(),
             previous_hash,
             hash: GENESIS,
+            target: None,
         };
         entry.hash = hash(&entry);
         previous_hash = entry.hash;

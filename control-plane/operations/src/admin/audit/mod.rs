@@ -174,7 +174,7 @@ fn is_routine(entry: &AuditEntry) -> bool {
 /// Returns the entry redacted for `scope`, or `None` if it does not concern that tenant.
 fn visible(mut entry: AuditEntry, scope: Option<&TenantName>) -> Option<AuditEntry> {
     if scope.is_some() {
-        if audit::tenant(&entry).as_ref() != scope {
+        if query::audit_target(&entry).tenant.as_ref() != scope {
             return None;
         }
         conflicts::redact_entry(&mut entry);
@@ -189,7 +189,8 @@ pub(super) fn is_revision_of(
     tenant: &TenantName,
 ) -> Result<bool, ReadError> {
     let entries = query::audit_at(reader, revision, ENTRIES_PER_COMMAND_MAX)?;
-    Ok(!entries.is_empty() && entries.iter().all(|entry| audit::tenant(entry).as_ref() == Some(tenant)))
+    Ok(!entries.is_empty()
+        && entries.iter().all(|entry| query::audit_target(entry).tenant.as_ref() == Some(tenant)))
 }
 
 /// Returns the newest entries below `before` that `filter` accepts, and the number at which the scan stopped.

@@ -112,7 +112,7 @@ impl AdminOperations {
         action: &str,
         requested: RequestedSelector,
     ) -> Result<ResolvedSelector, Error> {
-        let subject = format_selector(&requested.selector);
+        let (subject, target) = (format_selector(&requested.selector), Some((&requested.selector).into()));
         let resolved = self.resolve_selector(permit, requested).await;
         let (code, error) = match &resolved {
             Err(error @ Error::NotFound { .. }) => ("not_found", error),
@@ -124,6 +124,7 @@ impl AdminOperations {
             subject,
             code: code.to_owned(),
             detail: error.to_string(),
+            target,
         };
         if let Err(error) = self.change(permit, refusal).await {
             warn!(%error, "failed to record a refused state change in the audit log");

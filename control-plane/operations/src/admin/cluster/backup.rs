@@ -24,7 +24,7 @@ impl AdminOperations {
             true => (Some(self.read_messages(permit, NO_MESSAGE_LOG).await?.messages), "with messages"),
             false => (None, ""),
         };
-        self.audit(permit, "cluster.backup", "cluster".to_owned(), detail.to_owned()).await?;
+        self.audit(permit, "cluster.backup", ("cluster".to_owned(), None), detail.to_owned()).await?;
         let contents = BackupContents { credentials: self.read(permit).await?, messages };
         Ok(ResponseStream::new(take(contents, self.key_encryption_key.clone(), secret, self.now())))
     }

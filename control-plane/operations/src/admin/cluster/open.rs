@@ -135,7 +135,7 @@ impl AdminOperations {
         if !request.dry_run {
             if let Some(pending) = pending {
                 let detail = format!("accepted the loss of any change after revision {}", response.revision);
-                self.audit(permit, "cluster.open", "cluster".to_owned(), detail).await?;
+                self.audit(permit, "cluster.open", ("cluster".to_owned(), None), detail).await?;
                 self.change(permit, pending.note(pending.restored.replayed, true, None)).await?;
             }
             self.confirm_time(permit).await?;

@@ -45,7 +45,7 @@ impl AdminOperations {
             let (name, remedy) = ("the number of message followers", "stop another follower first");
             return Err(Error::Limit { name, limit: FOLLOWERS_MAX as u64, remedy });
         };
-        self.audit(permit, "message.follow", subject, detail).await?;
+        self.audit(permit, "message.follow", (subject, Some(&followed.tenant)), detail).await?;
         let (access, caller, state) = (Arc::clone(&self.access), caller.clone(), Arc::clone(&self.state));
         let check = move || {
             access.recheck(&caller)?;
@@ -83,7 +83,13 @@ impl AdminOperations {
         if *qos > 1 {
             return Err(Error::invalid("qos", qos, "use 0 or 1").into());
         }
-        self.audit(permit, "message.publish", format!("tenant {tenant}"), format!("to {topic}")).await?;
+        self.audit(
+            permit,
+            "message.publish",
+            (format!("tenant {tenant}"), Some(&tenant)),
+            format!("to {topic}"),
+        )
+        .await?;
         Ok(self.brokers.publish(request).await?)
     }
 }

@@ -172,7 +172,8 @@ impl AdminOperations {
         let (tenant, filter) = (page.tenant.as_str(), page.filter().unwrap_or("any topic"));
         let publisher = page.publisher.as_ref().map(|of| format!(" {of}")).unwrap_or_default();
         let detail = format!("{} retained messages{publisher} of {filter}", topics.len());
-        self.audit(permit, "retained.delete", format!("tenant {tenant}"), detail).await?;
+        self.audit(permit, "retained.delete", (format!("tenant {tenant}"), Some(&page.tenant)), detail)
+            .await?;
         for topics in entries(&topics) {
             self.discard(&DiscardTarget::Retained { tenant, topics, until }).await?;
         }

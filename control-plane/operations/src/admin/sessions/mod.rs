@@ -112,14 +112,22 @@ impl AdminOperations {
             SessionSelection::Selector(requested) => requested.selector.to_string(),
             SessionSelection::ClientId(client_id) => format!("client {client_id}"),
         };
-        let names_tenant = matches!(&selection, SessionSelection::Selector(requested) if requested.selector.tenant().is_some());
+        let named = match &selection {
+            SessionSelection::Selector(requested) => requested.selector.tenant().cloned(),
+            _ => None,
+        };
         let filter = self.session_filter(permit, selection).await?;
-        // The subject decides in which tenant's audit log the entry appears.
         let (subject, detail) = match permit.tenant() {
-            Some(scope) if !names_tenant => (format!("tenant {scope}"), selected),
+            Some(scope) if named.is_none() => (format!("tenant {scope}"), selected),
             _ => (selected, String::new()),
         };
-        self.audit(permit, "session.disconnect", format!("sessions of {subject}"), detail).await?;
+        self.audit(
+            permit,
+            "session.disconnect",
+            (format!("sessions of {subject}"), named.as_ref().or(permit.tenant())),
+            detail,
+        )
+        .await?;
         let mut ended = self.brokers.disconnect_sessions(filter).await;
         ended.items.retain(has_sessions);
         Ok(v1::DisconnectSessionsResponse { sessions: ended.items, missing: ended.missing })

@@ -169,7 +169,7 @@ impl RestoredState<'_> {
     fn record_option(&mut self, write: Write, action: &str, detail: String) -> Result<(), Error> {
         self.changes.extend(vec![write]);
         let (action, subject, code) = (action.to_owned(), "cluster".to_owned(), "ok".to_owned());
-        self.apply(Operation::RecordRefusal { action, subject, code, detail }).map(drop)
+        self.apply(Operation::RecordRefusal { action, subject, code, detail, target: None }).map(drop)
     }
 }
 

@@ -3,7 +3,7 @@
 //! Both are durable already, so a credential change does no extra work, and never waits for its event.
 
 use revoq_credentials::settings::events::EventSettings;
-use revoq_credentials::{AuditEntry, Millis, Revision, audit};
+use revoq_credentials::{AuditEntry, Millis, Revision};
 use revoq_message_log::events::{
     AuditCursor, CompletedFence, CredentialChange, EVENTS_MAX, EventBatch, EventBody, TenantEvent,
 };
@@ -50,8 +50,9 @@ fn add_credential_changes(state: &dyn Reader, batch: &mut EventBatch) -> Result<
         if is_about_credentials(&entry.action)
             && let Some(tenant) = recipient(state, &entry)?
         {
+            let device = query::audit_target(&entry).device.map(|name| name.to_string());
             let AuditEntry { revision, time, actor, action, subject, before, after, detail, .. } = entry;
-            let (revision, device) = (revision.0, device(&subject, &tenant).map(str::to_owned));
+            let revision = revision.0;
             let change = CredentialChange { revision, action, subject, device, before, after, detail, actor };
             batch.events.push(TenantEvent { tenant, time: time.0, body: EventBody::Credential(change) });
         }
@@ -90,7 +91,9 @@ fn add_fences(
 
 /// Returns the tenant of a successful change, if it still exists and had events enabled by then.
 fn recipient(state: &dyn Reader, entry: &AuditEntry) -> Result<Option<String>, ReadError> {
-    let Some(tenant) = audit::tenant(entry).filter(|_| entry.outcome == "ok") else { return Ok(None) };
+    let Some(tenant) = query::audit_target(entry).tenant.filter(|_| entry.outcome == "ok") else {
+        return Ok(None);
+    };
     let is_enabled = query::events_since(state, Some(&tenant))?.is_some_and(|since| since < entry.number);
     Ok((is_enabled && query::tenant(state, &tenant)?.is_some()).then(|| tenant.to_string()))
 }
@@ -106,21 +109,6 @@ fn is_about_credentials(action: &str) -> bool {
         "crl" => matches!(step, "entries" | "import" | "lockout"),
         _ => false,
     }
-}
-
-/// Returns the device that an audit subject names.
-fn device<'a>(subject: &'a str, tenant: &str) -> Option<&'a str> {
-    let prefix = format!("device {tenant}/");
-    if let Some(name) = subject.strip_prefix(&prefix) {
-        return Some(name);
-    }
-    // A label value or the name of an issuer may contain any words.
-    if subject.starts_with("label ") || subject.starts_with("serial ") {
-        return None;
-    }
-    // So may a username, which precedes the device.
-    let credential = subject.split(", selected as ").next()?;
-    credential.rsplit_once(&format!(" of {prefix}")).map(|(_, name)| name)
 }
 
 #[cfg(test)]
@@ -201,19 +189,5 @@ mod tests {
         let kept = change(&mut state, KEPT_FENCE_NODES_MAX);
         assert_eq!(fences_after(&state, start), [kept]);
         assert_eq!(last_incomplete_entry(&state.store).expect("reads"), deleted);
-    }
-
-    #[test]
-    fn the_device_is_taken_from_the_subject() {
-        for (subject, expected) in [
-            ("device t/pump 7", Some("pump 7")),
-            ("certificate 12 of device t/pump", Some("pump")),
-            ("token 12 of device t/pump, selected as tokens of device t/pump", Some("pump")),
-            ("password t/a of device t/b of device t/pump", Some("pump")),
-            ("label a=b of device t/pump of tenant t", None),
-            ("authority t/pump", None),
-        ] {
-            assert_eq!(device(subject, "t"), expected, "{subject}");
-        }
     }
 }

@@ -1,5 +1,6 @@
 //! Administrators.
 
+use revoq_credentials::records::AuditTarget;
 use revoq_credentials::{Administrator, AdministratorName, Refusal, Role, TenantName};
 
 use crate::cluster::rows::audit_credential_label;
@@ -104,7 +105,7 @@ fn delete(
     transaction.count(|counts| counts.administrators -= 1)?;
     let before = administrator.role.to_string();
     let subject = format!("administrator {}", administrator.full_name());
-    transaction.audit(subject).before(before);
+    transaction.audit(subject).target(AuditTarget::tenant(&administrator.tenant)).before(before);
     Ok(OperationResult::one())
 }
 

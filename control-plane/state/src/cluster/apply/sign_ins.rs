@@ -1,7 +1,7 @@
 //! Browser sign-ins of administrators.
 
-use revoq_credentials::records::USE_RESOLUTION_MS;
-use revoq_credentials::{ConsoleSignIn, Fingerprint, Millis, Refusal};
+use revoq_credentials::records::{AuditTarget, USE_RESOLUTION_MS};
+use revoq_credentials::{Administrator, ConsoleSignIn, Fingerprint, Millis, Refusal};
 use revoq_rows::ReadError;
 
 use crate::cluster::sign_in::SignInStep;
@@ -31,7 +31,7 @@ fn offer(
     certificate: Fingerprint,
     not_after: Millis,
 ) -> Result<OperationResult, Error> {
-    let subject = administrator(transaction, &certificate)?;
+    let (subject, target) = administrator(transaction, &certificate)?;
     let all = query::sign_ins(transaction)?.into_iter();
     let (ended, lasting): (Vec<ConsoleSignIn>, Vec<ConsoleSignIn>) =
         all.partition(|one| one.has_ended(transaction.time));
@@ -41,7 +41,7 @@ fn offer(
     let sign_in = ConsoleSignIn { fingerprint: link, certificate, not_after, used: None };
     transaction.put(keys::sign_in(&link), &sign_in);
     let detail = format!("a link that opens the console once, until {not_after}");
-    transaction.audit(subject).detail(detail);
+    transaction.audit(subject).target(target).detail(detail);
     Ok(OperationResult { changed: 1, ..OperationResult::default() })
 }
 
@@ -59,12 +59,12 @@ fn redeem(
             "`revoqctl console` gives another",
         )
     })?;
-    let subject = administrator(transaction, &offered.certificate)?;
+    let (subject, target) = administrator(transaction, &offered.certificate)?;
     transaction.delete(keys::sign_in(link));
     let sign_in = ConsoleSignIn { fingerprint: cookie, not_after, used: Some(transaction.time), ..offered };
     transaction.put(keys::sign_in(&cookie), &sign_in);
     let detail = format!("in a browser, until {not_after}");
-    transaction.audit(subject).detail(detail);
+    transaction.audit(subject).target(target).detail(detail);
     Ok(OperationResult { changed: 1, ..OperationResult::default() })
 }
 
@@ -87,15 +87,22 @@ fn end(transaction: &mut CommandTransaction<'_>, cookie: &Fingerprint) -> Result
     let found = query::sign_in(transaction, cookie)?;
     let sign_in = expect_found(found, "sign-in", "of this browser")?;
     // The administrator may be gone already.
-    let subject = query::administrator_by_fingerprint(transaction, &sign_in.certificate)?
-        .map_or_else(|| "administrator".to_owned(), |one| format!("administrator {}", one.full_name()));
+    let (subject, target) = query::administrator_by_fingerprint(transaction, &sign_in.certificate)?
+        .map_or_else(|| ("administrator".to_owned(), AuditTarget::default()), |one| describe(&one));
     transaction.delete(keys::sign_in(cookie));
-    transaction.audit(subject);
+    transaction.audit(subject).target(target);
     Ok(OperationResult { changed: 1, ..OperationResult::default() })
 }
 
-fn administrator(transaction: &CommandTransaction<'_>, certificate: &Fingerprint) -> Result<String, Error> {
+fn administrator(
+    transaction: &CommandTransaction<'_>,
+    certificate: &Fingerprint,
+) -> Result<(String, AuditTarget), Error> {
     let found: Result<_, ReadError> = query::administrator_by_fingerprint(transaction, certificate);
     let administrator = expect_found(found?, "administrator with fingerprint", &certificate.to_string())?;
-    Ok(format!("administrator {}", administrator.full_name()))
+    Ok(describe(&administrator))
+}
+
+fn describe(administrator: &Administrator) -> (String, AuditTarget) {
+    (format!("administrator {}", administrator.full_name()), AuditTarget::tenant(&administrator.tenant))
 }

@@ -10,6 +10,7 @@
 //! | certificates | recomputes the denial; records compromised keys; fills the new indexes |
 //! | tokens | recomputes the denial |
 
+use revoq_credentials::records::AuditTarget;
 use revoq_credentials::{AuditEntry, Authority, Certificate, Denial, Selector, State, Token, Transition};
 use revoq_rows::{ReadError, Reader, decode_row};
 
@@ -137,6 +138,7 @@ fn certificate(
         let Certificate { id, tenant, device: name, status, .. } = &certificate;
         transaction
             .audit(format!("certificate {id} of device {tenant}/{name}"))
+            .target(AuditTarget::device(tenant, name))
             .before(status.state.to_string())
             .after(suspended.state.to_string())
             .detail("restored without its issuer, and an authority was denied after the backup".to_owned());

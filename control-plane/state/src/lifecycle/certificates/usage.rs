@@ -1,5 +1,6 @@
 //! Usage reports: records which credentials were used to authenticate.
 
+use revoq_credentials::records::AuditTarget;
 use revoq_credentials::{DeviceCredential, Fingerprint, Millis, Refusal};
 
 use crate::error::Error;
@@ -40,6 +41,7 @@ fn touch(transaction: &mut CommandTransaction<'_>, mut credential: DeviceCredent
     if let Some(status) = status {
         transaction
             .audit(credential.to_string())
+            .target(AuditTarget::device(credential.tenant(), credential.device()))
             .before(credential.status().state.to_string())
             .after(status.state.to_string())
             .detail("first use".to_owned());

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use revoq_credentials::login::IMPORT_REMOVAL_COMMENT;
+use revoq_credentials::records::AuditTarget;
 use revoq_credentials::{
     Authority, AuthorityView, Change, Denial, Device, DeviceCredential, Feature, IllegalTransition,
     PathCertificate, Refusal, RevocationReason, Selector, State, Status, Tenant, TenantName, Transition,
@@ -352,6 +353,7 @@ fn change_credentials(
     let mut draft = AuditEntryDraft { subject: selector.to_string(), ..AuditEntryDraft::default() };
     let first_change = transaction.changes.len();
     for credential in found {
+        draft.target = (!several).then(|| AuditTarget::device(credential.tenant(), credential.device()));
         // A label selects the successors themselves.
         if let DeviceCredential::Certificate(certificate) = &credential
             && !matches!((selector, transition), (Selector::Label { .. }, Transition::Suspend))

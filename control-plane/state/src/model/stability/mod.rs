@@ -106,3 +106,20 @@ fn stored_bytes_do_not_change() {
     }
     assert_eq!(lines.len(), pinned.lines().count());
 }
+
+#[test]
+fn every_operation_gives_its_audit_entries_the_target_that_their_text_names() {
+    let mut cluster = ModelCluster::initialized(None);
+    while cluster.upkeep() {}
+    let name = revoq_credentials::Feature::Format5.name().to_owned();
+    cluster.commit(crate::Operation::UseFeature { name }).expect("finalizes");
+    for (revision, operation) in samples::all() {
+        // Its proposer chooses both the text and the target.
+        if matches!(operation, crate::Operation::RecordRefusal { .. }) {
+            continue;
+        }
+        cluster.revision = Revision(revision - 1);
+        // `commit` compares them, also for a refusal.
+        _ = cluster.commit(operation);
+    }
+}

@@ -217,7 +217,7 @@ fn access() -> Vec<Operation> {
         Operation::SignIn { step: SignInStep::Redeem { link, cookie, not_after } },
         Operation::SignIn { step: SignInStep::Use { cookie } },
         Operation::SignIn { step: SignInStep::End { cookie } },
-        Operation::RecordRefusal { action, subject, code, detail },
+        Operation::RecordRefusal { action, subject, code, detail, target: None },
     ]
 }
 

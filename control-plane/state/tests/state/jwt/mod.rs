@@ -257,7 +257,7 @@ fn only_permanent_denials_end_the_persistent_session() {
         let session = session(&plane, &token(&json!({})));
         run(&mut plane, step).expect("applies");
         assert!(plane.event.as_ref().is_some_and(Event::is_awaited));
-        assert_eq!(audit::tenant(&plane.last_entry()), Some(TenantName::default()));
+        assert_eq!(query::audit_target(&plane.last_entry()).tenant, Some(TenantName::default()));
         assert_eq!(plane.view.verdict(&session, START), AdmissionVerdict::Deny(cause));
         assert_eq!(plane.view.ends_session(&session), ends, "{cause}");
     }

@@ -5,6 +5,7 @@ pub(in crate::admin) mod import;
 mod revoke;
 
 use revoq_credentials::limits::BULK_ENTRIES_MAX;
+use revoq_credentials::records::AuditTarget;
 use revoq_credentials::{Outcome, Refusal, TenantName};
 use revoq_proto::v1;
 use revoq_replica::Error;
@@ -83,7 +84,17 @@ impl AdminOperations {
             let refusal = refusal(&plan.rejected);
             let (action, subject) = (action.to_owned(), format!("certificates of tenant {tenant}"));
             let (code, detail) = (refusal.code().to_owned(), refusal.to_string());
-            self.change(permit, Operation::RecordRefusal { action, subject, code, detail }).await?;
+            self.change(
+                permit,
+                Operation::RecordRefusal {
+                    action,
+                    subject,
+                    code,
+                    detail,
+                    target: Some(AuditTarget::tenant(tenant)),
+                },
+            )
+            .await?;
             return Err(refusal.into());
         }
         let mut total = Outcome::default();

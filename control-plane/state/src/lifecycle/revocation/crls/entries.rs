@@ -1,5 +1,6 @@
 //! Stores entries, and applies them to the known certificates.
 
+use revoq_credentials::records::AuditTarget;
 use revoq_credentials::{
     CertificateId, Change, Refusal, Revision, RevocationReason, RevokedSerial, Transition,
 };
@@ -154,7 +155,7 @@ pub(super) fn list_issuer(
     }
     if is_changed {
         let subject = format!("serial {} of tenant {}", entry.serial.unsigned(), source.tenant);
-        audit(transaction, subject, source, entry);
+        audit(transaction, (subject, AuditTarget::tenant(&source.tenant)), source, entry);
     }
     Ok(is_changed)
 }
@@ -227,7 +228,8 @@ pub(super) fn list_leaf(
         false => transaction.put(revocation::keys::certificate_listings(id), &listings),
     }
     let device = certificates::query::row_by_id(transaction, id)?.device;
-    audit(transaction, format!("certificate {id} of device {}/{device}", source.tenant), source, entry);
+    let subject = format!("certificate {id} of device {}/{device}", source.tenant);
+    audit(transaction, (subject, AuditTarget::device(&source.tenant, &device)), source, entry);
     update_leaf(transaction, id, entry.revocation()).map(|()| true)
 }
 
@@ -259,12 +261,21 @@ pub(crate) fn forget_certificate(
     Ok(())
 }
 
-fn audit(transaction: &mut CommandTransaction<'_>, subject: String, source: &CrlSource, entry: CrlEntry) {
+fn audit(
+    transaction: &mut CommandTransaction<'_>,
+    (subject, target): (String, AuditTarget),
+    source: &CrlSource,
+    entry: CrlEntry,
+) {
     let after = match entry.reason {
         None => "released",
         Some(RevocationReason::CertificateHold) => "on hold",
         Some(_) => "revoked",
     };
     let reason = entry.revocation().map(|reason| format!("; reason {reason}")).unwrap_or_default();
-    transaction.audit(subject).after(after.to_owned()).detail(format!("by {}{reason}", source.subject()));
+    transaction
+        .audit(subject)
+        .target(target)
+        .after(after.to_owned())
+        .detail(format!("by {}{reason}", source.subject()));
 }
