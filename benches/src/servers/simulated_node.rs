@@ -1,7 +1,9 @@
 //! A broker node that only talks to the message log.
 
 use std::collections::HashMap;
+use std::convert::Infallible;
 use std::sync::Arc;
+use std::time::Duration;
 
 use anyhow::{Context as _, Result};
 use futures_util::future::try_join_all;
@@ -21,17 +23,20 @@ use crate::servers::ReleaseCluster;
 use crate::servers::admin::join_token;
 use crate::watch::watchers::JoinClient;
 
+const RECONNECT_DELAY: Duration = Duration::from_millis(250);
+
 pub(crate) struct SimulatedNode {
     pub(crate) identity: Tls,
     /// The replica that serves the node's reads.
     pub(crate) replica: Channel,
-    stream: Arc<Mutex<Option<LogStream>>>,
+    stream: Arc<Mutex<LogStream>>,
     _reader: AbortOnDropHandle<()>,
 }
 
+#[derive(Default)]
 struct LogStream {
     queue: CommandQueue,
-    frames: mpsc::UnboundedSender<MessagesFrame>,
+    frames: Option<mpsc::UnboundedSender<MessagesFrame>>,
     /// Sent with the first frame.
     incarnation: Vec<u8>,
     /// By command number.
@@ -39,7 +44,7 @@ struct LogStream {
 }
 
 impl SimulatedNode {
-    /// Joins the cluster, and opens a stream to the leader.
+    /// Joins the cluster, and keeps a stream to the leader open.
     pub(crate) async fn join(cluster: &ReleaseCluster, number: usize) -> Result<SimulatedNode> {
         let (replicas, token) =
             (&cluster.bundle.endpoints, join_token(&cluster.channel, NodeKind::Broker).await?);
@@ -47,23 +52,17 @@ impl SimulatedNode {
         let identity = Tls::from(joined.identity);
         let channel =
             |n: usize| endpoint(&replicas[n], &identity, Options::default()).map(|to| to.connect_lazy());
-        let (leader, replica) =
-            (channel(cluster.message_log_leader().await?)?, channel(number % replicas.len())?);
-        let ((frames, outbound), incarnation) =
-            (mpsc::unbounded_channel(), rand::random::<[u8; 16]>().to_vec());
-        let mut stream =
-            LogStream { queue: CommandQueue::default(), frames, incarnation, waiters: HashMap::new() };
-        stream.queue.open(Vec::new());
-        stream.flush();
-        let mut inbound =
-            MessagesClient::new(leader).serve(UnboundedReceiverStream::new(outbound)).await?.into_inner();
-        let stream = Arc::new(Mutex::new(Some(stream)));
-        let shared = stream.clone();
+        let mut channels = (0..replicas.len()).map(channel).collect::<Result<Vec<_>, _>>()?;
+        let replica = channel(number % replicas.len())?;
+        channels.rotate_left(cluster.message_log_leader().await?);
+        let stream = Arc::new(Mutex::new(LogStream::default()));
+        let (shared, incarnation) = (stream.clone(), rand::random());
         let reader = tokio::spawn(async move {
-            while let Ok(Some(frame)) = inbound.message().await {
-                shared.lock().take_if(|stream| stream.handle_frame(&frame.items).is_err());
+            for channel in channels.into_iter().cycle() {
+                let Err(error) = read_stream(channel, incarnation, &shared).await;
+                eprintln!("simulated-{number} reconnects to the message log: {error:#}");
+                tokio::time::sleep(RECONNECT_DELAY).await;
             }
-            *shared.lock() = None;
         });
         Ok(SimulatedNode { identity, replica, stream, _reader: AbortOnDropHandle::new(reader) })
     }
@@ -74,13 +73,35 @@ impl SimulatedNode {
         items: &[NodeToLeader<'_>],
         commands: Vec<Vec<u8>>,
     ) -> Result<Vec<(Position, Outcome)>> {
-        const ENDED: &str = "the stream to the message log ended";
-        let responses = self.stream.lock().as_mut().context(ENDED)?.submit(items, commands);
-        try_join_all(responses).await.context(ENDED)
+        let responses = self.stream.lock().submit(items, commands);
+        Ok(try_join_all(responses).await?)
+    }
+}
+
+/// Opens a stream, which resends the unanswered commands, and reads it until it ends.
+async fn read_stream(
+    replica: Channel,
+    incarnation: [u8; 16],
+    stream: &Mutex<LogStream>,
+) -> Result<Infallible> {
+    let outbound = stream.lock().open(incarnation);
+    let mut client = MessagesClient::new(replica).max_decoding_message_size(usize::MAX);
+    let mut inbound = client.serve(outbound).await?.into_inner();
+    loop {
+        let frame = inbound.message().await?.context("the replica ended the stream")?;
+        stream.lock().handle_frame(&frame.items)?;
     }
 }
 
 impl LogStream {
+    fn open(&mut self, incarnation: [u8; 16]) -> UnboundedReceiverStream<MessagesFrame> {
+        let (frames, outbound) = mpsc::unbounded_channel();
+        (self.frames, self.incarnation) = (Some(frames), incarnation.to_vec());
+        self.queue.open(Vec::new());
+        self.flush();
+        UnboundedReceiverStream::new(outbound)
+    }
+
     fn submit(
         &mut self,
         items: &[NodeToLeader<'_>],
@@ -118,10 +139,11 @@ impl LogStream {
     }
 
     fn flush(&mut self) {
+        let Some(frames) = &self.frames else { return };
         while let Some(items) = self.queue.take_frame() {
             let incarnation = std::mem::take(&mut self.incarnation).into();
             // The reader notices the end of the stream.
-            let _ = self.frames.send(MessagesFrame { incarnation, items: items.into() });
+            let _ = frames.send(MessagesFrame { incarnation, items: items.into() });
         }
     }
 }

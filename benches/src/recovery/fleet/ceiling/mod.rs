@@ -5,7 +5,7 @@ mod devices;
 use std::ops::Range;
 use std::time::Duration;
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result};
 use futures_util::future::try_join_all;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use rand::seq::SliceRandom as _;
@@ -105,7 +105,9 @@ impl<'a> Ceiling<'a> {
         };
         let serial_us = ThreadMeter::new(replicas[leader], LOG_THREADS).during(phases).await?;
         let (usage, commands) = (meter.read()?, work.per(count as u64, cluster).await?.message_log_commands);
-        ensure!(cluster.message_log_leader().await? == leader, "the leader of the message log changed");
+        if cluster.message_log_leader().await? != leader {
+            results.violations.push(format!("the leader of the message log changed at {sessions} sessions"));
+        }
         for (name, value) in [
             ("reconnects_per_s", count as f64 / usage.seconds),
             ("serial_us", serial_us / count as f64),
