@@ -53,6 +53,17 @@ async fn denials_succeed_and_a_rejected_replacement_has_a_remedy() -> Result<()>
         succeed(fleet, &remedy.replace('\'', "").replace("FILE", "stock.pem")).await?;
         session(fleet, &leaf).await.context(device)?;
     }
+
+    write_leaf(fleet, "stock.pem", &plant.leaf("mixer", 3)?)?;
+    for (change, cause) in [
+        ("device create mixer", "label site=west"),
+        ("device revoke mixer --yes", "revoked"),
+        ("authority suspend plant --yes", "authority suspended"),
+    ] {
+        succeed(fleet, change).await?;
+        let explanation = stdout(fleet, "certificate explain stock.pem").await?;
+        ensure!(explanation.contains(cause), "{change}: {explanation}");
+    }
     Ok(())
 }
 

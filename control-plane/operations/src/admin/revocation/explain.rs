@@ -4,9 +4,9 @@ use revoq_api::{AdminAction, AuthenticatedCaller};
 use revoq_consensus::StateReader;
 use revoq_credentials::x509::SUPPORTED_KEYS;
 use revoq_credentials::{
-    AdmissionVerdict, Certificate, CertificateId, DeviceCredential, DeviceName, Fingerprint, Millis,
-    PathDenial, Principal, RejectionCause, Revision, Selector, State, Status, TenantName,
-    UnregisteredCertificate, View,
+    AdmissionVerdict, Certificate, CertificateId, DeviceCredential, DeviceName, ExternalAuthorities,
+    Fingerprint, Millis, NotTaken, PathDenial, Principal, RejectionCause, Revision, Selector, State, Status,
+    TenantName, UnregisteredCertificate, View,
 };
 use revoq_pki::signer;
 use revoq_proto::v1;
@@ -92,15 +92,29 @@ fn first_use(
     now: Millis,
 ) -> Result<Check, Error> {
     let (mut planner, fingerprint) = (FirstUsePlanner::new(reader)?, Fingerprint::of(&chain.leaf));
-    let is_new = query::certificate_by_fingerprint(reader, &fingerprint)?.is_none();
-    let matched = planner.match_rule(&chain, now).ok();
-    let matched = matched.filter(|of| is_new && scope.is_none_or(|scope| *scope == of.tenant));
-    let matched = matched.ok_or_else(|| Error::NotFound {
-        what: "first-use rule for certificate",
-        value: fingerprint.to_string(),
-    })?;
+    let unknown =
+        || Error::NotFound { what: "first-use rule for certificate", value: fingerprint.to_string() };
+    if query::certificate_by_fingerprint(reader, &fingerprint)?.is_some()
+        || !has_rule(reader, scope, &chain, now)?
+    {
+        return Err(unknown());
+    }
+    let matched = match planner.match_rule(&chain, now) {
+        Ok(matched) if scope.is_none_or(|scope| *scope == matched.tenant) => matched,
+        // Only this cause can name another tenant.
+        Err(cause) if scope.is_none() || !matches!(cause, NotTaken::SeveralTenants(..)) => {
+            return Ok(Check { subject: "first use".to_owned(), finding: cause.to_string(), passed: false });
+        }
+        _ => return Err(unknown()),
+    };
     let FirstUseMatch { tenant, authority, device, taken, .. } = &matched;
-    let subject = format!("first use as device {tenant}/{device}, by authority {authority}");
+    let status = query::device(reader, tenant, device)?.map(|device| device.status);
+    if status.is_some_and(|status| status.state.is_denied()) {
+        return Ok(state(format!("device {tenant}/{device}"), status));
+    }
+    let labels: Vec<_> = taken.labels.iter().map(|(key, value)| format!(", label {key}={value}")).collect();
+    let subject =
+        format!("first use as device {tenant}/{device}{}, by authority {authority}", labels.concat());
     let needs_approval = taken.needs_approval;
     let mut dry_run = BatchDryRun::new(reader, Revision(reader.applied() + 1), now);
     let planned =
@@ -113,6 +127,19 @@ fn first_use(
         Err(error) => return Err(error),
     };
     Ok(Check { subject, finding, passed })
+}
+
+/// Whether an authority within `scope` has a first-use rule for the chain, even if the rule refuses it.
+fn has_rule(
+    reader: &StateReader,
+    scope: Option<&TenantName>,
+    chain: &UnregisteredCertificate,
+    now: Millis,
+) -> Result<bool, ReadError> {
+    let mut visible = query::all_authorities(reader)?;
+    visible.retain(|one| one.state != State::Deleted && scope.is_none_or(|scope| *scope == one.tenant));
+    let visible = ExternalAuthorities::from_authorities(visible.into_iter());
+    Ok(!matches!(visible.registering_authority(chain, now), Err(NotTaken::NotRegistered)))
 }
 
 /// Returns the inputs of the verdict in evaluation order, up to the first check that fails.
