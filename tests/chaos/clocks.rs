@@ -224,7 +224,7 @@ async fn a_committed_wrong_time_does_not_block_the_log() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_denial_by_time_fails_while_a_certificate_is_dated_in_the_future() -> Result<()> {
+async fn a_denial_by_time_warns_while_a_certificate_is_dated_in_the_future() -> Result<()> {
     let (fleet, clock) = single_replica().await?;
     fleet.issue("pump").await?;
     move_cluster_time(&fleet, &clock, (0, DAY_S)).await?;
@@ -233,10 +233,12 @@ async fn a_denial_by_time_fails_while_a_certificate_is_dated_in_the_future() -> 
     let denial = ["certificate", "revoke", "--issued-before", "now", "--yes", "--wait"];
     let dry = fleet.revoqctl(&[&denial[..4], &["--dry-run"]].concat()).await?;
     ensure!(dry.code == 0 && dry.err.contains("cluster time was ahead"), "{dry:?}");
-    let failed = fleet.revoqctl(&denial).await?;
-    ensure!(failed.code != 0 && failed.err.contains("cluster time was ahead"), "{}", failed.err);
+    let warned = fleet.revoqctl(&denial).await?;
+    ensure!(warned.code == 0 && warned.err.contains("cluster time was ahead"), "{warned:?}");
     fleet.change(0, Transition::Revoke, misdated.selector()).await?;
-    fleet.revoqctl_ok(&denial).await.map(drop)
+    let repeated = fleet.revoqctl(&denial).await?;
+    ensure!(repeated.code == 0 && !repeated.err.contains("cluster time was ahead"), "{repeated:?}");
+    Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

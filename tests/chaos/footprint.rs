@@ -174,12 +174,8 @@ async fn snapshots_are_exchanged_with_the_previous_release_with_releases() -> Re
     let released = UnpackedRelease::find(FOURTH)?;
     let programs = [0, 1].map(|n| (TestClusterHost::Replica(n), released.path("revoq-control"))).to_vec();
     let replica_environment = vec![("REVOQ_CONTROL_LIMITS_SNAPSHOT_LOGS", "5")];
-    let fleet = ProcessFleet::start(FleetConfig {
-        binaries: programs,
-        replica_environment,
-        ..FleetConfig::sized(3, 0)
-    })
-    .await?;
+    let config = FleetConfig { binaries: programs, replica_environment, ..FleetConfig::sized(3, 0) };
+    let fleet = ProcessFleet::start(config).await?;
     let devices = AtomicUsize::new(0);
     let write = async || {
         for _ in 0..30 {
@@ -191,30 +187,25 @@ async fn snapshots_are_exchanged_with_the_previous_release_with_releases() -> Re
         }
         anyhow::Ok(())
     };
-    // A replica purges its log after a flush in the background, which it does not report. Until then, a follower
-    // that is behind receives entries instead of a snapshot.
-    until("the new replica needs a snapshot", SETTLE_TIMEOUT, || async {
-        fleet.replica_process(NEW).kill().await?;
+    // A leader retains its log for a lagging follower, so only an empty replica needs a snapshot.
+    let replace = async |n| {
+        fleet.replica_process(n).kill().await?;
         write().await?;
-        fleet.start_replica(NEW).await?;
-        fleet.wait_for_agreement(SETTLE_TIMEOUT).await?;
+        fleet.wipe_replica(n).await?;
+        fleet.start_replica(n).await?;
+        fleet.wait_ready().await
+    };
+    until("the new replica needs a snapshot", SETTLE_TIMEOUT, || async {
+        replace(NEW).await?;
         Ok((snapshots(&fleet, NEW, "credentials", "received").await? > 0).then_some(()))
     })
     .await?;
 
-    until("the old replica needs a snapshot", SETTLE_TIMEOUT, || async {
-        fleet.replica_process(1).kill().await?;
-        let offset = fleet.replica_process(1).log_length();
-        write().await?;
-        // Of the two replicas that run next, only the new replica has a log recent enough to become the leader.
-        fleet.replica_process(0).kill().await?;
-        fleet.start_replica(1).await?;
-        fleet.wait_for_agreement(SETTLE_TIMEOUT).await?;
-        let is_installed = fleet.replica_process(1).log_since(offset).contains("installed a snapshot");
-        fleet.start_replica(0).await?;
-        Ok(is_installed.then_some(()))
+    until("the new replica sends a snapshot", SETTLE_TIMEOUT, || async {
+        // Replacing an old leader lets the new replica stand for election.
+        replace(fleet.leader().await? % NEW).await?;
+        Ok((snapshots(&fleet, NEW, "credentials", "sent").await? > 0).then_some(()))
     })
     .await?;
-    let sent = || async { Ok((snapshots(&fleet, NEW, "credentials", "sent").await? > 0).then_some(())) };
-    until("the snapshot is counted", SETTLE_TIMEOUT, sent).await
+    fleet.wait_for_agreement(SETTLE_TIMEOUT).await.map(drop)
 }

@@ -191,6 +191,7 @@ mod tests {
                 "List",
                 "Show",
                 "Explain",
+                "ExplainFirstUse",
                 "Test",
                 "Status",
                 "Fence",

@@ -104,16 +104,16 @@ async fn a_running_broker_does_not_repeat_dropped_denials() -> Result<()> {
             .await?;
     succeed(&fleet, SAVE).await?;
     let stolen = fleet.issue("stolen").await?;
-    succeed(&fleet, "authority create factory").await?;
-    let honest = fleet.issue_in("default", "factory", "honest").await?;
-    for line in ["device revoke stolen --yes --wait", "authority revoke factory --yes --wait", SAVE] {
+    succeed(&fleet, "authority create plant").await?;
+    let honest = fleet.issue_in("default", "plant", "honest").await?;
+    for line in ["device revoke stolen --yes --wait", "authority revoke plant --yes --wait", SAVE] {
         succeed(&fleet, line).await?;
     }
-    let before = revision_of(&fleet, "revoke", "authority default/factory").await? - 1;
+    let before = revision_of(&fleet, "revoke", "authority default/plant").await? - 1;
 
     let open = restore_with(&fleet, &format!("{}@{before}", backups(&fleet)), DROP).await?;
     let warnings = succeed(&fleet, &format!("{open} --dry-run")).await?.err;
-    ensure!(warnings.contains("drops `revoke` of authority default/factory"), "{warnings}");
+    ensure!(warnings.contains("drops `revoke` of authority default/plant"), "{warnings}");
     ensure!(!warnings.contains("stolen"), "{warnings}");
     succeed(&fleet, &format!("{open} --yes")).await?;
     // A node reports before it replaces its view.

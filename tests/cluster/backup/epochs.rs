@@ -494,6 +494,11 @@ async fn a_denial_by_time_reaches_registrations_that_a_restore_lost() -> Result<
     live.ended().await.map(drop)
 }
 
+/// Join tokens do not survive a restore, so the broker node joins with the secret.
+async fn start_format_4() -> Result<ProcessFleet> {
+    start_released(FOURTH, FleetConfig { has_static_peers: true, ..FleetConfig::sized(1, 1) }, 1).await
+}
+
 /// A recovery that precedes format 5 keeps the first-use rejections of release 0.4.0.
 async fn upgrade_to_format_5(fleet: &ProcessFleet) -> Result<()> {
     fleet.upgrade_all().await?;
@@ -502,7 +507,7 @@ async fn upgrade_to_format_5(fleet: &ProcessFleet) -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn other_rules_do_not_lift_the_denial_of_a_lost_registration_with_releases() -> Result<()> {
-    let fleet = &start_released(FOURTH, single_replica_plan(), 1).await?;
+    let fleet = &start_format_4().await?;
     let root = revoq_tests::external::ExternalAuthority::root("Plant")?;
     let line = root.intermediate("Line")?;
     let issue = |(name, serial): (&str, u64)| {
@@ -597,7 +602,7 @@ async fn a_denial_by_time_follows_a_lost_intermediate_once_it_is_known() -> Resu
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_deleted_authority_rejects_lost_certificates_until_it_is_trusted_with_releases() -> Result<()> {
-    let fleet = &start_released(FOURTH, single_replica_plan(), 1).await?;
+    let fleet = &start_format_4().await?;
     let leaf = restore_without_intermediate(fleet).await?;
     for command in ["authority trust hall --certificate hall.pem", "authority delete plant --wait"] {
         succeed(fleet, command).await?;
@@ -613,7 +618,7 @@ async fn a_revoked_serial_rejects_first_use_until_the_intermediate_is_known_with
     for denial in
         ["crl import plant plant.crl --wait", "certificate revoke --issuer plant.pem --serial 0x4e --wait"]
     {
-        let fleet = &start_released(FOURTH, single_replica_plan(), 1).await?;
+        let fleet = &start_format_4().await?;
         let leaf = restore_without_intermediate(fleet).await?;
         succeed(fleet, denial).await?;
         upgrade_to_format_5(fleet).await?;

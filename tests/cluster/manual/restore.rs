@@ -116,8 +116,8 @@ impl ReplicaHost {
     }
 
     fn shell(&self, line: &str) -> Result<Command> {
-        let line = line.replace("/var/lib/revoq", DATA).replace("/backup/", "");
-        ensure!(!line.contains('/'), "not adapted: {line}");
+        let line = line.replace("/var/lib/revoq", &format!("./{DATA}")).replace("/backup/", "");
+        ensure!(!line.contains(" /"), "not adapted: {line}");
         let mut shell = command("bash", self.directory.path())?;
         shell.args(["-c", &format!("exec {line}")]).env("REVOQ_CONTEXT", self.directory.path().join(DATA));
         Ok(shell)

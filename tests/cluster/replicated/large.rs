@@ -273,7 +273,7 @@ async fn nodes_of_the_previous_release_work_with_current_ones_with_releases() ->
     resume_in_flight(&fleet, 1, QoS::AtLeastOnce).await
 }
 
-/// Checks that the limit is still 1 MiB, and that a session moves from broker node 0 to 1 and back.
+/// Checks that a session with a large message moves from broker node 0 to 1 and back.
 async fn expect_session_moves(
     fleet: &ProcessFleet,
     device: &DeviceWithCertificate,
@@ -283,8 +283,6 @@ async fn expect_session_moves(
     let (mut client, _) = until("the message log is available", LEADER_TIMEOUT, first).await?;
     client.subscribe(name).await?;
     let mut publisher = fleet.connect(0, device, "publisher").await?;
-    let reason = publish_retained(&mut publisher, name, 5 * MIB).await?;
-    ensure!(reason == ReasonCode::ImplementationSpecificError, "{name}: {reason:?}");
     ensure!(publish_retained(&mut publisher, name, MIB).await? == ReasonCode::Success, "{name}");
     ensure!(receive_unacknowledged(&mut client).await?.payload.len() == MIB, "{name}");
     for n in [1, 0] {

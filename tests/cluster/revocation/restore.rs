@@ -360,8 +360,11 @@ async fn the_upgrade_suspends_what_a_released_replay_missed_with_releases() -> R
     fleet.wait_ready().await?;
     until("the release accepts the device", TIMEOUT, || connect(&fleet, &revoked[0])).await?;
 
-    fleet.upgrade_all().await?;
-    ensure!(is_rejected(&fleet, &revoked[0]).await? && is_rejected(&fleet, &revoked[1]).await?);
+    fleet.upgrade_replica(0).await?;
+    for device in &revoked[..2] {
+        let rejected = || async { Ok(is_rejected(&fleet, device).await?.then_some(())) };
+        until("the broker node rejects the device", TIMEOUT, rejected).await?;
+    }
     let audit = succeed(&fleet, "audit list").await?.out;
     ensure!(audit.lines().any(|line| line.contains("repair") && line.contains("default/by-root")), "{audit}");
     Ok(())

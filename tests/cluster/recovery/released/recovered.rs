@@ -48,7 +48,8 @@ async fn recover(fleet: &ProcessFleet) -> Result<[ExternalAuthority; 2]> {
     succeed(fleet, NO_UNKNOWN_BROKERS).await?;
     // An unconfirmed rule, a past rule, and aliases with their update.
     session(fleet, &plant.leaf("pump", 1)?).await?;
-    succeed(fleet, "authority registration plant on-first-use --label other=${cn}").await?;
+    succeed(fleet, "authority registration plant on-first-use --device-name ${cn} --label other=${cn}")
+        .await?;
     miss_a_date(fleet).await?;
     ensure!(fleet.replica_metric(0, "revoq_control_registration_aliases").await? > 0.0, "there is no alias");
     succeed_all(

@@ -163,7 +163,7 @@ fn it_has_aliases_if_it_precedes_the_opening_of_a_restored_cluster() {
     registered(&mut plane, "factory");
     open(&mut plane);
     set_rule(&mut plane, site_rule());
-    assert_eq!(aliases(&plane), 3, "the name, the label and the time");
+    assert_eq!(aliases(&plane), 2, "the name and the label");
 }
 
 #[test]
