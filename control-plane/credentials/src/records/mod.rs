@@ -430,7 +430,7 @@ pub struct AuditTarget {
     /// The device.
     #[n(1)]
     pub device: Option<DeviceName>,
-    /// The certificate with which a node joins, or that a replica has renewed.
+    /// The certificate with which a node joins, or that it has renewed.
     #[n(2)]
     pub node_certificate: Option<Fingerprint>,
 }

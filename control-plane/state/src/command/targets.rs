@@ -8,6 +8,7 @@ use crate::authorities::{AuthorityRequest, SubordinateOperation};
 use crate::bridges::BridgeOperation;
 use crate::certificates::ExpiryCommand;
 use crate::certificates::renewal::RenewalCommand;
+use crate::cluster::authority::AuthorityStep;
 use crate::cluster::{EventSettingChange, NewNode, SwitchChange};
 use crate::logins::JwtStep;
 use crate::recovery::RecoveryStep;
@@ -45,6 +46,7 @@ impl Operation {
             Transition { selector, .. } => selector.into(),
             RecordRefusal { target, .. } => target.clone().unwrap_or_default(),
             JoinNode { node: NewNode { fingerprint, .. }, .. }
+            | ClusterAuthority(AuthorityStep::RenewBroker { renewed: fingerprint, .. })
             | Expiry(ExpiryCommand::RenewReplica { fingerprint, .. }) => {
                 AuditTarget { node_certificate: Some(*fingerprint), ..AuditTarget::default() }
             }
