@@ -4,6 +4,7 @@ use std::fs::File;
 use std::net::SocketAddr;
 use std::os::unix::net::UnixDatagram;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use rcgen::SanType;
@@ -85,9 +86,14 @@ impl Mosquitto {
 
     /// Stops the process, which saves its sessions and messages.
     pub(super) async fn stop(&mut self) -> Result<()> {
-        self.signal(Signal::TERM)?;
-        self.process.take().context("mosquitto is not running")?.wait().await?;
-        Ok(())
+        // mosquitto loses a signal that arrives between the log line "running" and its main loop.
+        loop {
+            self.signal(Signal::TERM)?;
+            let exit = self.process.as_mut().context("mosquitto is not running")?.wait();
+            if let Ok(status) = tokio::time::timeout(Duration::from_secs(1), exit).await {
+                return Ok(status.map(drop)?);
+            }
+        }
     }
 
     pub(super) fn signal(&self, signal: Signal) -> Result<()> {
