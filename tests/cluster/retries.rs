@@ -43,6 +43,7 @@ async fn restored(root: &ExternalAuthority) -> Result<(ProcessFleet, MqttTestCli
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_retry_of_a_denial_selects_no_further_device() -> Result<()> {
     let (fleet, mut live) = restored(&ExternalAuthority::root("Plant")?).await?;
+    succeed(&fleet, "authority registration plant on-first-use --label unit=${cn}").await?;
     let rest = RestClient::administrator(&fleet).await?;
     let denial = json!({"selector": {"label": "unit=pump"}, "state": "revoked"});
     let first = rest.post("transitions", "first", &denial).await?;
@@ -89,10 +90,8 @@ async fn the_retry_of_confirming_issuers_succeeds_only_within_the_tenant() -> Re
     };
     assert_eq!(confirm("acme", json!({})).await?["status"], 403);
     assert_eq!(confirm("default", json!({"confirmed": false})).await?["field"], "confirmed");
-    for _ in 0..2 {
-        let done = confirm("default", json!({})).await?;
-        ensure!(done["revision"].is_u64(), "{done}");
-    }
+    let (first, retry) = (confirm("default", json!({})).await?, confirm("default", json!({})).await?);
+    ensure!(retry["repeated"] == true && retry["revision"] == first["revision"], "{first}, then {retry}");
     Ok(())
 }
 
