@@ -39,7 +39,7 @@ async fn miss_a_date(fleet: &ProcessFleet) -> Result<()> {
         .await
 }
 
-/// Restores the cluster, and writes each kind of row that format 5 no longer adds. Returns two trusted CAs.
+/// Restores the cluster, and writes each kind of row that only format 4 adds. Returns two trusted CAs.
 async fn recover(fleet: &ProcessFleet) -> Result<[ExternalAuthority; 2]> {
     let plant = trust(fleet, "plant", "--device-name old-${cn} --label unit=${cn}").await?;
     succeed(fleet, "cluster backup state.backup").await?;
