@@ -421,7 +421,7 @@ pub struct AuditEntry {
     pub target: Option<AuditTarget>,
 }
 
-/// What an audit entry concerns. The default stands for the whole cluster, or an object that no tenant has.
+/// The target of an audit entry. The default stands for the whole cluster, or an object that no tenant has.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Encode, Decode)]
 pub struct AuditTarget {
     /// The tenant, whose administrators may read the entry.

@@ -44,7 +44,7 @@ pub(crate) fn why_closed(state: &StateReader) -> Result<Option<&'static str>, Er
         .or(query::needs_migration(state)?.then_some(AWAITS_MIGRATION)))
 }
 
-/// What a drill does not do, and how to end it.
+/// The restrictions of a drill, and the step that ends it.
 pub const DRILL: &str = "this cluster is a drill: it writes no archive, and uses no bridge or webhook; for \
      production, restore into empty data directories without `drill`";
 

@@ -1,4 +1,4 @@
-//! Who may renew or enrol, and what a certificate inherits from its predecessors.
+//! Authorization of renewals and enrolments, and denials inherited from predecessors.
 
 use std::collections::BTreeSet;
 use std::ops::Range;

@@ -711,7 +711,7 @@ pub enum Operation {
         /// The message of the refusal.
         #[n(3)]
         detail: String,
-        /// What the subject names. Release 0.4.0 omits and ignores this.
+        /// The audit target. Release 0.4.0 omits and ignores this.
         #[n(4)]
         target: Option<AuditTarget>,
     },

@@ -16,7 +16,7 @@ use crate::sso::{SsoMapping, SsoStep};
 use crate::webhooks::WebhookOperation;
 
 impl Operation {
-    /// What the command itself names. An entry about a row that it selects has that row's target instead.
+    /// The default audit target. An entry about a selected row has that row's target instead.
     pub fn target(&self) -> AuditTarget {
         use Operation::*;
         match self {

@@ -5,7 +5,7 @@ use revoq_credentials::{AuditEntry, Fingerprint, TenantName};
 
 use crate::certificates::RENEW_REPLICA_ACTION;
 
-/// What an entry of any format concerns.
+/// Returns the target of an entry of any format.
 pub fn audit_target(entry: &AuditEntry) -> AuditTarget {
     entry.target.clone().unwrap_or_else(|| {
         let tenant = tenant(entry);
