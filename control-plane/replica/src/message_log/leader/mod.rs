@@ -187,7 +187,10 @@ async fn lead(
 ) -> Result<(), Error> {
     let mut driver = LeaderDriver::begin(Arc::clone(context), term).await?;
     info!(term, "this replica now leads the message log");
-    driver.run(stream_events).await
+    let ended = driver.run(stream_events).await;
+    ended.inspect_err(
+        |error| info!(term, %error, "closing the streams of the message log; broker nodes reconnect"),
+    )
 }
 
 fn refuse(event: BrokerStreamEvent) {

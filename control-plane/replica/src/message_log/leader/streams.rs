@@ -103,7 +103,9 @@ impl OutboundFrames {
             return Some(Ok(MessagesFrame { items: items.into(), ..MessagesFrame::default() }));
         }
         let ended = self.ended.take()?.await;
-        Some(Err(ended.unwrap_or_else(|_| Status::failed_precondition("this replica lost the leadership"))))
+        Some(Err(ended.unwrap_or_else(|_| {
+            Status::failed_precondition("this replica stopped leading; its log has the cause")
+        })))
     }
 }
 
