@@ -33,6 +33,8 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         "publishers",
         "bridges",
         "archiving",
+        "diagnostics",
+        "inquiries",
     ]
     .map(|f| format!("revoq/v1/{f}.proto"));
     let set = protox::compile(files, ["proto"])?;

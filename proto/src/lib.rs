@@ -27,6 +27,7 @@ pub mod codec;
 #[cfg(feature = "grpc")]
 pub mod context;
 pub mod convert;
+pub mod diagnostics;
 mod error;
 mod exit;
 pub mod input;

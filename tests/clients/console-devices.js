@@ -229,7 +229,7 @@ const scenarios = {
     startKaaClient(command, "", "", await copy("#token"));
     await expectChart("21");
     await expectStatus("meter", "online");
-    await expectStatus("idle", "offline");
+    await expectStatus("idle", "never connected");
     await inspect("devices");
   },
 
@@ -250,7 +250,7 @@ const scenarios = {
     startKaaClient(command, "client.crt", "client.key", "endpoint");
     await expectChart("21");
     await expectStatus("meter", "online");
-    await click("Credentials");
+    await click("Security");
     await inspect("credentials");
     await expectFound(await text("[data-head=Certificate]"), /meter: Certificate/);
     await click("meter");
@@ -259,6 +259,7 @@ const scenarios = {
     await page.getByText("Effective everywhere").waitFor();
     await expectStatus("meter", "offline");
     assert.notEqual(attempt(command).status, 0, "the certificate is revoked");
+    await click("Admin");
     await click("Audit");
     const abbreviated = new Set((await text("main")).match(/[0-9a-f]{8}…/g));
     assert(abbreviated.size >= 5);
@@ -283,6 +284,7 @@ const scenarios = {
     trustAuthority("uncovered");
     trustAuthority("fresh", "-crldays 7");
     trustAuthority("lapsed", "-crl_lastupdate 20200101000000Z -crl_nextupdate 20200102000000Z");
+    await click("Security");
     await click("Authorities");
     const statuses = await page.locator("[data-head=CRL]").allInnerTexts();
     assert.deepEqual(statuses, ["issued by this cluster", "current", "stale", "not imported"]);
@@ -295,7 +297,7 @@ const scenarios = {
     assert.match(await text("tbody"), /pump/);
     assert.doesNotMatch(await text("tbody"), /lasting/);
 
-    assert.doesNotMatch(await followLinksAs("auditor"), /\/(change|issue|token|labels|values|settings)/);
+    assert.doesNotMatch(await followLinksAs("auditor"), /\/(change|issue|token|labels|values|trace|settings)/);
     assert.doesNotMatch(await followLinksAs("operator"), /kind=authority|\/settings/);
     assert.match(await followLinksAs("administrator", "--tenant", "default"), /kind=authority/);
   },

@@ -31,6 +31,11 @@ const cell = (name, head) => row(name).locator(`[data-head="${head}"]`).innerTex
 const control = (name) => page.getByRole("link", { name, exact: true }).or(page.getByRole("button", { name, exact: true })).first();
 const follow = (name) => Promise.all([page.waitForEvent("load"), control(name).click()]);
 
+async function menu(group, name) {
+  await follow(group);
+  await follow(name);
+}
+
 async function until(condition) {
   for (const end = Date.now() + TIMEOUT; !(await condition()); await sleep(250)) assert(Date.now() < end, `timeout: ${condition}`);
 }
@@ -144,12 +149,12 @@ const scenarios = {
     const pump = issue("pump");
     const publisher = await connect("pump", pump);
     const failing = await integrate(publisher);
-    for (const [list, name, summary, details] of [
-      ["Webhooks", "billing", /failing\s+3\s+oldest.*503/s, /Backlog\s+3.*hidden-path\s+Authorization header\s+stored/s],
-      ["Bridges", "old-site", /failing\s+3\s+oldest.*ago.*ago/s, /Backlog\s+3.*Published as\s+pump.*north\/orders\/#/s],
-      ["JWT issuers", "sso", /active.*failing.*503/s, /503.*<img src=x>.*EdDSA/s],
+    for (const [group, list, name, summary, details] of [
+      ["Messages", "Webhooks", "billing", /failing\s+3\s+oldest.*503/s, /Backlog\s+3.*hidden-path\s+Authorization header\s+stored/s],
+      ["Messages", "Bridges", "old-site", /failing\s+3\s+oldest.*ago.*ago/s, /Backlog\s+3.*Published as\s+pump.*north\/orders\/#/s],
+      ["Security", "JWT issuers", "sso", /active.*failing.*503/s, /503.*<img src=x>.*EdDSA/s],
     ]) {
-      await follow(list);
+      await menu(group, list);
       await reloadUntil(async () => summary.test(await row(name).innerText()));
       await inspect(list);
       await follow(name);
@@ -159,7 +164,7 @@ const scenarios = {
     }
     failing.clear();
     revoqctl("webhook update billing");
-    await follow("Webhooks");
+    await menu("Messages", "Webhooks");
     await reloadUntil(async () => /active\s+0\s+3\s+0\s/.test(await row("billing").innerText()));
     await exceedQuota(publisher, pump);
     await until(async () => /0 nodes\s+shedding load\s+0s\s+backup lag/.test(await text()));
@@ -201,7 +206,7 @@ const scenarios = {
     await exceedQuota(publisher, pump);
     await until(async () => connected.test(await text()));
     await crawl("fleet", async (name) => {
-      await until(async () => !/(Loading|Querying) .*…/.test(await text()));
+      await until(async () => !/(Loading|Querying|Checking|Starting) .*…/.test(await text()));
       // Connecting the fleet takes minutes, so one run reports the faults of all pages.
       if ((await text()).includes("nodes did not respond")) errors.push(`${name} is incomplete`);
       await inspect(name).catch((error) => errors.push(error));
@@ -224,7 +229,7 @@ const scenarios = {
     await offline.endAsync();
     for (const client of [slow, stalled]) client.handleMessage = () => {};
     for (const n of [1, 2, 3]) await publisher.publishAsync(`orders/${n}`, "go", { qos: 1 });
-    await follow("Clients");
+    await menu("Devices", "Clients");
     await reloadUntil(async () => {
       if (/^[1-9]/.test(await cell("stalled", "Dropped"))) return !(await text()).includes("unknown");
       for (let n = 0; n < 50; n++) await publisher.publishAsync("flood", Buffer.alloc(200_000), { qos: 1 });
@@ -236,10 +241,10 @@ const scenarios = {
     await follow("..");
     assert.match(await text(), /Offline persistent session.*Queued messages\s+3.*orders\/#\s+1/s);
     await inspect("client");
-    await follow("Clients");
+    await menu("Devices", "Clients");
     await follow(MARKUP);
     assert.match(await text(), /Showing 100 of 101 subscriptions/);
-    await follow("Clients");
+    await menu("Devices", "Clients");
     await confirm("Disconnect", MARKUP);
     assert.equal(await text(".why"), "Disconnected 1 client.");
     await until(() => !busy.connected);
@@ -259,19 +264,109 @@ const scenarios = {
     await until(async () => (await page.getByRole("img", { name: /at most 0 / }).count()) === 3);
   },
 
+  async diagnosis() {
+    writeFileSync("policy.txt", "allow connect\ndeny publish secret/#\nallow publish #\nallow subscribe #\nlimit messages 1000/s\n");
+    revoqctl("policy apply plant policy.txt --all --wait");
+    revoqctl("device create idle");
+    const [pump, valve] = [issue("pump"), issue("valve")];
+    const client = await connect(MARKUP, { ...pump, protocolVersion: 5, clean: false, properties: { sessionExpiryInterval: 600 } });
+    await client.subscribeAsync("orders/+", { qos: 1 });
+    for (let n = 0; n < 12; n++) await assert.rejects(client.publishAsync(`secret/${MARKUP}`, "", { qos: 1 }));
+    for (let n = 0; n < 25; n++) await (await connect("valve", valve, n % 3)).endAsync();
+
+    await open("/devices/default/pump");
+    await page.locator(".finding").getByRole("link", { name: "Suspend" }).waitFor();
+    assert.match(await text(), /Connected to .*Next step.*Connections.*orders\/\+.*Traffic.*limit messages.*up to an hour old/s);
+    assert.match(await row("denied").innerText(), /secret\/<img.*deny publish secret\/#\s+12\s/s);
+    await inspect("diagnosis");
+    await open("/top-clients?by=reconnects");
+    assert.match(await text("tbody"), /^valve.*pump/s);
+    await inspect("top-clients");
+    await open("/subscribers?topic=orders/7");
+    assert.equal(await cell(MARKUP, "Subscriptions"), "orders/+, QoS 1");
+    await inspect("subscribers");
+    await open("/subscribers?topic=orders/%23");
+    await page.locator(".problem").waitFor();
+
+    const expectDevices = async (query, names) => {
+      await open(`/devices?${query}`);
+      await reloadUntil(async () => (await page.locator("[data-head=Device]").allInnerTexts()).join() === names);
+    };
+    await expectDevices("presence=online", "pump");
+    await expectDevices("presence=never", "idle");
+    await expectDevices("offline_minutes=1440", "");
+    await expectDevices("presence=offline", "idle,valve");
+    await reloadUntil(async () => /UTC\s+client disconnect/.test(await row("valve").innerText()));
+
+    await follow("Findings");
+    await reloadUntil(async () => /Flapping: valve/.test(await text()));
+    await inspect("findings");
+    await follow("Mark as a shared login");
+    await follow("Save labels");
+    await expectDevices("label=shared-login%3Dyes", "valve");
+    await follow("Findings");
+    await page.locator(".finding", { hasText: "Policy denials: pump" }).getByRole("link", { name: "Suspend" }).click();
+    await page.getByRole("button", { name: "Suspend" }).click();
+    await page.getByText("Effective everywhere").waitFor();
+    await expectDevices("state=suspended", "pump");
+    for (const node of [0, 1, 2]) await assert.rejects(connect(`retry-${node}`, pump, node));
+    await open("/");
+    assert.equal(await text("[data-head=Clients]"), "1");
+  },
+
+  async trace() {
+    revoqctl("setting set message_access allow --wait");
+    const pump = issue("pump");
+    await open("/devices/default/pump");
+    await follow("Live trace");
+    await page.getByText("Tracing until").waitFor();
+    for (const node of [0, 1]) {
+      await (await connect(MARKUP, pump, node)).publishAsync(`state/${node}`, MARKUP, { qos: 1 });
+      await page.getByRole("row", { name: new RegExp(`PUBLISH state/${node}.*<img`) }).waitFor();
+    }
+    await control("Stop").click();
+    assert.equal(await text("#traced"), "The trace has ended.");
+    await inspect("trace");
+
+    // A closed source cannot reconnect.
+    await page.addInitScript(() => {
+      window.EventSource = new Proxy(EventSource, { construct: (Source, given) => (window.source = new Source(...given)) });
+    });
+    const expectEnd = async (status) => {
+      await open("/trace?by=address&target=nonsense");
+      await until(() => page.evaluate(() => window.source.readyState === EventSource.CLOSED));
+      assert.match(await text("#traced"), status);
+    };
+    await expectEnd(/address|nonsense/i);
+    await page.route(/\/live\/trace/, (route) => route.fulfill({ contentType: "text/event-stream", body: ":\n\n" }));
+    await expectEnd(/interrupted/);
+  },
+
+  async navigation() {
+    const options = { storageState: await page.context().storageState(), javaScriptEnabled: false, viewport: { width: 390, height: 844 } };
+    const phone = await page.context().browser().newPage(options);
+    await phone.goto(page.url());
+    for (const name of ["Devices", "Findings", "Messages", "Bridges", "Security", "Policies", "Admin", "API tokens"]) {
+      await Promise.all([phone.waitForEvent("load"), phone.locator("nav").getByRole("link", { name }).first().press("Enter")]);
+      assert((await phone.locator("nav [aria-current]").allInnerTexts()).includes(name), name);
+      const { y, height } = await phone.locator("nav").last().boundingBox();
+      assert(y + height < 140, `${name}: the header and menu are ${y + height} px high`);
+    }
+  },
+
   async limits() {
     revoqctl("setting set sessions node --wait");
     const pump = issue("pump");
     for (let n = 200; n >= 100; n--) await connect(`c${n}`, { ...pump, clean: false });
     await clients.at(-1).subscribeAsync(["x".repeat(4_096), "y"]);
-    await follow("Clients");
+    await menu("Devices", "Clients");
     assert.match(await text(), /101 clients connected. Showing 100.*c100.*c199.*cannot list their queues/s);
     await follow("c100");
     assert.match(await text(), /persistent.*Showing 1 of 2 subscriptions/s);
     await inspect("client-long-filter");
     writeFileSync("policy.txt", "allow connect");
     for (let n = 10; n <= 30; n++) revoqctl(`policy apply p${n} policy.txt`);
-    await follow("Policies");
+    await menu("Security", "Policies");
     await follow("More");
     assert.deepEqual(await page.locator("h2").allInnerTexts(), ["p30", "Test a request"]);
   },
@@ -282,7 +377,7 @@ const scenarios = {
     const all = [[`a/${MARKUP}`, `secret ${MARKUP}`], ["a/binary", Buffer.from([0, 255])], ["a/large", "€".repeat(30_000)], ...many];
     await Promise.all(all.map(([topic, payload]) => client.publishAsync(topic, payload, { qos: 1, retain: true })));
     const show = async (filter) => {
-      await follow("Retained");
+      await follow("Messages");
       await field("filter").fill(filter);
       await follow("Show");
     };
@@ -319,7 +414,7 @@ const scenarios = {
       await follow("Test");
       return text("#verdict");
     };
-    await follow("Policies");
+    await menu("Security", "Policies");
     await follow("New policy");
     await field("name").fill("pumps");
     await field("clients").selectOption("label");
@@ -344,7 +439,7 @@ const scenarios = {
     await pump.publishAsync("pumps/pump", "", { qos: 1 });
     await assert.rejects(pump.publishAsync("pumps/valve", "", { qos: 1 }), /Not authorized/);
 
-    await follow("Policies");
+    await menu("Security", "Policies");
     assert.match(await test("pumps/valve"), /^Denied/);
     await screenshot("policies");
     await follow("Edit pumps");
@@ -365,7 +460,7 @@ const scenarios = {
   },
 
   async settings() {
-    await follow("Settings");
+    await follow("Admin");
     // Every control must submit the current value unless it is changed.
     const submitted = await page.$$eval(".settings form", (all) => all.map((form) => [form.action.split("/").pop(), [...new FormData(form).values()].join("")]));
     assert.deepEqual(submitted, JSON.parse(revoqctl("setting get --output json")).items.map(({ key, value }) => [key, value]));
@@ -376,7 +471,7 @@ const scenarios = {
       assert.equal(await page.locator("#anonymous").count(), 0);
       await apply();
       assert.match(revoqctl("setting get"), new RegExp(`${key} +${number}${unit}`));
-      await follow("Settings");
+      await follow("Admin");
     }
     await page.getByRole("combobox", { name: "client_certificate" }).selectOption("optional");
     await follow("Change client_certificate");
@@ -396,10 +491,10 @@ const scenarios = {
     assert.deepEqual(await crawl("auditor"), []);
     await signInAs("otto", "--role operator --tenant default");
     assert.deepEqual(await crawl("operator"), ["change", "client", "issue", "labels", "new-device", "register", "retained", "token"]);
-    await follow("Settings");
+    await follow("Admin");
     assert.equal(await page.locator("main button").count(), 0);
     await signInAs("ada", "--role administrator --tenant default");
-    await follow("Settings");
+    await follow("Admin");
     assert.deepEqual(await page.locator("tr:has(button) [data-head=Setting]").allInnerTexts(), ["events", "presence_address", "publisher_identity", "quota_overflow"]);
   },
 
@@ -435,7 +530,7 @@ const scenarios = {
     assert.equal(await cell("latitude", "Latest"), "48.13715412345678");
     await publish("9007199254750000");
     await inspect("values");
-    await follow("Nodes");
+    await menu("Admin", "Nodes");
     await page.context().grantPermissions(["clipboard-read", "clipboard-write"]);
     await control("Copy").click();
     await until(async () => (await page.evaluate(() => navigator.clipboard.readText())) === "revoqctl node drain NAME");

@@ -121,7 +121,7 @@ async function roles() {
   const [ada, bob, cy] = [await signIn("ada"), await signIn("bob"), await signIn("cy")];
   await inspect(cy, "sso-choice");
   await click(cy, "The whole cluster, as auditor");
-  await shows(cy, /sso cy@example.com[^]*Overview/);
+  await shows(cy, /Overview[^]*Signed in as sso cy@example.com/);
   await inspect(cy, "sso-overview");
   assert.equal((await send(cy, "/issue", { tenant: "default", device: "pump" })).status(), 403);
   assert.equal((await send(bob, "/devices?tenant=default")).status(), 403);

@@ -48,7 +48,7 @@ const scenarios = {
     await page.keyboard.type(device);
     await page.keyboard.press("Enter");
     await page.waitForURL("**/devices/**");
-    const before = await text(page, ".why");
+    const before = await text(page, ".why.on");
     await tabTo(page, "Suspend this device");
     await page.keyboard.press("Enter");
     const effect = await text(page, "#effect");
@@ -58,9 +58,9 @@ const scenarios = {
     const fence = { address: page.url(), sentence: await text(page, "#fence"), rows: await page.locator("tbody tr").allInnerTexts() };
     await page.goBack();
     await page.goto(new URL(`/devices/default/${device}`, link).href);
-    const stopped = await text(page, ".why");
+    const stopped = await text(page, ".why:has-text('Not connected')");
     await new Promise((done) => execFile(client[0], client.slice(1), done));
-    await page.getByRole("heading", { name: "Recent refusals" }).waitFor();
+    await page.getByRole("cell", { name: "refused", exact: true }).first().waitFor();
     return { before, effect, fence, stopped, cause: await text(page, ".why") };
   },
 

@@ -49,6 +49,21 @@ async fn slow_clients_are_listed_charted_and_can_be_disconnected() -> Result<()>
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn misbehaving_devices_are_diagnosed_listed_and_suspended() -> Result<()> {
+    run("diagnosis", 1, 3).await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_trace_follows_a_device_across_nodes_and_never_restarts() -> Result<()> {
+    run("trace", 1, 2).await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_menu_fits_a_phone_and_works_by_keyboard_without_script() -> Result<()> {
+    run("navigation", 1, 1).await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn retained_messages_are_browsed_within_message_access() -> Result<()> {
     run("retained", 1, 1).await
 }

@@ -12,6 +12,7 @@ mod console_devices;
 mod console_operations;
 mod console_sso;
 mod cut;
+mod diagnostics;
 mod draining;
 mod dry_runs;
 mod events;

@@ -28,6 +28,7 @@ pub(crate) struct Metrics {
     pub(crate) client_ids: U64Gauge,
     pub(crate) sessions_away: U64Gauge,
     pub(crate) followers: U64Gauge,
+    pub(crate) history_bytes: U64Gauge,
     pub(crate) outbound_bytes: U64Gauge,
     pub(crate) queued_bytes: U64Gauge,
     pub(crate) connect_rate_addresses: U64Gauge,
@@ -190,6 +191,8 @@ pub(crate) struct LimitCounters {
     /// Sessions of offline clients.
     pub(crate) sessions: Counter,
     pub(crate) usage: Counter,
+    /// Clients whose history was evicted.
+    pub(crate) history: Counter,
     pub(crate) renewals: Counter,
     /// Messages that the message log refused because its storage is full.
     pub(crate) log_quota: Counter,
@@ -268,6 +271,7 @@ impl Metrics {
             denied: b.gauge("denied_certificates", "Credentials that the node denies"),
             client_ids: b.gauge("client_ids", "Client identifiers in use"),
             sessions_away: b.gauge("sessions_away", "Persistent sessions of offline clients on this node"),
+            history_bytes: b.gauge("history_bytes", "Memory of the recent history of clients"),
             followers: b.gauge("followers", "Administrators following messages published on this node"),
             outbound_bytes: b.gauge("outbound_bytes", "Memory of the messages held for connected clients"),
             queued_bytes: b.gauge("queued_bytes", "Bytes of messages queued for offline clients"),
@@ -456,6 +460,7 @@ impl LimitCounters {
             retained: limits.of("retained"),
             queued: limits.of("queued"),
             sessions: limits.of("sessions"),
+            history: limits.of("history"),
             usage: limits.of("usage"),
             renewals: limits.of("renewals"),
             log_quota: limits.of("log_quota"),

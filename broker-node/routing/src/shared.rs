@@ -122,6 +122,13 @@ impl<T: Copy + Eq + Hash, O: Clone> SharedSubscriptions<T, O> {
         removed
     }
 
+    /// Calls `each` with every member of every group that matches `topic`.
+    pub fn matching_members(&self, topic: &Topic, mut each: impl FnMut(T)) {
+        self.table.matches(topic, |index, ()| {
+            self.groups[index].members.as_slice().iter().for_each(|(target, _)| each(*target));
+        });
+    }
+
     /// Offers a message to every group that matches `topic` and passes `is_selected`. Returns the number of
     /// groups in which a member accepted it.
     ///

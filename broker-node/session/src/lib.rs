@@ -8,6 +8,7 @@
 mod acks;
 mod aliases;
 mod backlog;
+mod capture;
 mod config;
 mod error;
 mod maps;
@@ -19,6 +20,7 @@ mod state;
 
 pub use acks::PublishAckToken;
 pub use backlog::{HeldMemory, QueuedMemoryTracker};
+pub use capture::{CapturedPacket, CapturedPackets};
 pub use config::Config;
 pub use error::Error;
 pub use maps::map_will;

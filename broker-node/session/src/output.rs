@@ -216,3 +216,16 @@ pub enum CloseCause {
     /// An error occurred, almost always caused by the client.
     Failed(Error),
 }
+
+impl CloseCause {
+    /// Describes the error for an operator. The text contains none of the client's strings.
+    #[must_use]
+    pub fn detail(&self) -> Option<String> {
+        match self {
+            CloseCause::Failed(Error::Decode(error)) => Some(error.fault.to_string()),
+            CloseCause::Failed(error) => Some(error.to_string()),
+            CloseCause::Disconnected(reason) if reason.is_error() => Some(reason.to_string()),
+            _ => None,
+        }
+    }
+}

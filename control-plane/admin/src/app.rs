@@ -10,7 +10,7 @@ use revoq_credentials::{NameError, TenantName};
 use crate::api::ControlPlaneClient;
 use crate::error::Error;
 use crate::output::{OutputFormat, OutputPrinter};
-use crate::view::printable;
+use crate::view::{LAST_USED_NOTE, Timestamp, printable};
 use crate::{contexts, parse};
 
 const TENANT_VARIABLE: &str = "REVOQ_TENANT";
@@ -122,6 +122,13 @@ impl<'a> CommandContext<'a> {
         for line in text.lines() {
             // A closed standard error must not fail the command.
             let _ = writeln!(self.notes, "{}", printable(line));
+        }
+    }
+
+    /// States the precision of a table's "last used" column, unless the column is empty.
+    pub(crate) fn note_last_used(&mut self, mut times: impl Iterator<Item = Timestamp>) {
+        if self.output.format() == OutputFormat::Table && times.any(|time| time.0.is_some()) {
+            self.note(LAST_USED_NOTE);
         }
     }
 

@@ -26,7 +26,7 @@ pub mod view;
 
 pub use backend::{AuditVerification, BrowserSession, RetriedRequest, WebBackend};
 pub use caller::{AuthenticatedCaller, has_role, person_actor};
-pub use device_queries::{DeviceQueries, OnlineDevices};
+pub use device_queries::DeviceQueries;
 pub use error::{ApiError, ErrorCode, ErrorDetails, shortened};
 pub use operation::{AdminAction, Api, ApiFuture, Operations, Route, Scope};
 pub use operator_queries::{

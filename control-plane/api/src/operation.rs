@@ -188,7 +188,6 @@ mod tests {
         for action in AdminAction::ALL {
             let (_, method) = action.name().split_once('.').expect("service and method");
             let reads = [
-                "List",
                 "Show",
                 "Explain",
                 "ExplainFirstUse",
@@ -202,11 +201,11 @@ mod tests {
                 "Rehearse",
                 "Root",
                 "Queues",
-                "ListTokens",
-                "ListRevoked",
+                "Diagnose",
                 "Check",
             ]
-            .contains(&method);
+            .contains(&method)
+                || method.starts_with("List");
             // Like followed messages, a backlog has payloads that auditors may not see.
             let is_restricted = action.name().ends_with("Backlogs.List");
             assert_eq!(action.role() == Role::Auditor, reads && !is_restricted, "{action}");

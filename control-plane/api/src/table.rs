@@ -311,6 +311,20 @@ macro_rules! for_each_operation {
                     -> DeleteRetainedByPublisherResponse
                     [Operator, Tenant(tenant), DELETE "/retained/by-publisher"] dry_run;
             }
+            Diagnostics {
+                rpc Diagnose as Diagnose(DiagnoseRequest) -> Diagnosis
+                    [Auditor, Tenant(tenant), GET "/diagnosis"];
+                rpc ListPresence as ListPresence(ListPresenceRequest) -> ListPresenceResponse
+                    [Auditor, Tenant(tenant), GET "/presence"];
+                rpc ListTop as ListTopClients(ListTopClientsRequest) -> ListTopClientsResponse
+                    [Auditor, Visible(tenant), GET "/top-clients"];
+                rpc ListSubscribers as ListSubscribers(ListSubscribersRequest) -> ListSubscribersResponse
+                    [Auditor, Tenant(tenant), GET "/subscribers"];
+                rpc ListFindings as ListFindings(ListFindingsRequest) -> ListFindingsResponse
+                    [Auditor, Visible(tenant), GET "/findings"];
+                stream Trace as Trace(TraceRequest) -> TraceUpdate
+                    [Operator, Visible(tenant), GET "/trace"];
+            }
             Topics {
                 rpc Publish as Publish(PublishRequest) -> PublishResponse
                     [Operator, Tenant(tenant), POST "/messages"];

@@ -76,6 +76,10 @@ pub const ATTACHMENTS_PER_TENANT_MAX: u64 = 10_000;
 pub const TOPIC_MAPS_PER_TENANT_MAX: usize = 10;
 /// The maximum number of statements per policy.
 pub const STATEMENTS_PER_POLICY_MAX: usize = 100;
+/// The maximum number of ranges in `limit addresses`, including exceptions.
+pub const ADDRESS_RANGES_PER_POLICY_MAX: usize = 100;
+/// The largest value of `limit connections`.
+pub const CONNECTION_LIMIT_MAX: u32 = 1_000;
 /// The maximum length of a topic filter in a policy, before variables are substituted.
 pub const PATTERN_BYTES_MAX: usize = 1_024;
 /// The maximum length of a template for device names or labels.

@@ -3,7 +3,7 @@
 use minicbor::{Decode, Encode};
 use revoq_credentials::settings::quota::QuotaSettings;
 
-use crate::events::{ConnectionOrigin, EventBatch};
+use crate::events::{ConnectionOrigin, EventBatch, TenantEvent};
 use crate::{ClusterQuotas, Position, Process};
 
 /// The maximum number of shared subscriptions in one command, until [`UpgradeRule::CompleteDelivery`].
@@ -22,6 +22,9 @@ pub const TAKEOVERS_MAX: usize = 256;
 
 /// The maximum number of items in one [`LogCommand::PurgeCredentials`] or [`LogCommand::SweepQueues`].
 pub const MAINTENANCE_BATCH_MAX: usize = 256;
+
+/// The maximum length of [`DetachCommand::detail`], in bytes.
+pub const DETAIL_BYTES_MAX: usize = 120;
 
 /// The owner of a session. Client IDs are scoped to a device: another device that uses the same ID has a
 /// separate session.
@@ -235,6 +238,10 @@ pub enum LogCommand<'b> {
     /// From the leader: publish credential and fence events.
     #[n(211)]
     PublishEvents(#[n(0)] EventBatch),
+    /// From any replica: publish at most [`EVENTS_MAX`](crate::events::EVENTS_MAX) events, each only if its tenant
+    /// has events enabled. The feature `format-5` must be in use.
+    #[n(212)]
+    PublishFindings(#[n(0)] Vec<TenantEvent>),
     /// From the leader: change the subscriptions of webhooks.
     #[n(220)]
     Webhook(#[n(0)] crate::webhook::WebhookCommand),
@@ -353,6 +360,9 @@ pub enum UpgradeRule {
     /// message stays in flight when its packet identifier is reused.
     #[n(5)]
     CompleteDelivery = 5,
+    /// Each session stores its last disconnect, and passes it to its device when it ends.
+    #[n(6)]
+    LastDisconnects = 6,
 }
 
 /// See [`LogCommand::DecideWills`].
@@ -468,6 +478,9 @@ pub struct DetachCommand<'b> {
     /// Why the connection ended, for its presence event. `None` if it was never accepted.
     #[b(6)]
     pub reason: Option<&'b str>,
+    /// Explains `reason`. Under [`UpgradeRule::LastDisconnects`], up to [`DETAIL_BYTES_MAX`] bytes are stored.
+    #[b(7)]
+    pub detail: Option<&'b str>,
 }
 
 /// The result of the broker node's authorization of a will when the connection ended.

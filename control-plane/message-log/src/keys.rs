@@ -4,6 +4,7 @@
 //! | after the tenant | key | row |
 //! |---|---|---|
 //! | `S` | device, client ID | [`crate::records::SessionRow`] |
+//! | `D` | device | [`crate::records::DisconnectRow`], the latest of the sessions that have ended |
 //! | `P` | session | [`crate::records::DeliveryProgressRow`], for persistent sessions |
 //! | `W` | claim | [`crate::records::WillRow`] after a takeover, until the old node reports |
 //! | `H` | device, client ID | the positions of the takeovers and wills that a claim must wait for |
@@ -96,6 +97,10 @@ pub(crate) fn tenant_prefix(tenant: &str) -> Vec<u8> {
 /// The prefix of a tenant's sessions, which sort by device and client ID.
 pub(crate) fn sessions(tenant: &str) -> Vec<u8> {
     of_tenant(tenant, b'S', &[])
+}
+
+pub(crate) fn last_disconnect(tenant: &str, device: &str) -> Vec<u8> {
+    of_tenant(tenant, b'D', &[device.as_bytes()])
 }
 
 /// Returns the tenant name at the start of a key.

@@ -41,11 +41,11 @@ mod wire;
 
 pub use apply::{AppliedEntry, apply, is_written_once, prefetch};
 pub use command::{
-    ClaimCommand, Client, ClientKey, CopyInFlightCommand, DetachCommand, DiscardTarget, EVICTED_QUEUES_MAX,
-    EvictCommand, FETCHED_MAX, FetchRetainedCommand, Fingerprint, GROUPS_MAX, InFlightCopy, InFlightMessage,
-    LogCommand, MAINTENANCE_BATCH_MAX, PublishCommand, PurgeCredentialCommand, PurgeCursor, QueueId,
-    RemoveSharedCommand, ReplaceCredentialsCommand, RetainedCursor, RetainedRef, Session,
-    SharedPublishCommand, SubscribeCommand, SweepQueueCommand, TAKEOVERS_MAX, Takeover, UpgradeRule,
+    ClaimCommand, Client, ClientKey, CopyInFlightCommand, DETAIL_BYTES_MAX, DetachCommand, DiscardTarget,
+    EVICTED_QUEUES_MAX, EvictCommand, FETCHED_MAX, FetchRetainedCommand, Fingerprint, GROUPS_MAX,
+    InFlightCopy, InFlightMessage, LogCommand, MAINTENANCE_BATCH_MAX, PublishCommand, PurgeCredentialCommand,
+    PurgeCursor, QueueId, RemoveSharedCommand, ReplaceCredentialsCommand, RetainedCursor, RetainedRef,
+    Session, SharedPublishCommand, SubscribeCommand, SweepQueueCommand, TAKEOVERS_MAX, Takeover, UpgradeRule,
     WILLS_MAX, Will, WillAuthorization, WillDecision,
 };
 pub use command_queue::{

@@ -46,6 +46,37 @@ pub(crate) struct SessionRow {
     /// As in [`ClaimCommand`](crate::ClaimCommand).
     #[n(11)]
     pub(crate) origin: Option<ConnectionOrigin>,
+    /// Recorded under [`UpgradeRule::LastDisconnects`](crate::UpgradeRule::LastDisconnects), and kept when the
+    /// session is resumed.
+    #[n(12)]
+    pub(crate) disconnect: Option<DisconnectRow>,
+}
+
+impl SessionRow {
+    /// Returns the last disconnect. A session that went offline before reasons were recorded has only its time.
+    pub(crate) fn last_disconnect(&self) -> Option<DisconnectRow> {
+        let unknown = |time| DisconnectRow {
+            position: Position::START,
+            time,
+            reason: "unknown".to_owned(),
+            detail: String::new(),
+        };
+        self.disconnect.clone().or_else(|| self.offline_since.map(unknown))
+    }
+}
+
+/// A stored [`LastDisconnect`](crate::query::LastDisconnect). A later disconnect compares as greater.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Encode, Decode)]
+pub(crate) struct DisconnectRow {
+    /// Orders disconnects, because all commands of an entry have the same time.
+    #[n(0)]
+    pub(crate) position: Position,
+    #[n(1)]
+    pub(crate) time: u64,
+    #[n(2)]
+    pub(crate) reason: String,
+    #[n(3)]
+    pub(crate) detail: String,
 }
 
 /// A will that has not fired yet.
@@ -392,6 +423,7 @@ mod tests {
             command: 6,
             offline_since: None,
             origin: None,
+            disconnect: None,
         };
         for (offline_since, fields) in [(None, 10), (Some(7), 11)] {
             session.offline_since = offline_since;

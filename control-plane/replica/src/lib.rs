@@ -26,6 +26,7 @@ pub mod clock;
 pub mod cluster;
 pub mod counts;
 pub mod crl_sources;
+pub mod diagnostics;
 mod error;
 pub mod expiry;
 pub mod fence;

@@ -18,6 +18,7 @@ use crate::cluster::upgrade::UpgradeGate;
 use crate::cluster::{Cluster, keys, maintenance, membership, mesh, node_fencing, removal, stored_fences};
 use crate::counts::ReplicaCounters;
 use crate::crl_sources::{self, CrlLoader};
+use crate::diagnostics::census;
 use crate::error::{Error, STOPPED};
 use crate::expiry::ExpiryMonitor;
 use crate::fence::lease::run_leader_tasks;
@@ -180,6 +181,7 @@ impl ControlPlane {
         tasks.spawn_graceful(stored_fences::run(cluster.clone(), stop()));
         tasks.spawn_graceful(cluster.clone().record_usage(stop()));
         tasks.spawn(self.archiver.clone().run());
+        tasks.spawn(census::run(self.brokers.clone(), cluster.clone(), messages.clone()));
         tasks.spawn(self.jwks.clone().run());
         tasks.spawn(crl_sources::poller::run(self.crls.clone()));
         tasks.spawn(crl_sources::discovery::run(cluster.clone()));

@@ -13,10 +13,16 @@ const ROUTER: &str = include_str!("../../../control-plane/web/src/console/mod.rs
 type PageCase = IsolationCase<(String, String)>;
 
 fn table(request_target: &RequestTarget<'_>) -> Vec<PageCase> {
-    [pages(request_target), operations(request_target), changes(request_target), forms(request_target)]
-        .into_iter()
-        .flatten()
-        .collect()
+    [
+        pages(request_target),
+        diagnostics(request_target),
+        operations(request_target),
+        changes(request_target),
+        forms(request_target),
+    ]
+    .into_iter()
+    .flatten()
+    .collect()
 }
 
 fn page(name: &'static str, expect: ExpectedOutcome, target: &str, form: &str) -> PageCase {
@@ -57,6 +63,21 @@ fn pages(&RequestTarget { tenant, of, .. }: &RequestTarget<'_>) -> Vec<PageCase>
         get("GET /settings", OwnOnly, "/settings"),
         get("GET /settings/{key}", Harmless, "/settings/anonymous?value=allow"),
         get("GET /access", OwnOnly, "/access"),
+    ]
+}
+
+fn diagnostics(&RequestTarget { tenant, .. }: &RequestTarget<'_>) -> Vec<PageCase> {
+    let get = |name: &'static str, expect, query: &str| {
+        page(name, expect, &format!("{}?tenant={tenant}&{query}", name.trim_start_matches("GET ")), "")
+    };
+    vec![
+        get("GET /diagnosis", OwnOnly, "id=online"),
+        get("GET /findings", OwnOnly, ""),
+        get("GET /top-clients", OwnOnly, "by=reconnects"),
+        // These show an error as part of the page or stream.
+        get("GET /subscribers", Harmless, "topic=state"),
+        get("GET /trace", Harmless, "by=device&target=pump"),
+        get("GET /live/trace", Harmless, "by=device&target=pump"),
     ]
 }
 

@@ -118,6 +118,12 @@ fn reads(RequestTarget { of, .. }: &RequestTarget<'_>) -> Vec<RouteTableRow> {
         ("GET /topic-maps", OwnOnly, ""),
         ("GET /persistent-sessions/{client_id}", OwnOnly, "offline"),
         ("GET /queues", OwnOnly, ""),
+        ("GET /diagnosis", OwnOnly, ""),
+        ("GET /presence", OwnOnly, ""),
+        ("GET /top-clients", OwnOnly, ""),
+        ("GET /subscribers", OwnOnly, ""),
+        ("GET /findings", OwnOnly, ""),
+        ("GET /trace", OwnOnly, ""),
         ("GET /retained", OwnOnly, ""),
         ("GET /retained/by-publisher", OwnOnly, ""),
     ];
@@ -315,6 +321,10 @@ async fn send(
     let filter = match *name {
         "GET /messages" | "GET /retained" | "DELETE /retained" => "filter=%23",
         "GET /retained/by-publisher" | "DELETE /retained/by-publisher" => "unrecorded=true",
+        "GET /diagnosis" => "device=pump",
+        "GET /top-clients" => "by=reconnects",
+        "GET /subscribers" => "topic=commands",
+        "GET /trace" => "client_id=online",
         "GET /policy-test" => "device=pump&action=connect",
         "GET /policy-statements" | "DELETE /persistent-sessions/{client_id}" => "device=pump",
         "DELETE /webhooks/{name}/backlog" | "DELETE /bridges/{name}/backlog" => "through=0-0",

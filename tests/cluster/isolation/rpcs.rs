@@ -40,6 +40,8 @@ const INTERNAL: &[&str] = &[
     "Founding.Admit",
     "Founding.Meet",
     "Founding.Resize",
+    "Inquiries.Collect",
+    "Inquiries.Serve",
     "Joining.Invite",
     "NodeRenewal.Confirm",
     "NodeRenewal.Issuers",
@@ -101,6 +103,7 @@ fn table(target: &RequestTarget<'_>, csr: &[u8]) -> Vec<RpcCase> {
     let parts = [
         internal,
         cluster(),
+        diagnostics(target),
         single_sign_on(target),
         administrators(target),
         certificates(target, csr),
@@ -123,6 +126,27 @@ fn table(target: &RequestTarget<'_>, csr: &[u8]) -> Vec<RpcCase> {
         .flatten()
         .chain([audit])
         .collect()
+}
+
+fn diagnostics(&RequestTarget { tenant, .. }: &RequestTarget<'_>) -> Vec<RpcCase> {
+    vec![
+        rpc("Diagnostics.Diagnose", OwnOnly, message!(DiagnoseRequest, tenant: tenant, device: "pump")),
+        rpc("Diagnostics.Diagnose", OwnOnly, message!(DiagnoseRequest, tenant: tenant, client_id: "online")),
+        rpc("Diagnostics.ListPresence", OwnOnly, message!(ListPresenceRequest, tenant: tenant)),
+        rpc(
+            "Diagnostics.ListTop",
+            OwnOnly,
+            message!(ListTopClientsRequest, tenant: tenant, by: "reconnects"),
+        ),
+        rpc(
+            "Diagnostics.ListSubscribers",
+            OwnOnly,
+            message!(ListSubscribersRequest, tenant: tenant, topic: "commands"),
+        ),
+        rpc("Diagnostics.ListFindings", OwnOnly, message!(ListFindingsRequest, tenant: tenant)),
+        rpc("Diagnostics.Trace", OwnOnly, message!(TraceRequest, tenant: tenant, device: "pump")),
+        rpc("Diagnostics.Trace", OwnOnly, message!(TraceRequest, tenant: tenant, client_id: "online")),
+    ]
 }
 
 fn renewals(&RequestTarget { tenant, .. }: &RequestTarget<'_>) -> Vec<RpcCase> {

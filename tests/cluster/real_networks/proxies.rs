@@ -129,12 +129,12 @@ async fn wrong_passwords_behind_nginx_do_not_lock_out_another_client() -> Result
     };
     let guesses = log_in("127.0.0.7", (0..20).map(|guess| format!("guess-{guess}")).collect()).await?;
     ensure!(guesses.starts_with("134\n") && guesses.contains("151\n"), "{guesses}\n{}", broker.log());
+    // A repeated refusal has only the latest address.
+    let refused = broker.refused().await?;
+    ensure!(refused.contains("127.0.0.7") && !refused.contains("192.0.2.66"), "{refused}");
     ensure!(log_in("127.0.0.8", vec!["wrong".into(), "pencil".into()]).await? == "134\n0\n");
     let refused = broker.refused().await?;
-    ensure!(
-        refused.contains("127.0.0.7") && refused.contains("127.0.0.8") && !refused.contains("192.0.2.66"),
-        "{refused}"
-    );
+    ensure!(refused.contains("127.0.0.8") && !refused.contains("192.0.2.66"), "{refused}");
 
     // Without the proxy, the headers are the client's own.
     let mut direct = node_script("login.js")?;

@@ -61,5 +61,6 @@ pub(super) fn detach(id: &str, claim: Position) -> LogCommand<'_> {
         streams_opened: 0,
         will_check: None,
         reason: None,
+        detail: None,
     })
 }

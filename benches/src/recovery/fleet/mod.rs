@@ -3,6 +3,7 @@
 mod arguments;
 mod ceiling;
 mod credentials;
+mod diagnostics;
 mod failover;
 mod fences;
 mod monitor;

@@ -26,6 +26,7 @@ fn target(event: Event, figure: &str) -> Option<Target> {
         "all_online_to_steady_ratio" | "failover_ratio" | "idle_cores_ratio" => Target::Value(1.5),
         "fence_p99_ms" if event.is_storm() => Target::Value(250.0),
         "puback_p99_ms" | "puback_bystanders_p99_ms" if event.is_storm() => Target::Value(1_000.0),
+        "diagnose_ms" | "top_clients_ms" => Target::Value(1_000.0),
         "cpu_servers_us" | "cpu_replicas_us" | "cores_servers" => Target::RatioToBeside(CPU_RATIO_MAX),
         _ => return None,
     })

@@ -10,10 +10,10 @@ use tokio::time::sleep;
 use super::arguments::{CredentialKind, Event, FleetArguments, seconds};
 use super::ceiling::Ceiling;
 use super::credentials::FleetTenant;
-use super::failover;
 use super::fences::FenceProbe;
 use super::monitor::{BrokerMonitor, CpuMeter};
 use super::results::EventResults;
+use super::{diagnostics, failover};
 use crate::devices::{
     Backend, Behavior, Connector, DevicePool, DeviceReport, Network, Pace, TELEMETRY_FILTER,
     count_online_statuses,
@@ -138,7 +138,7 @@ impl<'a> FleetRun<'a> {
         self.devices.update().await?;
         results.set("messages_per_s", self.devices.report.activity.puback_ns.len() as f64 / elapsed_s);
         results.set_latency("puback", pubacks_ns(&self.devices.report));
-        Ok(())
+        diagnostics::measure(self.arguments, &self.tenant, results).await
     }
 
     async fn bring_online(&mut self, results: &mut EventResults) -> Result<bool> {

@@ -4,6 +4,7 @@ mod command;
 mod gate;
 mod guesses;
 mod hashing_budget;
+mod history;
 mod lookup;
 mod password_verifier;
 mod publisher;
@@ -29,6 +30,7 @@ use crate::clock::{self, ClockReading};
 pub(crate) use command::{DRAINED, NodeCommand, NodeCommandChannel};
 pub(crate) use gate::{DisconnectCause, DisconnectCounters};
 pub(crate) use guesses::{LoginClient, PasswordVerdict};
+pub(crate) use history::{ClientEvent, ClientHistory, ClientIdentity, ClientMeter, Count, EventKind};
 pub(crate) use lookup::{
     CertificateLookupResult, ClientDetails, CredentialLookupClient, JwtLookupResult, LookupError,
     PasswordLookupResult, StoredPassword, StoredToken, UsernameLookupResult,
@@ -57,6 +59,7 @@ pub(crate) struct AccessControl {
     pub(crate) usage: CredentialUsageTracker,
     pub(crate) passwords: PasswordVerifier,
     pub(crate) refusals: Arc<RefusalLog>,
+    pub(crate) history: Arc<ClientHistory>,
     /// The current drain or rebalance command.
     pub(crate) commands: NodeCommandChannel,
     cuts: DisconnectCounters,
@@ -78,6 +81,7 @@ impl AccessControl {
         lookups: CredentialLookupClient,
         usage: CredentialUsageTracker,
         passwords: PasswordVerifier,
+        history: Arc<ClientHistory>,
         cuts: DisconnectCounters,
     ) -> AccessControl {
         AccessControl {
@@ -87,7 +91,8 @@ impl AccessControl {
             lookups,
             usage,
             passwords,
-            refusals: Arc::default(),
+            refusals: Arc::new(RefusalLog::new(history.clone())),
+            history,
             commands: NodeCommandChannel::new(),
             cuts,
             stopping: CancellationToken::new(),

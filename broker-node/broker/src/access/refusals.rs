@@ -2,14 +2,21 @@
 
 use std::cmp::Reverse;
 use std::collections::{HashMap, VecDeque};
+use std::hash::BuildHasher as _;
 use std::net::{IpAddr, SocketAddr};
+use std::sync::Arc;
 
 use parking_lot::Mutex;
-use revoq_credentials::{DeviceName, Millis, TenantName};
+use revoq_credentials::{DeviceName, Fingerprint, Millis, TenantName};
+use revoq_proto::diagnostics::ClientKey;
+
+use super::{ClientEvent, ClientHistory, ClientIdentity, EventKind};
 
 /// The maximum number of refusals kept in memory. Beyond that, the tenant with the most refusals loses its
 /// oldest refusal, so no tenant can displace the refusals of another.
 const RECENT_MAX: usize = 1_000;
+/// The most refusals of one device, or of the unidentified clients with one address and cause.
+const PER_SOURCE_MAX: usize = 8;
 /// Each cause is logged at most once per address in this interval, in milliseconds.
 const LOG_INTERVAL_MS: u64 = 60_000;
 /// The maximum number of refusals logged per interval. Further ones are only recorded.
@@ -22,6 +29,8 @@ pub(crate) struct RefusedClient {
     pub(crate) address: SocketAddr,
     /// The client's tenant and device, if known.
     pub(crate) device: Option<(TenantName, DeviceName)>,
+    /// The external certificate that the client presented, if any.
+    pub(crate) certificate: Option<Fingerprint>,
     /// Empty if the client was refused during the handshake.
     pub(crate) client_id: String,
     /// Why the client was refused. Details may follow a semicolon.
@@ -29,6 +38,19 @@ pub(crate) struct RefusedClient {
 }
 
 impl RefusedClient {
+    pub(crate) fn identity(&self) -> ClientIdentity<'_> {
+        let (tenant, device) = self.device.as_ref().map(|(tenant, device)| (tenant, device)).unzip();
+        let key =
+            tenant.zip(device).map(|(tenant, device)| ClientKey::new(tenant.as_str(), device.as_str(), ""));
+        let key = key.or(self.certificate.map(Into::into));
+        ClientIdentity { key, tenant, device, client_id: &self.client_id, address: self.address }
+    }
+
+    /// Returns the cause without a waiting time, in which repeats differ.
+    fn lasting_cause(&self) -> &str {
+        self.cause.split("; try again").next().unwrap_or_default()
+    }
+
     /// Returns `tenant/device` for logs, or an empty string if the device is unknown.
     pub(crate) fn device_path(&self) -> String {
         self.device.as_ref().map(|(tenant, device)| format!("{tenant}/{device}")).unwrap_or_default()
@@ -37,9 +59,10 @@ impl RefusedClient {
 
 type LoggedCause = (IpAddr, String);
 
-/// The most recent refusals.
+/// The most recent refusals. A repeat replaces the earlier refusal.
 #[derive(Default)]
 pub(crate) struct RefusalLog {
+    history: Arc<ClientHistory>,
     recent: Mutex<RecentRefusals>,
     /// When each network and cause was logged, and when the oldest of those entries expires.
     logged: Mutex<(HashMap<LoggedCause, u64>, u64)>,
@@ -47,18 +70,38 @@ pub(crate) struct RefusalLog {
 
 #[derive(Default)]
 struct RecentRefusals {
-    /// Numbered in order of arrival, oldest first; no queue is empty. `None` holds clients of no known
-    /// tenant.
-    by_tenant: HashMap<Option<TenantName>, VecDeque<(u64, RefusedClient)>>,
+    /// Oldest first; no queue is empty. `None` holds clients of no known tenant.
+    by_tenant: HashMap<Option<TenantName>, VecDeque<StoredRefusal>>,
     total: u64,
+    len: usize,
+}
+
+struct StoredRefusal {
+    /// Its position in the order of arrival.
+    number: u64,
+    /// A hash of its source.
+    source: u64,
+    refusal: Box<RefusedClient>,
 }
 
 impl RecentRefusals {
-    fn push(&mut self, refusal: RefusedClient) {
-        let tenant = refusal.device.as_ref().map(|(tenant, _)| tenant.clone());
+    /// `source` is the client, or else its network and cause.
+    fn push(&mut self, source: Result<ClientKey, (IpAddr, &str)>, refusal: RefusedClient) {
+        let (is_identified, source) = (source.is_ok(), self.by_tenant.hasher().hash_one(source));
+        let queue =
+            self.by_tenant.entry(refusal.device.as_ref().map(|(tenant, _)| tenant.clone())).or_default();
+        let is_repeat = |earlier: &RefusedClient| {
+            earlier.lasting_cause() == refusal.lasting_cause()
+                && (is_identified || earlier.client_id == refusal.client_id)
+        };
+        let own = queue.iter().enumerate().rev().filter(|(_, stored)| stored.source == source);
+        let replaced =
+            (1..).zip(own).find(|(rank, (_, stored))| *rank == PER_SOURCE_MAX || is_repeat(&stored.refusal));
+        let replaced = replaced.map(|(_, (index, _))| index).and_then(|index| queue.remove(index));
         self.total += 1;
-        self.by_tenant.entry(tenant).or_default().push_back((self.total, refusal));
-        if self.total > RECENT_MAX as u64 {
+        self.len += usize::from(replaced.is_none());
+        queue.push_back(StoredRefusal { number: self.total, source, refusal: Box::new(refusal) });
+        if self.len > RECENT_MAX {
             self.evict();
         }
     }
@@ -66,18 +109,26 @@ impl RecentRefusals {
     fn evict(&mut self) {
         let queues = self.by_tenant.values_mut();
         let longest =
-            queues.max_by_key(|queue| (queue.len(), Reverse(queue.front().map(|(number, _)| *number))));
+            queues.max_by_key(|queue| (queue.len(), Reverse(queue.front().map(|stored| stored.number))));
+        self.len -= 1;
         longest.and_then(VecDeque::pop_front);
         self.by_tenant.retain(|_, queue| !queue.is_empty());
     }
 }
 
 impl RefusalLog {
+    pub(super) fn new(history: Arc<ClientHistory>) -> RefusalLog {
+        RefusalLog { history, ..RefusalLog::default() }
+    }
+
     /// Records a refusal, and returns whether to log it. Each cause is logged once per `network` and
     /// interval. `now` is boot time.
     pub(crate) fn record(&self, refusal: RefusedClient, network: IpAddr, now: u64) -> bool {
         let cause = refusal.cause.split(';').next().unwrap_or_default().to_owned();
-        self.recent.lock().push(refusal);
+        let client = refusal.identity();
+        self.history.record(&client, now, ClientEvent::new(EventKind::Refused, refusal.lasting_cause()));
+        let source = client.key.ok_or((network, cause.as_str()));
+        self.recent.lock().push(source, refusal);
         self.should_log((network, cause), now)
     }
 
@@ -111,8 +162,8 @@ impl RefusalLog {
         let recent = self.recent.lock();
         let queues = recent.by_tenant.iter().filter(|(owner, _)| is_wanted(owner.as_ref()));
         let mut found: Vec<_> = queues.flat_map(|(_, queue)| queue).collect();
-        found.sort_unstable_by_key(|(number, _)| Reverse(*number));
-        found.into_iter().take(count).map(|(_, refusal)| refusal.clone()).collect()
+        found.sort_unstable_by_key(|stored| Reverse(stored.number));
+        found.into_iter().take(count).map(|stored| RefusedClient::clone(&stored.refusal)).collect()
     }
 }
 
@@ -125,7 +176,14 @@ mod tests {
     fn refusal(number: u32, cause: &str) -> RefusedClient {
         let address = SocketAddr::from((Ipv4Addr::from_bits(number), 1));
         let cause = cause.to_owned();
-        RefusedClient { time: Millis(number.into()), address, device: None, client_id: String::new(), cause }
+        RefusedClient {
+            time: Millis(number.into()),
+            address,
+            device: None,
+            certificate: None,
+            client_id: String::new(),
+            cause,
+        }
     }
 
     fn record(refusals: &RefusalLog, number: u32, cause: &str, now: u64) -> bool {
@@ -159,11 +217,27 @@ mod tests {
     }
 
     #[test]
+    fn retries_do_not_displace_other_clients() {
+        let refusals = RefusalLog::default();
+        record(&refusals, 1, "quiet", 1);
+        let (network, device) =
+            (Ipv4Addr::LOCALHOST.into(), Some((TenantName::default(), "d".parse().expect("a name"))));
+        for number in 0..2_000 {
+            let retry = RefusedClient { client_id: number.to_string(), ..refusal(2, "noisy") };
+            refusals.record(RefusedClient { device: device.clone(), ..retry.clone() }, network, 1);
+            refusals.record(retry, network, 1);
+        }
+        assert_eq!(refusals.last(usize::MAX).len(), 2 + PER_SOURCE_MAX);
+        assert_eq!(refusals.last(usize::MAX).pop().map(|oldest| oldest.cause), Some("quiet".to_owned()));
+    }
+
+    #[test]
     fn a_flood_in_one_tenant_does_not_displace_another() {
         let refusals = RefusalLog::default();
         for number in 0..3_000 {
             let tenant = if number < 3 { "quiet" } else { "noisy" };
-            let device = Some((tenant.parse().expect("a name"), "pump".parse().expect("a name")));
+            let device =
+                Some((tenant.parse().expect("a name"), format!("pump-{number}").parse().expect("a name")));
             refusals.record(RefusedClient { device, ..refusal(number, "x") }, Ipv4Addr::LOCALHOST.into(), 1);
         }
         let times = |found: Vec<RefusedClient>| found.iter().map(|one| one.time.0).collect::<Vec<_>>();

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use revoq_credentials::policy::{self, Value};
+use revoq_credentials::policy::{self, ClientLimits, Value};
 use revoq_credentials::{
     CompiledPolicyRules, DeviceName, Principal, SecretKind, Subject, TenantPolicies, View,
 };
@@ -20,6 +20,8 @@ pub(crate) struct ClientRights {
     rules: Option<Arc<CompiledPolicyRules>>,
     /// The tenant's policies from which `rules` was compiled.
     policies: Option<Arc<TenantPolicies>>,
+    /// `None` if the client has none.
+    pub(crate) limits: Option<Arc<ClientLimits>>,
     /// The topic maps, resolved for this client.
     topic_maps: TopicMaps,
     /// The client's details, if they have been looked up.
@@ -64,7 +66,7 @@ impl ClientRights {
         }
         self.has_new_details = false;
         self.policies = policies.cloned();
-        (self.rules, self.topic_maps) = match policies {
+        (self.rules, self.limits, self.topic_maps) = match policies {
             None => Default::default(),
             Some(policies) => self.compile(policies, principal, client_id),
         };
@@ -81,7 +83,7 @@ impl ClientRights {
         policies: &TenantPolicies,
         principal: &Principal,
         client_id: &ClientId,
-    ) -> (Option<Arc<CompiledPolicyRules>>, TopicMaps) {
+    ) -> (Option<Arc<CompiledPolicyRules>>, Option<Arc<ClientLimits>>, TopicMaps) {
         let details = self.details.clone().unwrap_or_default();
         let has_token = principal.secret.as_ref().is_some_and(|secret| secret.kind == SecretKind::Token);
         let subject = Subject {
@@ -98,7 +100,8 @@ impl ClientRights {
         let rules =
             policies.are_in_force().then(|| Arc::new(CompiledPolicyRules::compile(statements, &subject)));
         let maps = policies.maps().map(|map| map.resolve(&subject)).collect();
-        (rules, maps)
+        let limits = ClientLimits::of(of_client.iter().map(|(_, policy)| *policy));
+        (rules, (limits != ClientLimits::default()).then(|| Arc::new(limits)), maps)
     }
 
     /// Returns the topic maps, resolved for this client.
@@ -108,6 +111,20 @@ impl ClientRights {
 
     fn allow(&self, may: impl FnOnce(&CompiledPolicyRules) -> policy::AuthorizationDecision) -> bool {
         self.rules.as_ref().is_none_or(|rules| may(rules).allowed)
+    }
+
+    /// Names the statement that denies a request, or returns `None` if the statements allow it.
+    pub(crate) fn denying_statement(
+        &self,
+        device: Option<&DeviceName>,
+        decide: impl FnOnce(&CompiledPolicyRules) -> policy::AuthorizationDecision,
+    ) -> Option<String> {
+        let decision = Some(decide(self.rules.as_ref()?)).filter(|decision| !decision.allowed)?;
+        let Some(index) = decision.by else { return Some("no statement allows it".to_owned()) };
+        let own = self.policies.as_ref()?.of(device, &self.details.clone().unwrap_or_default().labels);
+        let mut statements =
+            own.iter().flat_map(|(_, policy)| policy.statements().iter().map(|one| (&policy.name, one)));
+        statements.nth(index).map(|(name, statement)| format!("policy {name}: `{statement}`"))
     }
 
     pub(crate) fn may_connect(&self) -> bool {

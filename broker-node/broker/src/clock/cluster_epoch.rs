@@ -59,7 +59,8 @@ impl ClusterEpoch {
         Some(Message::decode(&mut message, self.at(now)).ok()?.clamp_received(clock::tick(now)))
     }
 
-    fn cluster(&self, now: ClockReading) -> u64 {
+    /// The epoch by cluster time alone, with which the times of different nodes can be compared.
+    pub(crate) fn cluster(&self, now: ClockReading) -> u64 {
         Some(self.0.load(Ordering::Relaxed)).filter(|epoch| *epoch > 0).unwrap_or_else(|| local(now))
     }
 }

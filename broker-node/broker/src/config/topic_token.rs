@@ -31,6 +31,24 @@ impl TopicToken {
         }
         token.filter(|_| levels.next().is_none())
     }
+
+    /// Replaces the level that may be a token. Only the first level must match, because a client may misspell others.
+    pub(crate) fn hide(&self, topic: &str) -> String {
+        let mut levels: Vec<_> = topic.split('/').collect();
+        let start = match levels[0] {
+            "$share" => 2,
+            "$queue" | "" if self.token(topic).is_none() => 1,
+            _ => 0,
+        };
+        if levels.get(start).is_some_and(|first| [*first, "+", TOKEN].contains(&self.levels[0].as_str())) {
+            for (level, expected) in levels[start..].iter_mut().zip(&self.levels) {
+                if expected == TOKEN && !["+", "#"].contains(level) {
+                    *level = TOKEN;
+                }
+            }
+        }
+        levels.join("/")
+    }
 }
 
 /// Restricts a client to its own token, in the topics that hold one.
@@ -74,6 +92,19 @@ impl FromStr for TopicToken {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn tokens_are_hidden_in_topics_and_filters() {
+        let pattern: TopicToken = "kp1/+/dcx/{token}/#".parse().expect("a pattern");
+        for topic in
+            ["kp1/a/dcx/secret/json", "kp1/a/typo/secret", "/kp1/a/dcx/secret", "$share/g/kp1/+/+/secret/#"]
+        {
+            assert_eq!(pattern.hide(topic), topic.replace("secret", TOKEN));
+        }
+        for topic in ["other/a/dcx/b", "kp1/a/dcx/+", "$share", ""] {
+            assert_eq!(pattern.hide(topic), topic);
+        }
+    }
 
     #[test]
     fn tokens_are_extracted_from_matching_topics() {

@@ -20,8 +20,8 @@ use super::login::{self, AuthMethod, VerifiedLogin};
 use super::waiting::WaitingClient;
 use super::{MqttServer, jwt};
 use crate::access::{
-    AccessControl, CertificateLookupResult, ClientRights, ClientTransportKind, DRAINED, NewConnection,
-    RegistrationGuard,
+    AccessControl, CertificateLookupResult, ClientRights, ClientTransportKind, ConnectionEntry, DRAINED,
+    NewConnection, RegistrationGuard,
 };
 use crate::clock::{self, ClockReading};
 use crate::log_client::{ClaimError, ClaimRequest};
@@ -140,10 +140,7 @@ pub(super) async fn admit(
         Box::pin(access.rights(&principal, &entry.client_id, now.boot).map_err(login::lookup_failure));
     let (mut rights, policy_version) = client.unless_left(rights).await?;
     rights.own_token = own_token.map(Arc::new);
-    if !rights.may_connect() {
-        server.metrics.denials.connect.inc();
-        return Err(ConnectRejection::new(ReasonCode::NotAuthorized, "connection denied by policy"));
-    }
+    check_policies(server, entry, &rights).inspect_err(|_| _ = server.metrics.denials.connect.inc())?;
     let permit = client.unless_left(await_claim_turn(server, &registered, request)).await?;
     let is_abandoned = &mut || client.is_abandoned();
     let (subscriptions, session) =
@@ -158,6 +155,25 @@ pub(super) async fn admit(
     let accept =
         AcceptOptions { client_id: assigned, session, topic_maps, is_logged, ..AcceptOptions::default() };
     Ok(AdmittedClient { registered, subscriptions, policy_version, accept })
+}
+
+fn check_policies(
+    server: &MqttServer,
+    entry: &ConnectionEntry,
+    rights: &ClientRights,
+) -> Result<(), ConnectRejection> {
+    if server.denies_connection(entry, rights) {
+        return Err(ConnectRejection::new(ReasonCode::NotAuthorized, "connection denied by policy"));
+    }
+    let limit = rights.limits.as_ref().and_then(|limits| limits.connections);
+    if !server.access.registry.try_count(entry, limit) {
+        server.record_denial(entry, "connect", "", &format!("`limit connections {}`", limit.unwrap_or(0)));
+        return Err(ConnectRejection::new(
+            ReasonCode::QuotaExceeded,
+            "connection denied by policy: too many connections",
+        ));
+    }
+    Ok(())
 }
 
 /// Verifies the client's credentials, and checks them against the rules of its listener.

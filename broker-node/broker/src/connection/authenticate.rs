@@ -243,25 +243,23 @@ impl MqttConnection {
         let Some(text) = self.rejection_cause(cause) else { return };
         // A client that was rejected by admission has already been reported.
         let Some(address) = self.address() else { return };
-        let Some(authentication) = self.authentication.take() else {
-            return self.server.record_rejection(address, None, &text, None);
-        };
-        let EnhancedAuthentication { client_id, stage } = *authentication;
+        let (client_id, stage) =
+            self.authentication.take().map_or((None, None), |of| (of.client_id, Some(of.stage)));
         let (text, device) = match stage {
-            AuthStage::Rejected(rejection, device) => {
+            Some(AuthStage::Rejected(rejection, device)) => {
                 self.server.deprioritize(address, &rejection);
                 (rejection.text, device)
             }
-            AuthStage::Challenged(challenged) => (text, challenged.password.device()),
-            AuthStage::RefreshingJwt(_) => {
+            Some(AuthStage::Challenged(challenged)) => (text, challenged.password.device()),
+            Some(AuthStage::RefreshingJwt(_)) => {
                 (format!("{text}; the control plane did not respond in time"), self.accepted_device())
             }
-            AuthStage::LookingUp(_)
-            | AuthStage::Verified(..)
-            | AuthStage::PresentedJwt(_)
-            | AuthStage::RefreshedJwt => (text, None),
+            _ => (text, None),
         };
-        self.server.record_rejection(address, client_id.as_ref(), &text, device);
+        match self.peer_info.clone() {
+            Some(peer_info) => self.record_refusal(&peer_info, client_id.as_ref(), &text, device),
+            None => self.server.record_rejection(address, client_id.as_ref(), &text, device),
+        }
     }
 
     fn accepted_device(&self) -> Option<(TenantName, DeviceName)> {

@@ -24,6 +24,9 @@ const RECORD_TIMEOUT: Duration = Duration::from_secs(3);
 impl MqttConnection {
     /// Closes the connection within the deadline. Afterwards, the socket only needs to be dropped.
     pub(super) async fn close(&mut self, event: ConnectionEvent) {
+        if let Some(client) = &self.accepted {
+            client.registered.entry().activity.lock().is_counted = false;
+        }
         let event = self.process_final_input(event).await;
         if let ConnectionEvent::Closed(CloseReason { cause: CloseCause::ConnectionLost, .. }) = event {
             Box::pin(self.await_teardown()).await;
@@ -50,6 +53,7 @@ impl MqttConnection {
             Some(CloseCause::Refused(_)) => _ = self.server.metrics.refused.inc(),
             Some(CloseCause::Disconnected(_) | CloseCause::ConnectionLost | CloseCause::Cut(_)) | None => {}
         }
+        self.trace_packets();
         self.log_overflow(reason.as_ref(), why);
         // No cut reaches a detached connection, so one with output left must not linger.
         let is_written = self.unwritten.is_empty() && self.session.write_buffer().is_empty();
@@ -169,12 +173,14 @@ impl MqttConnection {
                 self.server.metrics.dropped_wills(WillDenial::Credential).inc();
             }
             let cause = presence_reason(&reason.cause, why);
+            self.server.record_end(entry, cause, &reason.cause.detail().unwrap_or_default());
             self.server.sessions.detach(entry, (subscriptions, unrouted(effects)), (reason, cause))
         } else {
+            self.server.record_end(entry, why.map_or("aborted", DisconnectCause::name), "");
             self.server.sessions.end(entry, subscriptions, None, Vec::new());
             None
         };
-        self.update_counters();
+        self.update_counters(clock::now());
         recorded
     }
 

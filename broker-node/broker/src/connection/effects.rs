@@ -132,6 +132,14 @@ impl MqttConnection {
         match request {
             ClientRequest::Publish(..) => {}
             ClientRequest::Subscribe(stream, packet_id, filters) => {
+                for (filter, terms) in &filters {
+                    self.server.record_if_denied(
+                        registered.entry(),
+                        &subscriptions.rights,
+                        (filter, terms.options.qos),
+                        true,
+                    );
+                }
                 let subscribe = subscriptions.add(registered.entry(), filters, &self.session);
                 effects.track(size, StartedEffect::Subscribe(stream, packet_id, subscribe));
             }
@@ -162,12 +170,16 @@ impl MqttConnection {
             return None;
         }
         let AcceptedClient { registered, subscriptions, effects, .. } = self.accepted.as_mut()?;
-        let Some(publish) = subscriptions.submit(registered.entry(), message, token) else {
-            if self.server.disconnects_for_publish(registered.entry()) {
-                return Some(ConnectionEvent::Shut(DisconnectCause::Policy));
+        let publish = match subscriptions.submit(registered.entry(), message, token) {
+            Ok(publish) => publish,
+            Err(message) => {
+                self.server.record_denied_publish(registered.entry(), &subscriptions.rights, &message);
+                if self.server.disconnects_for_publish(registered.entry()) {
+                    return Some(ConnectionEvent::Shut(DisconnectCause::Policy));
+                }
+                self.session.handle_published(clock::tick(now), token?, ReasonCode::NotAuthorized);
+                return None;
             }
-            self.session.handle_published(clock::tick(now), token?, ReasonCode::NotAuthorized);
-            return None;
         };
         if publish.is_ready() && !effects.has_started() {
             let acknowledgement = subscriptions.route(publish);

@@ -7,6 +7,7 @@ mod backpressure;
 mod close;
 mod effects;
 mod final_input;
+mod history;
 mod inspection;
 mod jwt;
 mod jwt_refresh;
@@ -21,6 +22,7 @@ mod streams;
 #[cfg(test)]
 mod tests;
 mod topic_token;
+mod trace;
 mod waiting;
 
 use std::future::poll_fn;
@@ -151,6 +153,10 @@ struct MqttConnection {
     pending_bytes: u64,
     /// Whether a certificate request is waiting for the control plane.
     is_renewing: bool,
+    /// Present while a trace matches the client.
+    traced: Option<Box<trace::TracedClient>>,
+    /// The version of the traces for which that was decided.
+    trace_version: u32,
 }
 
 /// A timer that fires at `at`, in milliseconds on the boot clock.
@@ -177,6 +183,8 @@ struct AcceptedClient {
     is_will_void: bool,
     /// When to check whether the client has left its waiting packets behind, in milliseconds on the boot clock.
     abandon_at: Option<u64>,
+    /// The part of [`ConnectionEntry::dropped`] that is in the client's history.
+    recorded_drops: u64,
 }
 
 /// Why the task stopped handling packets.
@@ -271,6 +279,8 @@ impl MqttConnection {
             was_backpressured: false,
             pending_bytes: 0,
             is_renewing: false,
+            traced: None,
+            trace_version: 0,
         }
     }
 
@@ -301,6 +311,8 @@ impl MqttConnection {
                 self.server.metrics.admitted.inc();
                 let (effects, entry) = (Effects::default(), registered.entry());
                 let stamp = publisher_stamp(&server.access.view.load(), &entry.principal(), &entry.client_id);
+                self.trace_opening(peer_info, &entry.identity());
+                server.record_start(entry);
                 self.accepted = Some(AcceptedClient {
                     registered,
                     subscriptions,
@@ -310,17 +322,13 @@ impl MqttConnection {
                     details_lookup: None,
                     is_will_void,
                     abandon_at: None,
+                    recorded_drops: 0,
                 });
                 AdmissionDecision::Accept(accept)
             }
             Err(rejection) => {
                 server.deprioritize(peer_info.address, &rejection);
-                self.server.record_rejection(
-                    peer_info.address,
-                    request.client_id.as_ref(),
-                    &rejection.text,
-                    owner,
-                );
+                self.record_refusal(peer_info, request.client_id.as_ref(), &rejection.text, owner);
                 rejection.into()
             }
         }

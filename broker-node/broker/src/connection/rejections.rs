@@ -12,7 +12,7 @@ use super::admission::ConnectRejection;
 use super::{MqttConnection, MqttServer};
 use crate::access::RefusedClient;
 use crate::clock;
-use crate::transport::{OpeningBytes, network};
+use crate::transport::{HandshakeIdentity, OpeningBytes, PeerInfo, network};
 
 impl MqttServer {
     /// Lowers the priority of an address under overload, unless the server caused the rejection.
@@ -31,12 +31,12 @@ impl MqttServer {
         cause: &str,
         device: Option<(TenantName, DeviceName)>,
     ) {
-        let now = clock::now();
-        let client_id = client_id.map(|id| id.as_str().to_owned()).unwrap_or_default();
-        let refusal =
-            RefusedClient { time: now.millis(), address, device, client_id, cause: cause.to_owned() };
-        let owner = refusal.device_path();
-        if self.access.refusals.record(refusal, network(address.ip()), now.boot) {
+        self.record(refusal(address, client_id, cause, device));
+    }
+
+    fn record(&self, refusal: RefusedClient) {
+        let (owner, address, cause) = (refusal.device_path(), refusal.address, refusal.cause.clone());
+        if self.access.refusals.record(refusal, network(address.ip()), clock::now().boot) {
             tracing::info!(address = %address.ip(), device = owner, cause, "client rejected");
         } else {
             tracing::debug!(%address, device = owner, cause, "client rejected");
@@ -44,7 +44,37 @@ impl MqttServer {
     }
 }
 
+fn refusal(
+    address: SocketAddr,
+    client_id: Option<&ClientId>,
+    cause: &str,
+    device: Option<(TenantName, DeviceName)>,
+) -> RefusedClient {
+    let (time, client_id) = (clock::now().millis(), client_id.map_or("", ClientId::as_str).to_owned());
+    RefusedClient { time, address, device, certificate: None, client_id, cause: cause.to_owned() }
+}
+
 impl MqttConnection {
+    /// Records a client that was not accepted. Without a `device`, its certificate identifies it.
+    pub(super) fn record_refusal(
+        &mut self,
+        peer_info: &PeerInfo,
+        client_id: Option<&ClientId>,
+        cause: &str,
+        device: Option<(TenantName, DeviceName)>,
+    ) {
+        let mut refusal = refusal(peer_info.address, client_id, cause, device);
+        match &peer_info.identity {
+            HandshakeIdentity::Issued(principal) if refusal.device.is_none() => {
+                refusal.device = principal.device.clone().map(|name| (principal.tenant.clone(), name));
+            }
+            HandshakeIdentity::UnknownLeaf { fingerprint, .. } => refusal.certificate = Some(*fingerprint),
+            _ => {}
+        }
+        self.trace_opening(peer_info, &refusal.identity());
+        self.server.record(refusal);
+    }
+
     /// Returns the reason to report for a connection that ended before admission or failed to re-authenticate.
     /// A peer that disconnects without having sent anything is a health check, and is not reported.
     pub(super) fn rejection_cause(&self, cause: &CloseCause) -> Option<String> {

@@ -6,11 +6,13 @@ use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use futures_util::FutureExt;
-use revoq_credentials::Principal;
-use revoq_session::Delivery;
+use revoq_credentials::{CompiledPolicyRules, Principal};
+use revoq_session::{Delivery, Session};
 
 use super::{AcceptedClient, MqttConnection, MqttServer};
-use crate::access::{ClientDetails, DisconnectCause, RightsUpdate, publisher_stamp};
+use crate::access::{
+    ClientDetails, ClientRights, ConnectionEntry, DisconnectCause, RightsUpdate, publisher_stamp,
+};
 use crate::clock::{self, ClockReading};
 
 /// The delay between lookup retries. If the control plane stays unavailable, the lease and grace period
@@ -24,6 +26,35 @@ async fn look_up_details(server: Arc<MqttServer>, principal: Principal) -> Arc<C
             Ok(details) => return details,
             Err(_) => tokio::time::sleep(LOOKUP_RETRY_DELAY).await,
         }
+    }
+}
+
+impl MqttServer {
+    /// Returns whether the policies deny a connection, and records why.
+    pub(super) fn denies_connection(&self, entry: &ConnectionEntry, rights: &ClientRights) -> bool {
+        let is_elsewhere =
+            rights.limits.as_ref().is_some_and(|limits| !limits.allows_address(entry.address.ip()));
+        let cause = if !rights.may_connect() {
+            rights.denying_statement(entry.device.as_ref(), CompiledPolicyRules::connect).unwrap_or_default()
+        } else if is_elsewhere {
+            format!("`limit addresses` excludes {}", entry.address.ip())
+        } else {
+            return false;
+        };
+        self.record_denial(entry, "connect", "", &cause);
+        true
+    }
+
+    /// A policy can only lower the node's own rates. The next census enforces the limit on connections.
+    fn apply_limits(&self, entry: &ConnectionEntry, rights: &ClientRights, session: &mut Session) {
+        let (own, node) = (rights.limits.as_deref().cloned().unwrap_or_default(), &self.session_config);
+        let lower = |own: Option<u32>, node: Option<u32>| own.into_iter().chain(node).min();
+        session.set_publish_rates((
+            lower(own.messages_per_s, node.publish_rate_max),
+            lower(own.bytes_per_s, node.publish_bytes_rate_max),
+        ));
+        entry.activity.lock().connections_max = own.connections.unwrap_or(0);
+        self.access.history.mark_changed(entry.key);
     }
 }
 
@@ -64,6 +95,7 @@ impl MqttConnection {
             RightsUpdate::TopicsRemapped => {
                 *policy_version = changes;
                 self.server.shut(entry, DisconnectCause::TopicMap);
+                entry.gate.wake();
             }
             RightsUpdate::NeedDetails => {
                 details_lookup.get_or_insert_with(|| {
@@ -92,12 +124,22 @@ impl MqttConnection {
         self.accepted.as_ref().is_some_and(|accepted| accepted.details_lookup.is_some())
     }
 
-    /// Withdraws the subscriptions and messages that the client is no longer authorized for.
+    /// Applies the client's limits, and withdraws the subscriptions and messages that it is not authorized for.
     pub(super) fn withdraw_unauthorized(&mut self, now: ClockReading) {
         let Some(AcceptedClient { registered, subscriptions, .. }) = &mut self.accepted else { return };
         let entry = registered.entry();
-        if !subscriptions.rights.may_connect() {
-            return self.server.shut(entry, DisconnectCause::Policy);
+        if self.server.denies_connection(entry, &subscriptions.rights) {
+            self.server.shut(entry, DisconnectCause::Policy);
+            return entry.gate.wake();
+        }
+        self.server.apply_limits(entry, &subscriptions.rights, &mut self.session);
+        for old in subscriptions.all() {
+            self.server.record_if_denied(
+                entry,
+                &subscriptions.rights,
+                (&old.filter, old.terms.options.qos),
+                false,
+            );
         }
         // After this, no more messages arrive through the withdrawn subscriptions.
         let filters = subscriptions.remove_unauthorized();

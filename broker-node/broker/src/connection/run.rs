@@ -42,8 +42,11 @@ pub(super) type MadeProgress = bool;
 impl MqttConnection {
     /// Drives the connection until it needs a decision or ends.
     pub(super) fn poll(&mut self, cx: &mut Context<'_>) -> Poll<ConnectionEvent> {
-        let polled = self.poll_rounds(cx);
-        self.update_counters();
+        self.follow_traces();
+        let now = clock::now();
+        let polled = self.poll_rounds(cx, now);
+        self.trace_packets();
+        self.update_counters(now);
         self.report_backlog();
         self.report_pending_bytes();
         self.respond_to_inspections();
@@ -51,11 +54,8 @@ impl MqttConnection {
     }
 
     /// Counts traffic and undelivered messages as they occur, because a session may last for months.
-    pub(super) fn update_counters(&mut self) {
-        if let Some(accepted) = &self.accepted {
-            accepted.subscriptions.stats().count_traffic(self.session.take_traffic());
-        }
-        let lost = self.session.take_counters();
+    pub(super) fn update_counters(&mut self, now: ClockReading) {
+        let mut lost = self.session.take_counters();
         if lost != LimitCounters::default() {
             let metrics = &self.server.metrics;
             metrics.dropped.inc_by(lost.dropped_queue_full);
@@ -70,15 +70,22 @@ impl MqttConnection {
             metrics.limits.filters.inc_by(lost.filters_refused);
             metrics.limits.publish_rate.inc_by(lost.paused);
         }
+        if let Some(accepted) = &mut self.accepted {
+            accepted.count_traffic(now.boot, self.session.take_traffic(), lost.paused > 0);
+            lost.dropped_queue_full = accepted.take_drops();
+            if lost != LimitCounters::default() {
+                self.server.record_limits(accepted.registered.entry(), now.boot, lost);
+            }
+        }
     }
 
-    fn poll_rounds(&mut self, cx: &mut Context<'_>) -> Poll<ConnectionEvent> {
+    fn poll_rounds(&mut self, cx: &mut Context<'_>, start: ClockReading) -> Poll<ConnectionEvent> {
         // Register the waker before checking state, so that any later change wakes the task.
         if let Some(accepted) = &self.accepted {
             accepted.registered.entry().gate.register(cx.waker());
         }
-        for _ in 0..ROUNDS_MAX {
-            let now = clock::now();
+        for round in 0..ROUNDS_MAX {
+            let now = if round == 0 { start } else { clock::now() };
             if let Some(why) = self.shut_by(now).filter(|why| !self.accepts_final_input(*why)) {
                 return Poll::Ready(ConnectionEvent::Shut(why));
             }
@@ -262,6 +269,7 @@ impl MqttConnection {
             }
             if !unread.is_empty() {
                 self.session.handle_stream_bytes(clock::tick(now), stream, unread);
+                self.trace_packets();
                 if unread.is_empty() {
                     // Packets are slices of this buffer, so it is freed with the last of them.
                     *unread = BytesMut::new();

@@ -11,8 +11,8 @@ use revoq_credentials::settings::Switch;
 use revoq_credentials::{DeviceName, Principal};
 use revoq_message::Message;
 use revoq_message_log::{
-    ClaimCommand, Client, ConnectionOrigin, DeliveryCursor, DetachCommand, Fingerprint, LogCommand, Outcome,
-    Position, ReplaceCredentialsCommand, Session, Will, WillAuthorization,
+    ClaimCommand, Client, ConnectionOrigin, DETAIL_BYTES_MAX, DeliveryCursor, DetachCommand, Fingerprint,
+    LogCommand, Outcome, Position, ReplaceCredentialsCommand, Session, Will, WillAuthorization,
 };
 use revoq_session::SessionState;
 use tokio::sync::{SemaphorePermit, oneshot};
@@ -103,6 +103,8 @@ pub(crate) struct SessionClaim {
     will: WillReport,
     /// See [`DetachCommand::reason`].
     pub(crate) reason: Option<&'static str>,
+    /// See [`DetachCommand::detail`].
+    pub(crate) detail: Option<Box<str>>,
     streams_opened: u32,
     last_message: LastMessage,
     /// Counts up to [`CONNECT_COMMANDS`].
@@ -115,10 +117,12 @@ pub(crate) struct SessionClaim {
     provisional: Option<ProvisionalClaim>,
 }
 
+/// The will report, the reason and its detail.
+type ConnectionEnd = (WillReport, Option<&'static str>, Option<Box<str>>);
+
 /// The link to the task that waits for a claim, and then holds it.
 struct ProvisionalClaim {
-    /// Passes on the will report and the reason.
-    ended: oneshot::Sender<(WillReport, Option<&'static str>)>,
+    ended: oneshot::Sender<ConnectionEnd>,
     /// The generation and position of the claim.
     granted: Arc<OnceLock<(Option<LogGeneration>, Position)>>,
 }
@@ -318,6 +322,7 @@ impl SessionClaim {
             streams_opened,
             queue_reader,
             reason: None,
+            detail: None,
             last_message: LastMessage::at(clock::now().boot),
             commands_sent: AtomicU8::new(0),
             on_release: None,
@@ -345,8 +350,8 @@ impl SessionClaim {
             match claimed {
                 Ok(Ok(mut session_claim)) => {
                     granted.get_or_init(|| (session_claim.generation, session_claim.claim));
-                    let (will, reason) = end.await.unwrap_or((WillReport::VOID, None));
-                    session_claim.reason = reason;
+                    let (will, reason, detail) = end.await.unwrap_or((WillReport::VOID, None, None));
+                    (session_claim.reason, session_claim.detail) = (reason, detail);
                     session_claim.release(0, will, 0);
                 }
                 Ok(Err(_)) => _ = claimant.cut(DisconnectCause::Lapsed),
@@ -367,6 +372,7 @@ impl SessionClaim {
             streams_opened: 0,
             queue_reader: None,
             reason: None,
+            detail: None,
             last_message: LastMessage::at(clock::now().boot),
             commands_sent: AtomicU8::new(0),
             on_release: None,
@@ -495,7 +501,7 @@ impl SessionClaim {
 impl Drop for SessionClaim {
     fn drop(&mut self) {
         if let Some(provisional) = self.provisional.take() {
-            let _ = provisional.ended.send((self.will, self.reason));
+            let _ = provisional.ended.send((self.will, self.reason, self.detail.take()));
             return;
         }
         if let Some(queue_reader) = &self.queue_reader {
@@ -508,6 +514,7 @@ impl Drop for SessionClaim {
             is_will_void: self.will.is_void,
             will_check: self.will.check,
             reason: self.reason,
+            detail: self.detail.as_deref().map(|text| &text[..text.floor_char_boundary(DETAIL_BYTES_MAX)]),
             streams_opened: self.streams_opened,
         });
         // To the log, a late report of such an end looks like a connection that was lost later.

@@ -15,7 +15,7 @@ use revoq_routing::SharedSubscriptionStrategy;
 use tokio_util::task::TaskTracker;
 
 use crate::access::{
-    AccessControl, CredentialLookupClient, CredentialUsageTracker, DRAINED, PasswordVerifier,
+    AccessControl, ClientHistory, CredentialLookupClient, CredentialUsageTracker, DRAINED, PasswordVerifier,
 };
 use crate::clock::{self, ClusterEpoch, duration_millis};
 use crate::config::{Config, Limits};
@@ -179,6 +179,7 @@ impl NodeComponents {
         metrics.sessions_away.set(offline as u64);
         metrics.queued_bytes.set(self.router.queued() as u64);
         metrics.outbound_bytes.set(self.server.session_config.backlog.bytes() as u64);
+        metrics.history_bytes.set(access.history.bytes() as u64);
         metrics.followers.set(self.router.taps().len() as u64);
         metrics.connect_rate_addresses.set(self.server.limiter.tracked_addresses() as u64);
         metrics
@@ -228,7 +229,8 @@ fn access_control(
     let cpus = std::thread::available_parallelism().map_or(1, usize::from);
     let passwords =
         PasswordVerifier::new(limits.lookups_cached_max, cpus, limits.hashing_bytes_max, shedder.clone());
-    AccessControl::new(lookups, usage, passwords, metrics.cuts.clone())
+    let history = Arc::new(ClientHistory::new(limits.connections_max, metrics.limits.history.clone()));
+    AccessControl::new(lookups, usage, passwords, history, metrics.cuts.clone())
 }
 
 /// Builds the session configuration, filling in the limits that are set for the whole node.

@@ -74,6 +74,11 @@ impl NodeMessageRouter {
         self.tenants.write().entry(tenant.clone()).or_insert_with(new).clone()
     }
 
+    /// Returns a tenant's router, if it has had a client on this node.
+    pub(crate) fn existing(&self, tenant: &TenantName) -> Option<Arc<TenantRouter>> {
+        self.tenants.read().get(tenant).cloned()
+    }
+
     /// Returns the names of the tenants that get their first client from now on.
     pub(crate) fn watch_new_tenants(&self) -> UnboundedReceiver<TenantName> {
         let (sender, receiver) = unbounded_channel();
@@ -109,8 +114,7 @@ impl NodeMessageRouter {
 impl MeshInboundHandler for NodeMessageRouter {
     fn receive(&self, publish: ForwardedMessage, from: &Arc<MeshPeer>) {
         // A tenant that has never had a client here has no subscribers.
-        let tenant_router = self.tenants.read().get(&publish.tenant).cloned();
-        if let Some(tenant_router) = tenant_router {
+        if let Some(tenant_router) = self.existing(&publish.tenant) {
             tenant_router.receive(&publish, from);
         }
     }

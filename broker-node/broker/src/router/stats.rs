@@ -40,7 +40,7 @@ impl TenantStats {
     pub(crate) fn count_traffic(&self, (received, sent): (PacketCount, PacketCount)) {
         for ([packets, bytes], count) in [(&self.traffic_received, received), (&self.traffic_sent, sent)] {
             if count.packets > 0 {
-                TenantStats::add(packets, count.packets);
+                TenantStats::add(packets, count.packets.into());
                 TenantStats::add(bytes, count.bytes);
             }
         }

@@ -1,13 +1,14 @@
 //! Routes messages to the mailboxes of their subscribers. Tenants never see each other's topics.
 
 use std::cell::RefCell;
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use parking_lot::{Mutex, RwLock};
 use revoq_message::{Delivery, DeliveryGuard, Message, SubscriptionParameters};
 use revoq_message_log::Position;
-use revoq_mqtt::{QoS, TopicFilter};
+use revoq_mqtt::{QoS, Topic, TopicFilter};
 use revoq_ordering::retained_position_guard;
 use revoq_routing::{
     HashSeeds, MemberSelectionInput, QosClasses, SharedSubscriptionStrategy, SharedSubscriptions,
@@ -179,6 +180,22 @@ impl TenantRouter {
             DeliveryTarget::Connected(_) | DeliveryTarget::Replicated(_) => None,
             DeliveryTarget::Offline(state) => Some(self.take_offline_state(state)),
         }
+    }
+
+    /// Returns up to `limit` connections that subscribe to a topic.
+    pub(crate) fn subscribers(&self, topic: &Topic, limit: usize) -> Vec<Arc<ConnectionEntry>> {
+        let (inner, mut found) = (self.inner.read(), BTreeMap::new());
+        let mut add = |target| {
+            if let Some(DeliveryTarget::Connected(entry) | DeliveryTarget::Replicated(entry)) =
+                inner.targets.get(target)
+                && found.len() < limit
+            {
+                found.insert(target, entry.clone());
+            }
+        };
+        inner.table.matches(topic, |target, _| add(target));
+        inner.shared.matching_members(topic, add);
+        found.into_values().collect()
     }
 
     /// The number of messages queued for an offline client.

@@ -138,6 +138,7 @@ impl SessionManager {
             subscriptions.renew(&view, &principal, &entry.client_id) == RightsUpdate::TopicsRemapped;
         if let Some(mut claim) = subscriptions.take_claim() {
             claim.reason = Some(cause);
+            claim.detail = reason.cause.detail().map(String::into_boxed_str);
             let expiry_s = reason.session.as_ref().map_or(0, |state| state.expiry_s());
             let is_disconnect = matches!(reason.cause, CloseCause::Disconnected(_));
             let recorded = is_disconnect.then(|| claim.until_expiry_changed(expiry_s)).flatten();

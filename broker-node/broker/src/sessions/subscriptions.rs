@@ -467,25 +467,25 @@ impl ClientSubscriptions {
         &self.tenant_router.stats
     }
 
-    /// Authorizes a message and submits it to storage. Returns `None` if the client may not publish it.
+    /// Authorizes a message and submits it to storage. Returns the message if the client may not publish it.
     #[inline]
     pub(crate) fn submit(
         &self,
         entry: &ConnectionEntry,
         message: Arc<Message>,
         token: Option<PublishAckToken>,
-    ) -> Option<PendingPublish> {
+    ) -> Result<PendingPublish, Arc<Message>> {
         if message.topic().is_reserved_for(entry.client_id.as_bytes()) {
-            return None;
+            return Err(message);
         }
         if !self.rights.may_publish(&message) {
             self.tenant_router.metrics().denials.publish.inc();
-            return None;
+            return Err(message);
         }
         self.tenant_router.copy_to_taps(&message, Some((entry.device.as_ref(), &entry.client_id)));
         // Only MQTT 5.0 can tell the publisher that the retained store is full.
         let must_retain = message.retain() && token.is_some() && entry.version.is_v5();
-        Some(self.storage.submit((&self.tenant_router, self.publisher()), message, token, must_retain))
+        Ok(self.storage.submit((&self.tenant_router, self.publisher()), message, token, must_retain))
     }
 
     /// Routes a message that is ready.

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
-use revoq_credentials::{DeviceName, TenantName, UnregisteredCertificate, View};
+use revoq_credentials::{UnregisteredCertificate, View};
 use revoq_overload::{Share, Step};
 use rustls::pki_types::CertificateDer;
 use rustls::{HandshakeKind, ProtocolVersion, ServerConnection};
@@ -361,7 +361,7 @@ impl<'a> HandshakeAttempt<'a> {
     fn record_failure(&self, cause: HandshakeFailureCause, error: &dyn Display) {
         self.handshake.metrics.handshake_failures(cause.name).inc();
         self.connection_permit.limiter().shedder.record_verdict(network(self.address.ip()), true);
-        record_failure(&self.handshake.refusals, self.address, self.rejection.device(), cause, error);
+        record_failure(&self.handshake.refusals, self.address, Some(self.rejection), cause, error);
     }
 }
 
@@ -369,12 +369,14 @@ impl<'a> HandshakeAttempt<'a> {
 pub(super) fn record_failure(
     refusals: &RefusalLog,
     address: SocketAddr,
-    device: Option<(TenantName, DeviceName)>,
+    rejection: Option<&CertificateRejection>,
     HandshakeFailureCause { name, remedy }: HandshakeFailureCause,
     error: &dyn Display,
 ) {
     let (now, cause) = (clock::now(), name.to_owned());
-    let refusal = RefusedClient { time: now.millis(), address, device, client_id: String::new(), cause };
+    let (device, certificate) = rejection.map(|of| (of.device(), of.certificate())).unwrap_or_default();
+    let refusal =
+        RefusedClient { time: now.millis(), address, device, certificate, client_id: String::new(), cause };
     let owner = refusal.device_path();
     if refusals.record(refusal, network(address.ip()), now.boot) {
         tracing::info!(address = %address.ip(), device = owner, cause = name, remedy, %error, "handshake failed");

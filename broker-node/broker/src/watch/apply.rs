@@ -10,6 +10,7 @@ use revoq_credentials::{
 use revoq_proto::{NO_LINK_TO_MAX, v1};
 use v1::broker_message::Cut;
 
+use super::limits::LimitedClients;
 use super::{Sweep, WatchContext};
 use crate::access::{ConnectionSweepResult, DisconnectCause};
 use crate::clock::since_boot;
@@ -28,6 +29,7 @@ pub(super) struct AppliedChanges {
     sweeps: Vec<ConnectionSweepResult>,
     /// The credentials affected by the changes.
     credentials: Vec<AffectedPrincipals>,
+    limited: LimitedClients,
 }
 
 /// Applies events that arrived at `received`.
@@ -42,9 +44,10 @@ pub(super) fn events(context: &WatchContext, events: &[Event], received: Instant
         tracing::error!(sessions, "this node was removed from the cluster; its sessions are closed");
     }
     context.access.record_label_changes(events.iter().flat_map(|event| &event.changes));
+    let limited = LimitedClients::of(events, [&context.access.view.load(), &view]);
     context.publish(view);
     let mut applied =
-        AppliedChanges { is_removed, ..AppliedChanges::new(context.access.view.load().revision()) };
+        AppliedChanges { is_removed, limited, ..AppliedChanges::new(context.access.view.load().revision()) };
     for (revision, affected) in affected {
         applied.sweep(context, revision, affected, received);
     }
@@ -137,6 +140,7 @@ impl AppliedChanges {
             may_admit: false,
             sweeps: Vec::new(),
             credentials: Vec::new(),
+            limited: LimitedClients::default(),
         }
     }
 
@@ -209,6 +213,7 @@ impl AppliedChanges {
                 AffectedPrincipals::Settings | AffectedPrincipals::Node(_) => {}
             }
         }
+        context.access.registry.wake(&self.limited.tenants, &self.limited.devices);
         context.access.lookups.note_event();
         if self.may_admit {
             context.access.lookups.invalidate_rejections();

@@ -33,7 +33,7 @@ pub(super) async fn slowest(
     join_all(requests).await
 }
 
-async fn inspect(entry: &ConnectionEntry) -> (&ConnectionEntry, Option<SessionActivity>) {
+pub(super) async fn inspect(entry: &ConnectionEntry) -> (&ConnectionEntry, Option<SessionActivity>) {
     let response = entry.inspections.request();
     entry.gate.wake();
     (entry, timeout(RESPONSE_TIMEOUT, response).await.ok().and_then(Result::ok))

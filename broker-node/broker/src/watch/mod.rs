@@ -3,8 +3,10 @@
 
 mod apply;
 mod epoch;
+mod inquiries;
 mod inspection;
 pub(crate) mod lease;
+mod limits;
 mod messages;
 mod sessions;
 mod stream;

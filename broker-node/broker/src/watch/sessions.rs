@@ -222,7 +222,7 @@ fn authority_of(principal: &Principal) -> &str {
     }
 }
 
-fn describe(context: &WatchContext, entry: &ConnectionEntry) -> v1::Session {
+pub(super) fn describe(context: &WatchContext, entry: &ConnectionEntry) -> v1::Session {
     let principal = entry.principal();
     let bytes = |of: Option<Fingerprint>| of.map(|of| of.0.to_vec()).unwrap_or_default().into();
     let secret = |kind: SecretKind| {

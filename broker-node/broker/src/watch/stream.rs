@@ -9,6 +9,7 @@ use revoq_lease::PauseDetector;
 use revoq_proto::{GRPC_MESSAGE_MAX, v1};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
+use tokio_util::task::AbortOnDropHandle;
 use tonic::transport::Channel;
 use tonic::{Code, Status, Streaming};
 use v1::broker_message::{Ack, Farewell, Hello, Message as Outbound, Renew};
@@ -16,7 +17,7 @@ use v1::control_message::{Grant, Message as Inbound, SnapshotChunk};
 
 use super::apply::{self, AppliedChanges, PartialSnapshot};
 use super::epoch::{EpochId, is_left_behind, report_before_exit, report_denials};
-use super::{WatchDriver, messages, sessions, usage};
+use super::{WatchDriver, inquiries, messages, sessions, usage};
 use crate::clock::{self, ClockReading, duration_millis};
 use crate::receive_progress::ReceiveProgress;
 
@@ -152,8 +153,10 @@ impl WatchStream<'_> {
             drop(inbound);
             self.out = mpsc::channel(1).0;
             report_denials(&context.access.view.load_full(), replica.clone()).await?;
-            inbound = self.open(replica).await?;
+            inbound = self.open(replica.clone()).await?;
         }
+        let _serving =
+            AbortOnDropHandle::new(self.driver.workers.spawn(inquiries::serve(context.clone(), replica)));
         context.metrics.watch_streams.inc();
         self.last_received = Instant::now();
         (self.renewed, self.renew_at) = (tokio::time::Instant::now(), tokio::time::Instant::now());

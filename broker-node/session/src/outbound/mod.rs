@@ -17,6 +17,7 @@ use revoq_mqtt::{
     Ack, EncodedPublish, Packet, PacketId, PacketType, QoS, ReasonCode, Recipient, Version, encode,
 };
 
+use crate::CapturedPackets;
 use crate::backlog::HeldMemory;
 use crate::maps::map_outbound;
 use crate::{Config, Delivery, Error, MonotonicMillis, StreamId, TopicMaps};
@@ -50,16 +51,21 @@ pub struct LimitCounters {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct PacketCount {
     /// The number of packets.
-    pub packets: u64,
-    /// Their total size.
+    pub packets: u32,
+    /// The PUBLISH packets among them.
+    pub messages: u32,
+    /// The total size of all packets.
     pub bytes: u64,
 }
 
 impl PacketCount {
     #[inline]
-    pub(crate) fn add(&mut self, size: usize) {
-        self.packets += 1;
-        self.bytes += size as u64;
+    pub(crate) fn add(&mut self, frame: &[u8]) {
+        let is_message =
+            frame.first().is_some_and(|&first| PacketType::of(first) == Some(PacketType::Publish));
+        self.packets = self.packets.wrapping_add(1);
+        self.messages = self.messages.wrapping_add(is_message.into());
+        self.bytes += frame.len() as u64;
     }
 }
 
@@ -67,7 +73,7 @@ impl PacketCount {
 pub(crate) struct OutboundState {
     /// The state of the current stream: the control stream, unless [`OutboundState::swap`] has replaced it.
     current: OutboundStream,
-    version: Version,
+    pub(crate) version: Version,
     /// The client's Maximum Packet Size.
     packet_size_max: u32,
     window: SendWindow,
@@ -77,6 +83,8 @@ pub(crate) struct OutboundState {
     write_retry_at: MonotonicMillis,
     counters: LimitCounters,
     pub(crate) sent: PacketCount,
+    /// The packets of both directions, while the client is traced.
+    pub(crate) captured: Option<Box<CapturedPackets>>,
     /// Present from the start if a log stores the session. Otherwise it is created for the first stored
     /// message.
     log: Option<Box<PendingLogUpdates>>,
@@ -94,6 +102,7 @@ impl Default for OutboundState {
             write_retry_at: MonotonicMillis(0),
             counters: LimitCounters::default(),
             sent: PacketCount::default(),
+            captured: None,
             log: None,
             topic_maps: TopicMaps::default(),
         }
@@ -300,8 +309,18 @@ impl OutboundState {
             return Err(Error::ClientPacketSize { size, maximum: self.packet_size_max });
         }
         self.current.response_bytes += size;
-        self.sent.add(size);
+        self.count_packet(start);
         Ok(())
+    }
+
+    /// Counts the last packet in the buffer, which begins at `start`.
+    #[inline]
+    fn count_packet(&mut self, start: usize) {
+        let frame = &self.current.buffer[start..];
+        self.sent.add(frame);
+        if let Some(captured) = &mut self.captured {
+            captured.push(true, self.version, frame);
+        }
     }
 
     /// Writes a message immediately if possible, and otherwise queues it.
@@ -562,7 +581,7 @@ impl OutboundState {
             self.current.aliases.record(topic);
         }
         let size = self.current.buffer.len() - start;
-        self.sent.add(size);
+        self.count_packet(start);
         if packet_id.is_some() {
             self.current.pacer.count_sent(now, size);
         }

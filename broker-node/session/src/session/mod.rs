@@ -18,12 +18,12 @@ use revoq_mqtt::{
     PACKET_SIZE_MAX, PacketId, PacketType, Peek, ReasonCode, TopicFilter, Version, decode, peek,
 };
 
-use crate::PacketCount;
 use crate::outbound::OutboundState;
 use crate::{
     AdmissionDecision, CloseCause, CloseReason, Config, Delivery, Error, LimitCounters, MonotonicMillis,
     PublishAckToken, SessionOutput, StreamId, TopicMaps,
 };
+use crate::{CapturedPackets, PacketCount};
 use connected::ConnectedState;
 pub use streams::DATA_STREAMS_MAX;
 use unidentified::UnidentifiedClient;
@@ -166,7 +166,10 @@ impl Session {
             }
             let cause = match self.take_frame(buf) {
                 Ok(Some(frame)) => {
-                    self.core.received.add(frame.len());
+                    self.core.received.add(&frame);
+                    if let Some(captured) = &mut self.core.outbound.captured {
+                        captured.push(false, self.core.outbound.version, &frame);
+                    }
                     self.handle_frame(frame).err()
                 }
                 Ok(None) => break,
@@ -496,6 +499,28 @@ impl Session {
     #[inline]
     pub fn take_traffic(&mut self) -> (PacketCount, PacketCount) {
         (std::mem::take(&mut self.core.received), std::mem::take(&mut self.core.outbound.sent))
+    }
+
+    /// Starts or stops copying packets.
+    pub fn set_capturing(&mut self, is_on: bool) {
+        let captured = self.core.outbound.captured.take();
+        self.core.outbound.captured = is_on.then(|| captured.unwrap_or_default());
+    }
+
+    /// Returns the packets that were copied since the last call.
+    pub fn take_captured(&mut self) -> CapturedPackets {
+        self.core.outbound.captured.as_deref_mut().map(std::mem::take).unwrap_or_default()
+    }
+
+    /// Replaces [`Config::publish_rate_max`] and [`Config::publish_bytes_rate_max`]. A change ends any pause.
+    pub fn set_publish_rates(&mut self, rates: (Option<u32>, Option<u32>)) {
+        if let ConnectionState::Connected(connected) = &mut self.state
+            && (self.core.config.publish_rate_max, self.core.config.publish_bytes_rate_max) != rates
+        {
+            let config = Arc::make_mut(&mut self.core.config);
+            (config.publish_rate_max, config.publish_bytes_rate_max) = rates;
+            connected.published = Default::default();
+        }
     }
 
     /// Runs `step` with `stream` as the current stream. Does nothing if the stream is closed.

@@ -10,6 +10,7 @@ pub mod cluster;
 mod compat;
 pub mod completion;
 pub mod context;
+pub mod diagnostics;
 pub mod logins;
 pub mod messages;
 pub mod migrate;

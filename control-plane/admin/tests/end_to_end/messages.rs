@@ -140,6 +140,7 @@ impl MessageLogCluster {
             streams_opened,
             will_check: None,
             reason: None,
+            detail: None,
         })])
         .await;
     }

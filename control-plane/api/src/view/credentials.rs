@@ -8,7 +8,7 @@ use utoipa::ToSchema;
 
 use super::{
     AuthorityKind, Password, RegistrationMode, Reported, Tabular, Timestamp, Token, fields, from_wire, hex,
-    non_empty, own_state, parent_denial, reason, state,
+    last_used_note, non_empty, own_state, parent_denial, reason, state,
 };
 
 /// A tenant.
@@ -317,6 +317,7 @@ impl Tabular for Certificate {
             [reason],
             "authority" => self.authority.as_deref().unwrap_or("(registered)"),
             fingerprint, serial, issuer, subject, not_before, not_after, issued, first_used, last_used,
+            "note" => last_used_note(self.last_used),
             revision,
         }
     }

@@ -11,6 +11,7 @@ mod cluster;
 mod cluster_authority;
 mod credentials;
 mod crls;
+mod diagnostics;
 mod events;
 mod expiry;
 mod fence;
@@ -33,6 +34,7 @@ mod target;
 mod times;
 mod tokens;
 mod topic_maps;
+mod traces;
 mod webhooks;
 
 pub use archive::{ArchiveStatus, ArchivedRevision};
@@ -49,6 +51,11 @@ pub use credentials::{
     DeviceDetails, Tenant,
 };
 pub use crls::{CrlImport, CrlSource, CrlSourceList};
+pub use diagnostics::{
+    ClientConnection, ClientCounters, ClientEvent, ClientName, ClientProblem, ConnectionActivity,
+    DevicePresence, Diagnosis, Finding, FindingList, LastDisconnect, PresenceList, Subscriber,
+    SubscriberList, TopClient, TopClientList,
+};
 pub use events::{AuditEntry, CredentialEvent};
 pub use expiry::CertificateExpiry;
 pub use fence::{Fence, FenceNodeProgress};
@@ -75,6 +82,7 @@ pub use target::{CommandTarget, IssuerName};
 pub use times::parse_time;
 pub use tokens::{Token, TokenCreated};
 pub use topic_maps::{TopicMap, TopicMapChange};
+pub use traces::{TraceEvent, TraceStatus};
 pub use webhooks::{SkippedWebhookMessages, Webhook, WebhookBacklog, WebhookChange, WebhookMessage};
 
 use std::fmt;
@@ -95,6 +103,9 @@ macro_rules! from_wire {
     };
 }
 use from_wire;
+
+/// A broker node reports the use of a credential at most once an hour.
+pub const LAST_USED_NOTE: &str = "\"last used\" can be up to an hour old";
 
 /// A list of records, with the revision at which it was read.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
@@ -202,6 +213,10 @@ fn own_state(own: &Reported<State>, denied_by: Option<&String>) -> String {
     denied_by.map_or_else(String::new, |_| own.to_string())
 }
 
+fn last_used_note(last_used: Timestamp) -> &'static str {
+    if last_used.0.is_some() { LAST_USED_NOTE } else { "" }
+}
+
 fn state(number: i32) -> Reported<State> {
     Reported::decode(values::state, number)
 }
@@ -218,6 +233,15 @@ pub fn printable(text: &str) -> String {
 /// Whether a character ends the line or changes the text direction, which could spoof other columns.
 fn alters_layout(c: char) -> bool {
     matches!(c, '\u{200e}' | '\u{200f}' | '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
+}
+
+/// Quotes a word for a POSIX shell, if necessary.
+pub fn shell_word(word: &str) -> String {
+    let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"-_./:".contains(&byte);
+    if !word.is_empty() && word.bytes().all(is_plain) {
+        return word.to_owned();
+    }
+    format!("'{}'", word.replace('\'', r"'\''"))
 }
 
 #[cfg(test)]

@@ -5,8 +5,8 @@ use serde::Serialize;
 use utoipa::ToSchema;
 
 use super::{
-    Fence, Reported, Tabular, Timestamp, fields, from_wire, hex, non_empty, own_state, parent_denial, plural,
-    reason, state,
+    Fence, Reported, Tabular, Timestamp, fields, from_wire, hex, last_used_note, non_empty, own_state,
+    parent_denial, plural, reason, state,
 };
 
 /// The password of a username.
@@ -66,7 +66,9 @@ impl Tabular for Password {
             "own_state" => own_state(&self.state, self.denied_by.as_ref()),
             [reason],
             "client_id" => self.client_id.as_deref().unwrap_or("(any)"),
-            iterations, fingerprint, set, first_used, last_used, revision,
+            iterations, fingerprint, set, first_used, last_used,
+            "note" => last_used_note(self.last_used),
+            revision,
         }
     }
 }

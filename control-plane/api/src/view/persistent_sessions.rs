@@ -107,17 +107,18 @@ impl PersistentSession {
             format!("{}, {}", plural(self.messages_waiting, "message"), plural(self.bytes_waiting, "byte"));
         if self.more_waiting { format!("more than {counted}") } else { counted }
     }
+}
 
-    fn subscriptions_text(&self) -> String {
-        let shown = self.subscriptions.iter().map(|of| format!("{} (QoS {})", of.filter, of.qos));
-        let mut shown: Vec<String> = shown.collect();
-        match (self.subscriptions_count as usize).saturating_sub(shown.len()) {
-            0 if shown.is_empty() => "none".to_owned(),
-            0 => shown.join(", "),
-            more => {
-                shown.push(format!("and {more} more"));
-                shown.join(", ")
-            }
+/// Lists subscriptions, and how many of `count` are omitted.
+pub(super) fn subscriptions_text(subscriptions: &[Subscription], count: u64) -> String {
+    let shown = subscriptions.iter().map(|of| format!("{} (QoS {})", of.filter, of.qos));
+    let mut shown: Vec<String> = shown.collect();
+    match count.saturating_sub(shown.len() as u64) {
+        0 if shown.is_empty() => "none".to_owned(),
+        0 => shown.join(", "),
+        more => {
+            shown.push(format!("and {more} more"));
+            shown.join(", ")
         }
     }
 }
@@ -137,7 +138,7 @@ impl Tabular for PersistentSession {
             "connected to" => self.node_name.as_deref().unwrap_or_default(),
             "offline_since" => self.away_since,
             "session expires" => ends,
-            "subscriptions" => self.subscriptions_text(),
+            "subscriptions" => subscriptions_text(&self.subscriptions, self.subscriptions_count.into()),
             "queued" => self.queued_text(),
         };
         if self.messages_waiting > 0 {

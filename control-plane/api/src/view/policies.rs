@@ -92,6 +92,11 @@ fn abbreviate_attachments(clients: &[PolicyClientSelector], count: usize) -> Str
     }
 }
 
+/// Whether a canonical line of a policy is a limit.
+fn is_limit(line: &str) -> bool {
+    line.starts_with("limit ")
+}
+
 /// A policy.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, ToSchema)]
 pub struct Policy {
@@ -120,6 +125,18 @@ impl Policy {
     #[must_use]
     pub fn attached_to(&self) -> String {
         abbreviate_attachments(&self.clients, self.clients_count)
+    }
+
+    /// Whether the policy has a statement, and not only limits. Assumed if a long list omits the text.
+    #[must_use]
+    pub fn has_statements(&self) -> bool {
+        self.text.is_empty() || !self.text.lines().all(is_limit)
+    }
+
+    /// Whether the policy turns on authorization in its tenant.
+    #[must_use]
+    pub fn is_in_force(&self) -> bool {
+        self.clients_count > 0 && self.has_statements()
     }
 
     /// Formats the policy as a file for `policy apply`.
@@ -177,10 +194,16 @@ impl From<v1::PolicyStatement> for PolicyStatement {
 }
 
 impl PolicyStatement {
+    /// Whether this is a `limit` line, which allows and denies nothing.
+    #[must_use]
+    pub fn is_limit(&self) -> bool {
+        is_limit(&self.text)
+    }
+
     /// Describes the topics that the statement matches for this client.
     fn topics(&self) -> String {
         let mut words = self.text.split(' ');
-        let (effect, filter) = (words.next(), words.nth(1));
+        let (effect, filter) = (words.next(), words.nth(1).filter(|_| !self.is_limit()));
         match (&self.filter, filter, effect) {
             (Some(filter), ..) => filter.clone(),
             (None, None, _) => String::new(),
@@ -238,7 +261,7 @@ impl PolicyTestResult {
     pub fn summary(&self) -> String {
         let why = match &self.by {
             Some(by) => format!("policy {}, attached to {}: {}", by.policy, by.clients, by.text),
-            None if self.is_open => "the tenant has no attached policy, so everything is allowed".to_owned(),
+            None if self.is_open => "the tenant has no policy in force, so everything is allowed".to_owned(),
             None if self.is_filtered => "no statement allows all of these topics".to_owned(),
             None => "no statement in the device's policies matches".to_owned(),
         };

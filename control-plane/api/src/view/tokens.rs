@@ -5,7 +5,8 @@ use serde::Serialize;
 use utoipa::ToSchema;
 
 use super::{
-    Reported, Tabular, Timestamp, fields, from_wire, hex, non_empty, own_state, parent_denial, reason, state,
+    Reported, Tabular, Timestamp, fields, from_wire, hex, last_used_note, non_empty, own_state,
+    parent_denial, reason, state,
 };
 
 /// A token of a device.
@@ -62,7 +63,9 @@ impl Tabular for Token {
             "state" => self.effective_state.as_ref().unwrap_or(&self.state),
             [denied_by],
             "own_state" => own_state(&self.state, self.denied_by.as_ref()),
-            [reason], not_after, fingerprint, created, first_used, last_used, revision,
+            [reason], not_after, fingerprint, created, first_used, last_used,
+            "note" => last_used_note(self.last_used),
+            revision,
         }
     }
 }

@@ -125,6 +125,7 @@ pub(crate) fn serve(
         .add_service(LoadReportsServer::from_arc(services.plane.brokers.load.clone()))
         .add_service(PeerKeysServer::new(PeerKeysService(services.plane.cluster.clone())))
         .add_service(PeerArchiveServer::from_arc(services.plane.archiver.clone()))
+        .add_service(services.plane.brokers.clone().inquiry_service())
         .add_service(log)
         .add_service(log_reads)
         .add_service(TunnelsServer::from_arc(Arc::clone(messages)))

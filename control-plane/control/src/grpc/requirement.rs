@@ -41,6 +41,8 @@ const TABLE: &[(&str, CallerRequirement, &[&str])] = &[
     ("revoq.v1.ExpiryReports", Replica, &["Collect"]),
     ("revoq.v1.LoadReports", Broker, &["Report"]),
     ("revoq.v1.LoadReports", Replica, &["Collect"]),
+    ("revoq.v1.Inquiries", Broker, &["Serve"]),
+    ("revoq.v1.Inquiries", Replica, &["Collect"]),
     ("revoq.v1.PeerArchive", Replica, &["Progress", "Find"]),
     ("revoq.v1.PeerJwks", Replica, &["ReportUnknownKey"]),
     ("grpc.health.v1.Health", Anyone, &["Check", "List", "Watch"]),

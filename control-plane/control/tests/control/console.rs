@@ -174,6 +174,16 @@ async fn device_can_be_found_suspended_reactivated_and_revoked() -> Result<()> {
         let (_, page) = browser.request("/devices/default/pump-7", &[]).await?;
         ensure!(page.contains(&format!("<dt>State</dt><dd><span class=\"state {}", tone(state))), "{page}");
         ensure!(page.contains(&format!(">{state}</span>")), "{page}");
+        let denied = format!("bad\">{state}</span>, denied by device default/pump-7");
+        for (path, credentials) in
+            [("/devices/default/pump-7", 2), ("/credentials", 1), ("/expiring?days=36500", 1)]
+        {
+            let (_, page) = browser.request(path, &[]).await?;
+            ensure!(state == "active" || !page.contains("active</span>"), "{path}: {page}");
+            // The list of expiring certificates may omit denied ones.
+            let is_listed = state == "suspended" && !path.starts_with("/expiring");
+            ensure!(!is_listed || page.matches(&denied).count() == credentials, "{path}: {page}");
+        }
     }
     replicas.stop().await;
     Ok(())

@@ -58,7 +58,7 @@ pub fn lint(text: &str) -> Vec<PolicyWarning> {
         let correction = statement.filter.is_some().then(|| statement.to_string());
         (!literal.is_empty()).then_some(PolicyWarning { line, literal, correction })
     };
-    text::parse(text).unwrap_or_default().into_iter().filter_map(warning).collect()
+    text::parse(text).unwrap_or_default().statements.into_iter().filter_map(warning).collect()
 }
 
 /// The filter that was probably meant, and the parts that had to change.

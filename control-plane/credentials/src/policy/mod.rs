@@ -24,15 +24,26 @@
 //! - `#` begins a comment at the start of a line, and at the start of any later word except the topic filter:
 //!   there `#` is the filter that matches every topic.
 //!
+//! A policy can also have one line of each kind of [limit](ClientLimits), with a value or `none`:
+//!
+//! ```text
+//! limit messages 10/s
+//! limit bytes 64KiB/s
+//! limit connections 2
+//! limit addresses 10.0.0.0/8, 2001:db8::/32 except 10.9.0.0/16
+//! ```
+//!
 //! # Evaluation
 //!
 //! The first matching statement decides. If none matches, the request is denied, even for a client without a
 //! policy. Clients are unrestricted only in a tenant with no policies [in
 //! force](TenantPolicies::are_in_force).
 
+mod address_range;
 mod attachment;
 mod events;
 mod filter;
+mod limit;
 mod lint;
 mod pattern;
 mod policies;
@@ -45,8 +56,10 @@ use std::collections::BTreeSet;
 
 use minicbor::{Decode, Decoder, Encode, Encoder, decode, encode};
 
+pub use address_range::AddressRange;
 pub use attachment::Attachment;
 pub use events::names_events;
+pub use limit::ClientLimits;
 pub use lint::{PolicyWarning, lint};
 pub use pattern::Pattern;
 pub use policies::TenantPolicies;
@@ -55,44 +68,74 @@ pub use subject::{Subject, Value};
 pub use text::PolicyError;
 pub use topic_map::TopicMap;
 
+use self::limit::Limit;
 use crate::codec::numbered;
 use crate::features::Feature;
 use crate::limits::STATEMENTS_PER_POLICY_MAX;
 use crate::names::PolicyName;
 
-/// A named list of statements. `Display` prints the statements without the name.
-#[derive(Debug, Clone, PartialEq, Eq, Hash, Encode, Decode)]
+/// A named list of statements and limits. `Display` prints them without the name.
+#[derive(Debug, Clone, PartialEq, Eq, Hash, Encode)]
 pub struct Policy {
     /// The policy name.
     #[n(0)]
     pub name: PolicyName,
-    /// Never empty, so that a client with a policy always has a statement.
-    #[cbor(n(1), decode_with = "decode_statements")]
+    /// Empty only if the policy has limits.
+    #[n(1)]
     statements: Vec<Statement>,
+    /// `None` rather than empty, which keeps the encoding that precedes format 5.
+    #[n(2)]
+    limits: Option<Vec<Limit>>,
 }
 
 impl Policy {
     /// Parses a policy from [text](self#as-text).
     ///
     /// # Errors
-    /// Names the first invalid line. A policy without statements, or with more than
-    /// [`STATEMENTS_PER_POLICY_MAX`], is also invalid.
+    /// Names the first invalid line. An empty policy, or one with more than [`STATEMENTS_PER_POLICY_MAX`]
+    /// statements, is also invalid.
     pub fn parse(name: PolicyName, text: &str) -> Result<Policy, PolicyError> {
+        let text::ParsedPolicy { statements, limits } = text::parse(text)?;
         Ok(Policy {
             name,
-            statements: text::parse(text)?.into_iter().map(|(_, statement)| statement).collect(),
+            statements: statements.into_iter().map(|(_, statement)| statement).collect(),
+            limits: (!limits.is_empty()).then_some(limits),
         })
     }
 
-    /// The statements in evaluation order: 1 to [`STATEMENTS_PER_POLICY_MAX`].
+    /// The statements in evaluation order: at most [`STATEMENTS_PER_POLICY_MAX`].
     pub fn statements(&self) -> &[Statement] {
         &self.statements
     }
 
-    /// The size that counts toward the tenant's limit: the text of each statement, plus 128 bytes. The formula
-    /// is frozen because `apply` stores the total.
+    /// Whether the policy has a statement, so that attaching it turns on authorization.
+    pub fn has_statements(&self) -> bool {
+        !self.statements.is_empty()
+    }
+
+    /// Whether the policy has a `limit` line, which needs [`Feature::Format5`].
+    pub fn has_limits(&self) -> bool {
+        self.limits.is_some()
+    }
+
+    fn limits(&self) -> &[Limit] {
+        self.limits.as_deref().unwrap_or_default()
+    }
+
+    /// The canonical text of each limit.
+    pub fn limit_lines(&self) -> impl Iterator<Item = String> {
+        self.limits().iter().map(ToString::to_string)
+    }
+
+    /// The canonical text of each statement, and then of each limit.
+    pub fn lines(&self) -> impl Iterator<Item = String> {
+        self.statements.iter().map(ToString::to_string).chain(self.limit_lines())
+    }
+
+    /// The size that counts toward the tenant's limit: the text of each line, plus 128 bytes. The formula is
+    /// frozen because `apply` stores the total.
     pub fn size(&self) -> u64 {
-        self.statements.iter().map(|statement| 128 + statement.to_string().len() as u64).sum()
+        self.lines().map(|line| 128 + line.len() as u64).sum()
     }
 
     /// The feature that the statements require, in addition to [`Feature::Policies`].
@@ -119,11 +162,24 @@ impl Policy {
     }
 }
 
-fn decode_statements<C>(d: &mut Decoder<'_>, c: &mut C) -> Result<Vec<Statement>, decode::Error> {
-    let statements: Vec<Statement> = d.decode_with(c)?;
-    match statements.len() {
-        1..=STATEMENTS_PER_POLICY_MAX => Ok(statements),
-        count => Err(decode::Error::message(format!("a policy cannot have {count} statements"))),
+#[derive(Decode)]
+struct EncodedPolicy {
+    #[n(0)]
+    name: PolicyName,
+    #[n(1)]
+    statements: Vec<Statement>,
+    #[n(2)]
+    limits: Option<Vec<Limit>>,
+}
+
+impl<'b, C> Decode<'b, C> for Policy {
+    fn decode(d: &mut Decoder<'b>, c: &mut C) -> Result<Self, decode::Error> {
+        let EncodedPolicy { name, statements, limits } = EncodedPolicy::decode(d, c)?;
+        let (count, limits) = (statements.len(), limits.filter(|limits| !limits.is_empty()));
+        if count > STATEMENTS_PER_POLICY_MAX || (count == 0 && limits.is_none()) {
+            return Err(decode::Error::message(format!("a policy cannot have {count} statements")));
+        }
+        Ok(Policy { name, statements, limits })
     }
 }
 

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use imbl::OrdMap;
+use imbl::{OrdMap, OrdSet};
 
 use super::{Attachment, Policy, Statement, TopicMap};
 use crate::names::{DeviceName, Labels, PolicyName};
@@ -14,6 +14,10 @@ use crate::names::{DeviceName, Labels, PolicyName};
 pub struct TenantPolicies {
     policies: OrdMap<PolicyName, Arc<Policy>>,
     attached: OrdMap<Attachment, BTreeSet<PolicyName>>,
+    /// The number of attachments of each attached policy.
+    attachment_counts: OrdMap<PolicyName, usize>,
+    /// The attached policies, except those that have only limits.
+    in_force: OrdSet<PolicyName>,
     /// Keyed by the client-side topic prefix.
     maps: OrdMap<String, Arc<TopicMap>>,
 }
@@ -21,7 +25,14 @@ pub struct TenantPolicies {
 impl TenantPolicies {
     /// Adds a policy, replacing any with the same name.
     pub fn set(&mut self, policy: Policy) {
-        self.policies.insert(policy.name.clone(), Arc::new(policy));
+        let name = policy.name.clone();
+        self.policies.insert(name.clone(), Arc::new(policy));
+        self.update_in_force(name);
+    }
+
+    /// Looks up a policy.
+    pub fn get(&self, name: &PolicyName) -> Option<&Policy> {
+        self.policies.get(name).map(|policy| &**policy)
     }
 
     /// Removes a policy. It must already be detached.
@@ -31,15 +42,33 @@ impl TenantPolicies {
 
     /// Attaches a policy.
     pub fn attach(&mut self, name: PolicyName, attachment: Attachment) {
-        self.attached.entry(attachment).or_default().insert(name);
+        if self.attached.entry(attachment).or_default().insert(name.clone()) {
+            *self.attachment_counts.entry(name.clone()).or_default() += 1;
+            self.update_in_force(name);
+        }
     }
 
     /// Removes one attachment.
     pub fn detach(&mut self, name: &PolicyName, attachment: &Attachment) {
         let Some(names) = self.attached.get_mut(attachment) else { return };
-        names.remove(name);
+        if !names.remove(name) {
+            return;
+        }
         if names.is_empty() {
             self.attached.remove(attachment);
+        }
+        if let Some(count) = self.attachment_counts.remove(name).filter(|count| *count > 1) {
+            self.attachment_counts.insert(name.clone(), count - 1);
+        }
+        self.update_in_force(name.clone());
+    }
+
+    /// Fails closed: an attached policy is in force until it is known to have no statement.
+    fn update_in_force(&mut self, name: PolicyName) {
+        if self.attachment_counts.contains_key(&name) && self.get(&name).is_none_or(Policy::has_statements) {
+            self.in_force.insert(name);
+        } else {
+            self.in_force.remove(&name);
         }
     }
 
@@ -63,10 +92,10 @@ impl TenantPolicies {
         self.policies.is_empty() && self.attached.is_empty() && self.maps.is_empty()
     }
 
-    /// Whether any policy is attached. If so, all clients, even those without a policy, may do only what a
-    /// statement allows. Otherwise they are unrestricted.
+    /// Whether any attached policy has a statement. If so, all clients, even those without a policy, may do
+    /// only what a statement allows. Otherwise only limits restrict them.
     pub fn are_in_force(&self) -> bool {
-        !self.attached.is_empty()
+        !self.in_force.is_empty()
     }
 
     /// The policies of a device with these labels, in evaluation order: first those attached to the device,

@@ -1,8 +1,9 @@
-//! The text format of policies: one statement per line.
+//! The text format of policies: one statement or limit per line.
 
 use std::collections::BTreeSet;
 use std::fmt;
 
+use super::limit::Limit;
 use super::lint::QUOTES;
 use super::{Action, Effect, Pattern, Policy, QoS, Statement};
 use crate::limits::STATEMENTS_PER_POLICY_MAX;
@@ -22,30 +23,41 @@ pub struct PolicyError {
     pub remedy: String,
 }
 
-/// Parses 1 to [`STATEMENTS_PER_POLICY_MAX`] statements, and returns each with its line number.
-pub(super) fn parse(text: &str) -> Result<Vec<(usize, Statement)>, PolicyError> {
+#[derive(Debug, Default)]
+pub(super) struct ParsedPolicy {
+    /// Each with its line number.
+    pub(super) statements: Vec<(usize, Statement)>,
+    pub(super) limits: Vec<Limit>,
+}
+
+/// Parses the limits and up to [`STATEMENTS_PER_POLICY_MAX`] statements. An empty policy is an error.
+pub(super) fn parse(text: &str) -> Result<ParsedPolicy, PolicyError> {
     // Some editors begin a file with a byte order mark.
     let text = text.strip_prefix('\u{feff}').unwrap_or(text);
-    let mut statements = Vec::new();
+    let ParsedPolicy { mut statements, mut limits } = ParsedPolicy::default();
     let mut line = PolicyLineParser { number: 1, rest: "" };
     for (number, rest) in (1..).zip(text.lines()) {
         line = PolicyLineParser { number, rest };
         let Some(effect) = line.word() else { continue };
+        if effect.eq_ignore_ascii_case("limit") {
+            limits.push(Limit::parse(&mut line, &limits)?);
+            continue;
+        }
         if statements.len() == STATEMENTS_PER_POLICY_MAX {
             return Err(line.error(effect, "a policy has at most 100 statements; split it into several"));
         }
         statements.push((number, statement(effect, &mut line)?));
     }
-    if statements.is_empty() {
+    if statements.is_empty() && limits.is_empty() {
         return Err(line.ended("give at least one statement, such as allow connect"));
     }
-    Ok(statements)
+    Ok(ParsedPolicy { statements, limits })
 }
 
 /// Parses the statement that begins with the word `effect`.
 fn statement(effect: &str, line: &mut PolicyLineParser<'_>) -> Result<Statement, PolicyError> {
-    let effect =
-        keyword(effect, &Effect::ALL).ok_or_else(|| line.error(effect, "begin with allow or deny"))?;
+    let effect = keyword(effect, &Effect::ALL)
+        .ok_or_else(|| line.error(effect, "begin with allow or deny, or with limit"))?;
     let actions = actions(line)?;
     let has_topics = actions.iter().any(|action| action.has_topics());
     let anonymous = if has_topics { None } else { anonymous(line)? };
@@ -166,14 +178,14 @@ fn yes_or_no(word: &str) -> Option<bool> {
 }
 
 /// The unparsed rest of a line.
-struct PolicyLineParser<'a> {
-    number: usize,
-    rest: &'a str,
+pub(super) struct PolicyLineParser<'a> {
+    pub(super) number: usize,
+    pub(super) rest: &'a str,
 }
 
 impl<'a> PolicyLineParser<'a> {
     /// The next word; `None` at the end of the line or the start of a comment.
-    fn word(&mut self) -> Option<&'a str> {
+    pub(super) fn word(&mut self) -> Option<&'a str> {
         if self.rest.trim_start().starts_with('#') {
             self.rest = "";
         }
@@ -194,11 +206,11 @@ impl<'a> PolicyLineParser<'a> {
         parse(word).ok_or_else(|| self.error(word, remedy))
     }
 
-    fn error(&self, found: &str, remedy: &str) -> PolicyError {
+    pub(super) fn error(&self, found: &str, remedy: &str) -> PolicyError {
         PolicyError { line: self.number, found: format!("`{}`", shorten(found)), remedy: remedy.to_owned() }
     }
 
-    fn ended(&self, remedy: &str) -> PolicyError {
+    pub(super) fn ended(&self, remedy: &str) -> PolicyError {
         PolicyError { line: self.number, found: "end of line".to_owned(), remedy: remedy.to_owned() }
     }
 }
@@ -206,7 +218,7 @@ impl<'a> PolicyLineParser<'a> {
 /// Prints the format that [`Policy::parse`] accepts, without comments.
 impl fmt::Display for Policy {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.statements.iter().try_for_each(|statement| writeln!(f, "{statement}"))
+        self.lines().try_for_each(|line| writeln!(f, "{line}"))
     }
 }
 

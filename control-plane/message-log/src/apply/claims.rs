@@ -2,7 +2,7 @@
 
 use revoq_rows::ReadError;
 
-use super::{CommandOrigin, compat, events, groups, handovers, progress, sessions, wills};
+use super::{CommandOrigin, compat, disconnects, events, groups, handovers, progress, sessions, wills};
 use crate::command::{
     ClaimCommand, Client, DetachCommand, Fingerprint, ReplaceCredentialsCommand, Session, WillAuthorization,
 };
@@ -53,8 +53,8 @@ pub(super) fn claim(
     let indexed = before.as_ref().map_or(&[][..], |before| &before.fingerprints);
     sessions::index_credentials(transaction, &key, indexed, &claim.fingerprints)?;
     let taken_over = connected.filter(|_| is_present);
-    let (number, streams_opened) =
-        before.map_or((position, 0), |before| (before.number, before.streams_opened));
+    let (number, streams_opened, disconnect) = before
+        .map_or((position, 0, None), |before| (before.number, before.streams_opened, before.disconnect));
     if is_present || claim.expiry_s > 0 {
         let groups = progress::claim(transaction, &Session { tenant, number, claim: position }, taken_over)?;
         groups::go_online(transaction, tenant, &groups)?;
@@ -73,6 +73,7 @@ pub(super) fn claim(
         command,
         offline_since: None,
         origin: events::origin(transaction, claim)?,
+        disconnect,
     };
     events::connected(transaction, (&key, &session), if is_present { "resumed" } else { "new_session" })?;
     transaction.put(key, &session);
@@ -133,7 +134,7 @@ fn take_over(
 ) -> Result<Option<SessionRow>, ReadError> {
     if let Some(holder) = session.holder {
         transaction.effects.push(Effect::TakenOver { from: holder, claim: session.claim });
-        events::disconnected(transaction, (key, &session), "taken_over")?;
+        disconnects::record(transaction, (key, &mut session), "taken_over", None)?;
     }
     let time = transaction.time;
     let has_passed = |due: Option<u64>| due.is_some_and(|due| due <= time);
@@ -267,6 +268,8 @@ pub(super) fn reattach(
         sessions::remove_from_indexes(transaction, &key, &session);
         (session.holder, session.expires_at, session.due, session.offline_since) =
             (Some(process), None, None, None);
+        // The connection that was reported as lost has not ended.
+        session.disconnect = None;
         index_connection(transaction, &key, &process, claim);
         sessions::index_credentials(transaction, &key, &session.fingerprints, &session.fingerprints)?;
         let groups = progress::set_connected(transaction, (client.tenant, session.number), true)?;
@@ -324,7 +327,12 @@ pub(super) fn detach(
         end_takeover(transaction, &key, detach.claim, disposition)?;
         return Ok(Outcome::TakenOver);
     };
-    events::disconnected(transaction, (&key, &session), detach.reason.unwrap_or("aborted"))?;
+    disconnects::record(
+        transaction,
+        (&key, &mut session),
+        detach.reason.unwrap_or("aborted"),
+        detach.detail,
+    )?;
     session.expiry_s = detach.expiry_s;
     session.streams_opened = session.streams_opened.max(detach.streams_opened);
     match disposition {

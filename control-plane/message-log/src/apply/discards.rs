@@ -2,7 +2,7 @@
 
 use revoq_rows::{ReadError, Reader as _, decode_row};
 
-use super::{STEP_ROWS, bridges, events, publishing, queues, sessions};
+use super::{STEP_ROWS, bridges, disconnects, publishing, queues, sessions};
 use crate::command::{Client, DiscardTarget, SweepQueueCommand};
 use crate::keys;
 use crate::records::SessionRow;
@@ -73,7 +73,7 @@ fn delete_tenant(
         queues::sweep(transaction, &sweep, STEP_ROWS)?;
         return Ok(Outcome::More);
     }
-    // Only the counters remain.
+    // Only the counters and the last disconnects remain.
     let rest = transaction.scan_prefix(keys::tenant_prefix(tenant), STEP_ROWS)?;
     rest.iter().for_each(|(key, _)| transaction.delete(key.clone()));
     Ok(if rest.len() == STEP_ROWS { Outcome::More } else { Outcome::Done })
@@ -88,12 +88,12 @@ fn end(
 ) -> Result<Outcome, ReadError> {
     let key = keys::session(client);
     let session = transaction.row::<SessionRow>(&key)?.filter(|session| session.number == number);
-    let Some(session) = session else { return Ok(Outcome::Done) };
+    let Some(mut session) = session else { return Ok(Outcome::Done) };
     if let Some(from) = session.holder {
         if !disconnects {
             return Ok(Outcome::TakenOver);
         }
-        events::disconnected(transaction, (&key, &session), "ordered")?;
+        disconnects::record(transaction, (&key, &mut session), "ordered", None)?;
         transaction.effects.push(Effect::TakenOver { from, claim: session.claim });
     }
     sessions::end(transaction, &key, &session)?;

@@ -134,6 +134,22 @@ pub(super) fn publish_batch(
     Ok(Outcome::Done)
 }
 
+/// See [`LogCommand::PublishFindings`](crate::LogCommand::PublishFindings).
+pub(super) fn publish_findings(
+    transaction: &mut LogEntryTransaction<'_>,
+    findings: &[TenantEvent],
+) -> Result<Outcome, ReadError> {
+    if findings.len() > EVENTS_MAX {
+        return Ok(Outcome::Unknown);
+    }
+    for finding in findings {
+        if keys::is_tenant(&finding.tenant) && transaction.has_events(&finding.tenant)? {
+            publish(transaction, finding, None)?;
+        }
+    }
+    Ok(Outcome::Done)
+}
+
 fn publish(
     transaction: &mut LogEntryTransaction<'_>,
     event: &TenantEvent,

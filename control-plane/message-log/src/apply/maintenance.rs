@@ -4,7 +4,8 @@
 use revoq_rows::{ReadError, Reader as _};
 
 use super::{
-    STEP_ROWS, claims, compat, discards, events, groups, publishing, queues, quotas, sessions, wills,
+    STEP_ROWS, claims, compat, discards, disconnects, events, groups, publishing, queues, quotas, sessions,
+    wills,
 };
 use crate::command::{LogCommand, PurgeCredentialCommand};
 use crate::process::Process;
@@ -56,6 +57,7 @@ pub(super) fn perform(
             Ok(Outcome::Done)
         }
         LogCommand::PublishEvents(batch) => events::publish_batch(transaction, batch),
+        LogCommand::PublishFindings(findings) => events::publish_findings(transaction, findings),
         _ => Ok(Outcome::Unknown),
     }
 }
@@ -128,8 +130,8 @@ fn handle_process_lost(
         let key = &index[prefix.len()..];
         transaction.delete(index.clone());
         let session = transaction.row::<SessionRow>(key)?;
-        if let Some(session) = session.filter(|session| session.holder.as_ref() == Some(process)) {
-            events::disconnected(transaction, (key, &session), "node_lost")?;
+        if let Some(mut session) = session.filter(|session| session.holder.as_ref() == Some(process)) {
+            disconnects::record(transaction, (key, &mut session), "node_lost", None)?;
             sessions::go_offline(transaction, key, session)?;
         }
     }
@@ -150,7 +152,7 @@ fn purge(
         transaction.delete(index.clone());
         if let Some(mut session) = transaction.row::<SessionRow>(key)? {
             if session.holder.is_some() {
-                events::disconnected(transaction, (key, &session), "denied")?;
+                disconnects::record(transaction, (key, &mut session), "denied", None)?;
             }
             if !purge.publishes_wills {
                 session.will = None;

@@ -9,6 +9,7 @@ mod claims;
 mod compat;
 mod copies;
 mod discards;
+mod disconnects;
 mod events;
 mod groups;
 mod handovers;
@@ -240,6 +241,7 @@ fn perform<'b>(
         | LogCommand::EndTakeovers(_)
         | LogCommand::SetEvents { .. }
         | LogCommand::PublishEvents(_)
+        | LogCommand::PublishFindings(_)
         | LogCommand::Webhook(_)
         | LogCommand::Evict(_) => Ok(Outcome::Unknown),
     }

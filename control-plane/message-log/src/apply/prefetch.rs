@@ -54,6 +54,10 @@ impl WantedRows {
             LogCommand::Claim(claim) => {
                 self.keys.extend(claim.fingerprints.iter().map(keys::purged));
                 self.add_client(keys::session(&claim.client));
+                // Such a client usually ends the offline session of its previous connection.
+                if claim.clean_start && claim.expiry_s > 0 {
+                    self.keys.push(keys::last_disconnect(claim.client.tenant, claim.client.device));
+                }
             }
             LogCommand::Detach(detach) => self.add_client(keys::session(&detach.client)),
             LogCommand::ConfirmWill(will) => self.keys.push(keys::unconfirmed_will(*will)),

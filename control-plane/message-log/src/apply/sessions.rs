@@ -2,7 +2,7 @@
 
 use revoq_rows::{ReadError, Reader as _};
 
-use super::{compat, groups, progress, subscriptions, wills};
+use super::{compat, disconnects, groups, progress, subscriptions, wills};
 use crate::records::SessionRow;
 use crate::transaction::LogEntryTransaction;
 use crate::{Fingerprint, keys};
@@ -70,7 +70,7 @@ pub(super) fn handle_timer(
 }
 
 /// Ends a session and fires its will without further delay ([MQTT-3.1.2-8]). Only unneeded queued messages
-/// are left behind.
+/// and the device's last disconnect are left behind.
 pub(super) fn end(
     transaction: &mut LogEntryTransaction<'_>,
     key: &[u8],
@@ -88,6 +88,7 @@ pub(super) fn end(
     for (row, _) in transaction.scan_prefix(keys::all_received(tenant, number), usize::MAX)? {
         transaction.delete(row);
     }
+    disconnects::store_for_device(transaction, key, session)?;
     progress::delete(transaction, (tenant, number))?;
     transaction.delete(key.to_vec());
     transaction.usage(tenant)?.sessions -= 1;

@@ -1,7 +1,7 @@
 //! Events: the messages that the cluster itself publishes under `$revoq/events/`.
 //!
 //! `apply` derives presence events from claims. The leader derives credential and fence events from the audit
-//! log. Both kinds are then published like wills.
+//! log. Any replica can propose findings. All are then published like wills.
 //!
 //! `apply` writes the topics and payloads to rows, so a change to either needs an
 //! [`UpgradeRule`](crate::UpgradeRule).
@@ -15,7 +15,7 @@ use serde::Serialize;
 
 use crate::Position;
 
-/// The maximum number of events in one [`EventBatch`].
+/// The maximum number of events in one command.
 pub const EVENTS_MAX: usize = 256;
 
 /// An event of one tenant.
@@ -49,6 +49,9 @@ pub enum EventBody {
     #[n(3)]
     #[serde(rename = "fence.completed")]
     Fence(#[n(0)] CompletedFence),
+    #[n(4)]
+    #[serde(rename = "finding.raised")]
+    Finding(#[n(0)] RaisedFinding),
 }
 
 /// A connection that began or ended.
@@ -115,6 +118,20 @@ pub struct CompletedFence {
     pub sessions_cut: u64,
 }
 
+/// Suspicious behavior of a device or client.
+#[derive(Debug, Clone, PartialEq, Eq, Encode, Decode, Serialize)]
+#[expect(missing_docs, reason = "the manual describes the payloads")]
+pub struct RaisedFinding {
+    #[n(0)]
+    pub kind: String,
+    #[n(1)]
+    pub device: Option<String>,
+    #[n(2)]
+    pub client_id: Option<String>,
+    #[n(3)]
+    pub evidence: String,
+}
+
 #[derive(Serialize)]
 struct EventPayload<'a> {
     #[serde(flatten)]
@@ -179,6 +196,7 @@ impl EventBody {
             EventBody::Disconnected(of) => presence(of, "disconnected"),
             EventBody::Credential(change) => format!("$revoq/events/credential/{}", change.action),
             EventBody::Fence(_) => "$revoq/events/fence/completed".to_owned(),
+            EventBody::Finding(finding) => format!("$revoq/events/finding/{}", finding.kind),
         }
     }
 }

@@ -8,10 +8,12 @@ mod occupied;
 mod offline;
 mod pages;
 mod persistent;
+mod presence;
 mod quotas;
 mod resume;
 mod retained;
 mod rewind;
+mod subscribers;
 mod sweeps;
 pub mod webhooks;
 mod wills;
@@ -39,12 +41,14 @@ pub use persistent::{
     PersistentSession, SessionBacklog, SubscriptionInfo, backlog, devices_with_client_id, offline_in_tenant,
     offline_with_credential, persistent_session, queued_count, subscription_infos,
 };
+pub use presence::{DevicePresence, LastDisconnect, device_presence};
 pub use quotas::{
     DropCounts, QueueInfo, drops, evictions, largest_queues, needs_eviction, quota, quota_settings, quotas,
 };
 pub use resume::{are_drained, in_flight, in_flight_copy, queues_of, resume_state, subscriptions};
 pub use retained::{MessageContent, StoredRetainedMessage, retained, retained_matching};
 pub use rewind::rewind_audit_cursor;
+pub use subscribers::{OfflineSubscriber, offline_subscribers};
 pub use sweeps::{SweepFinder, SweepableQueue, sweepable_queues};
 pub use wills::{PendingWill, pending_wills};
 

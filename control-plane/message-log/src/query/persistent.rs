@@ -41,6 +41,15 @@ pub struct SubscriptionInfo {
     pub is_mapped: bool,
 }
 
+impl SubscriptionInfo {
+    pub(super) fn new(filter: String, stored: SubscriptionRow) -> SubscriptionInfo {
+        // A later release may extend the terms.
+        let terms = SubscriptionParameters::decode(&mut Bytes::from(stored.terms));
+        let (qos, is_mapped) = terms.map_or((0, false), |terms| (terms.options.qos as u8, terms.is_mapped));
+        SubscriptionInfo { filter, qos, is_mapped }
+    }
+}
+
 /// A summary of the messages queued for a session.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct SessionBacklog {
@@ -123,12 +132,8 @@ pub fn subscription_infos(
     let below = keys::subscriptions(tenant, session);
     let (skip, mut subscribed) = (below.len(), Vec::new());
     each_with_prefix(reader, below, |key, bytes| {
-        let SubscriptionRow { terms, .. } = decode_row(key, bytes)?;
-        // A later release may extend the terms.
-        let terms = SubscriptionParameters::decode(&mut Bytes::from(terms));
-        let (qos, is_mapped) = terms.map_or((0, false), |terms| (terms.options.qos as u8, terms.is_mapped));
         let filter = String::from_utf8_lossy(&key[skip..]).into_owned();
-        subscribed.push(SubscriptionInfo { filter, qos, is_mapped });
+        subscribed.push(SubscriptionInfo::new(filter, decode_row(key, bytes)?));
         Ok(true)
     })?;
     Ok(subscribed)

@@ -1,8 +1,10 @@
-//! Presence events, and their order among wills and the responses to claims.
+//! Events, and their order among wills and the responses to claims.
 
 use std::collections::BTreeMap;
 
 use proptest::prelude::*;
+use revoq_message_log::events::{EVENTS_MAX, EventBody, RaisedFinding, TenantEvent};
+use revoq_message_log::webhook::{WebhookCommand, WebhookId};
 use revoq_message_log::{
     ClaimCommand, Client, ConnectionOrigin, DetachCommand, Effect, Fingerprint, LogCommand, Outcome,
     Position, Process, PurgeCredentialCommand, Session, UpgradeRule, WillDecision, query,
@@ -169,6 +171,29 @@ fn events_that_do_not_fit_in_their_entry_follow_with_a_tick() {
     assert_eq!(log.wills().len(), 4096 - ids.len());
     assert_eq!(log.apply_as_leader(LogCommand::Tick), Outcome::Done);
     assert_eq!(log.wills().len(), 2 * ids.len() - 4096);
+}
+
+#[test]
+fn findings_reach_the_subscribers_and_webhooks_of_tenants_with_events() {
+    let (mut log, topic) = (log_with_events("t"), "$revoq/events/finding/flapping");
+    let session = log.subscriber("c", topic, QoS::AtLeastOnce);
+    let id = WebhookId { tenant: "t".to_owned(), revision: 1 };
+    log.apply_as_leader(LogCommand::Webhook(WebhookCommand::Subscribe(id.clone(), topic.to_owned())));
+    let finding = |tenant: &str| {
+        let (kind, device, evidence) = ("flapping".to_owned(), Some("d".to_owned()), "e".to_owned());
+        let body = EventBody::Finding(RaisedFinding { kind, device, client_id: None, evidence });
+        TenantEvent { tenant: tenant.to_owned(), time: 0, body }
+    };
+    let too_many = LogCommand::PublishFindings(vec![finding("t"); EVENTS_MAX + 1]);
+    assert_eq!(log.apply_as_leader(too_many), Outcome::Unknown);
+    log.apply_as_leader(LogCommand::PublishFindings(vec![finding("other"), finding(""), finding("t")]));
+
+    let queued = log.read(&session);
+    let start = r#"{"type":"finding.raised","kind":"flapping","device":"d","client_id":null,"evidence":"e","#;
+    assert!(queued.starts_with(start), "{queued}");
+    assert_eq!(log.wills(), [queued]);
+    let webhook = query::webhooks::subscription(&log.store, &id).expect("reads").expect("is subscribed");
+    assert_eq!(query::webhooks::measure(&log.store, &webhook).expect("reads").messages, 1);
 }
 
 /// Runs steps of one client's life. Returns its events, and its claim if it is connected at the end.

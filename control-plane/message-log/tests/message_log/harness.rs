@@ -295,6 +295,7 @@ pub(crate) fn detach<'b>(client: Client<'b>, session: &Session<'_>) -> DetachCom
         streams_opened: 0,
         will_check: None,
         reason: None,
+        detail: None,
     }
 }
 

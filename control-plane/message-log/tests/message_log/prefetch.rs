@@ -65,6 +65,7 @@ fn the_rows_of_a_reconnect_are_predicted() {
             is_will_void: false,
             will_check: Some(WillAuthorization::AuthorizedUntil(u64::MAX)),
             reason: None,
+            detail: None,
             streams_opened: 0,
         })
     });

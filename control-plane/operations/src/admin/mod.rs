@@ -11,6 +11,7 @@ pub(crate) mod certificates;
 mod cluster;
 mod commit_marker;
 mod compat;
+mod diagnostics;
 mod dispatch;
 mod idempotency;
 mod logins;
@@ -43,6 +44,7 @@ use revoq_replica::archiver::Archiver;
 use revoq_replica::brokers::BrokerNodes;
 use revoq_replica::cluster::Cluster;
 use revoq_replica::crl_sources::CrlLoader;
+use revoq_replica::diagnostics::trace::TraceSlots;
 use revoq_replica::expiry::ExpiryMonitor;
 use revoq_replica::fence::Fencing;
 use revoq_replica::jwks::JwksFetcher;
@@ -73,6 +75,7 @@ pub struct AdminOperations {
     pub(crate) fencing: Arc<Fencing>,
     pub(crate) cluster: Arc<Cluster>,
     brokers: Arc<BrokerNodes>,
+    traces: Arc<TraceSlots>,
     archiver: Arc<Archiver>,
     crls: CrlLoader,
     pub(crate) jwks: JwksFetcher,
@@ -115,6 +118,7 @@ impl AdminOperations {
             fencing: plane.fencing.clone(),
             cluster: plane.cluster.clone(),
             brokers: plane.brokers.clone(),
+            traces: Arc::default(),
             archiver: plane.archiver.clone(),
             crls: plane.crls.clone(),
             jwks: plane.jwks.clone(),

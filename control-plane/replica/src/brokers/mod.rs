@@ -1,5 +1,6 @@
 //! Queries and orders to the broker nodes, through the replicas that serve them.
 
+pub mod inquiries;
 pub mod load;
 pub mod sessions;
 pub mod topics;
@@ -16,10 +17,17 @@ pub struct BrokerNodes {
     pub fencing: Arc<Fencing>,
     pub load: Arc<load::ShedLoad>,
     pub tasks: Tasks,
+    inquiries: inquiries::InquiryStreams,
 }
 
 impl BrokerNodes {
     pub(crate) fn new(state: Arc<CredentialState>, fencing: Arc<Fencing>, tasks: Tasks) -> BrokerNodes {
-        BrokerNodes { load: Arc::new(load::ShedLoad::new(state.clone())), state, fencing, tasks }
+        BrokerNodes {
+            load: Arc::new(load::ShedLoad::new(state.clone())),
+            state,
+            fencing,
+            tasks,
+            inquiries: Default::default(),
+        }
     }
 }

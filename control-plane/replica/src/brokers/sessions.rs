@@ -23,10 +23,10 @@ use crate::fence::may_serve;
 use crate::fence::watch::BrokerWatcher;
 
 /// How long a broker may take to respond.
-const BROKER_TIMEOUT: Duration = Duration::from_secs(2);
+pub(super) const BROKER_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// How long a replica may take to respond for its brokers.
-const REPLICA_TIMEOUT: Duration = Duration::from_millis(2_500);
+pub(super) const REPLICA_TIMEOUT: Duration = Duration::from_millis(2_500);
 
 /// The maximum encoded size of the sessions in one message between replicas, unless a single one is larger.
 const PART_BYTES_MAX: usize = 256 * 1024;
@@ -158,10 +158,8 @@ impl BrokerNodes {
         for reply in own.into_iter().chain(theirs.into_iter().flatten()) {
             replies.entry(reply.node).or_insert(reply);
         }
-        let silent =
-            status.into_iter().filter(may_serve).filter(|broker| !replies.contains_key(&broker.node));
-        let missing: BTreeSet<String> = silent.map(|broker| broker.name).collect();
-        (replies.into_values().collect(), missing.into_iter().collect())
+        let missing = missing_nodes(status, &replies);
+        (replies.into_values().collect(), missing)
     }
 
     /// Queries the brokers that this replica serves.
@@ -210,7 +208,7 @@ impl BrokerNodes {
         Ok(replies.into_values().collect())
     }
 
-    fn broker_names(&self) -> BTreeMap<u64, String> {
+    pub(super) fn broker_names(&self) -> BTreeMap<u64, String> {
         let rows = self.state.stale_read().map(|reader| query::nodes(&reader));
         let nodes = match rows {
             Ok(Ok(nodes)) => nodes,
@@ -219,6 +217,12 @@ impl BrokerNodes {
         let brokers = nodes.into_iter().filter(|node| node.kind == NodeKind::Broker);
         brokers.map(|node| (node.id.0, node.name.to_string())).collect()
     }
+}
+
+/// Returns the names of the nodes that may have sessions, but have no reply.
+pub(super) fn missing_nodes<T>(status: Vec<v1::NodeStatus>, replies: &BTreeMap<u64, T>) -> Vec<String> {
+    let silent = status.into_iter().filter(may_serve).filter(|broker| !replies.contains_key(&broker.node));
+    Vec::from_iter(silent.map(|broker| broker.name).collect::<BTreeSet<_>>())
 }
 
 async fn query_broker(

@@ -66,6 +66,10 @@ pub enum LimitKind {
     Renewals,
     /// Rejected requests of administrators to follow messages.
     Followers,
+    /// Rejected requests to trace a client.
+    Traces,
+    /// Findings without an event, because too many waited for the message log.
+    FindingEvents,
     /// Rejected live updates of console pages.
     Pages,
     /// Reads of the message log that waited for memory.
@@ -102,6 +106,7 @@ pub struct ReplicaCounters {
     snapshots: Family<ReasonLabel, Counter<u64, AtomicU64>>,
     cut_off: Family<ReasonLabel, Counter<u64, AtomicU64>>,
     limits: Family<LimitLabel, Counter<u64, AtomicU64>>,
+    findings: Family<[(&'static str, &'static str); 1], Counter>,
     /// The metrics of the message log's leader.
     pub messages: MessageLogMetrics,
     /// The size of the responses to reads of the message log that have not been sent yet.
@@ -124,6 +129,7 @@ impl ReplicaCounters {
             jwks,
             cut_off,
             limits,
+            findings,
             messages,
             response_bytes,
         } = self;
@@ -143,7 +149,16 @@ impl ReplicaCounters {
             "Watch streams closed by this replica, by reason",
             cut_off.clone(),
         );
+        registry.register(
+            "findings",
+            "Findings that this replica raised as the leader, by kind",
+            findings.clone(),
+        );
         registry.register("limit_refusals", "Work rejected or delayed by a limit", limits.clone());
+    }
+
+    pub(crate) fn findings(&self, kind: &'static str, count: u64) {
+        self.findings.get_or_create(&[("kind", kind)]).inc_by(count);
     }
 
     pub(crate) fn snapshot(&self, why: ResyncReason) {
@@ -178,6 +193,8 @@ impl ReplicaCounters {
             LimitKind::Outbox => "outbox",
             LimitKind::Renewals => "renewals",
             LimitKind::Followers => "followers",
+            LimitKind::Traces => "traces",
+            LimitKind::FindingEvents => "finding_events",
             LimitKind::Pages => "pages",
             LimitKind::Responses => "responses",
             LimitKind::RetainedStates => "retained_states",

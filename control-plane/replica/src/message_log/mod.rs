@@ -28,6 +28,7 @@ use std::time::Duration;
 use async_recursion::async_recursion as boxed;
 use revoq_consensus::{Config, Dial, Error as Fault, Group, RaftService, Status, Store};
 use revoq_credentials::NodeKind;
+use revoq_message_log::{CommandBatch, LogCommand, MessageLogEntry, TenantLimits};
 use revoq_proto::v1;
 use revoq_proto::v1::raft_server::RaftServer;
 use revoq_rows::Reader as _;
@@ -56,6 +57,15 @@ use workers::MessageLogRuntime;
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Only the leader acts on applied entries, so a follower need not learn of each commit at once.
 const COMMIT_NOTICE_DELAY: Duration = Duration::from_millis(25);
+
+/// The tenant limits in the entries of [`MessageLogHost::propose`]. They apply only until quotas are in force.
+const NO_LIMITS: TenantLimits = TenantLimits {
+    queue_messages: u64::MAX,
+    queue_bytes: u64::MAX,
+    retained_messages: u64::MAX,
+    retained_bytes: u64::MAX,
+    sessions: u64::MAX,
+};
 
 /// Hosts the message log's Raft group on this replica.
 pub struct MessageLogHost {
@@ -180,6 +190,22 @@ impl MessageLogHost {
         }
         hosted.group.keep_current();
         Ok(hosted.group.clone())
+    }
+
+    /// Proposes a command as a separate entry, from any replica. `time` is the cluster time in milliseconds.
+    /// Returns once the leader has applied the entry.
+    ///
+    /// # Errors
+    /// The log is not [serving](MessageLogHost::serving), or cannot commit the entry.
+    pub async fn propose(&self, time: u64, command: &LogCommand<'_>) -> Result<(), Error> {
+        let mut commands = Vec::new();
+        command.encode(&mut commands);
+        // The leader's own commands have higher numbers, so it cannot mistake this result for the result of
+        // one of those commands.
+        let batches = vec![CommandBatch { from: None, first: 0, commands: &commands }];
+        let entry = MessageLogEntry { time, limits: NO_LIMITS, batches }.encode();
+        self.serving()?.propose(entry).await?;
+        Ok(())
     }
 
     /// Returns the fault that stopped the group or prevented its start.

@@ -170,7 +170,8 @@ declare! {
         "policy.apply", format!("policy {tenant}/{}", policy.name),
         [
             Policies, attachment.iter().chain(beside.iter().map(|(_, to)| to)).find_map(for_attached_label),
-            policy.feature(), policy.has_anonymous_condition().then_some(AnonymousCondition)
+            policy.feature(), policy.has_anonymous_condition().then_some(AnonymousCondition),
+            policy.has_limits().then_some(Format5)
         ],
         Never;
     Self::SetAttachment { tenant, policy, attachment: to, attached } =>

@@ -242,5 +242,5 @@ fn subject(tenant: &TenantName, name: &PolicyName) -> String {
 
 /// Formats a policy on one line for the audit log.
 fn on_one_line(policy: &Policy) -> String {
-    policy.statements().iter().map(ToString::to_string).collect::<Vec<_>>().join("; ")
+    policy.lines().collect::<Vec<_>>().join("; ")
 }

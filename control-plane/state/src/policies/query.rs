@@ -11,6 +11,9 @@ use super::keys;
 use crate::limits::{POLICIES_PER_TENANT_MAX, TOPIC_MAPS_PER_TENANT_MAX};
 use crate::read::{row, rows};
 
+/// The number of rows that a search reads before it resorts to a full scan.
+const SAMPLE_ROWS: usize = 8;
+
 /// Looks up a policy.
 pub fn policy(
     reader: &dyn Reader,
@@ -34,23 +37,45 @@ pub fn policy_totals(reader: &dyn Reader, tenant: &TenantName) -> Result<(u64, u
     Ok((all.len() as u64, all.iter().map(Policy::size).sum()))
 }
 
-/// Whether any attached policy allows `connect`. The likeliest policies are read first, so that the usual
-/// cost does not grow with their number.
+/// Whether any attached policy allows `connect`.
 pub fn is_connect_allowed(reader: &dyn Reader, tenant: &TenantName) -> Result<bool, ReadError> {
+    Ok(find_attached(reader, tenant, Policy::allows_connect)?.is_some())
+}
+
+/// See [`TenantPolicies::are_in_force`].
+pub fn are_policies_in_force(reader: &dyn Reader, tenant: &TenantName) -> Result<bool, ReadError> {
+    Ok(find_attached(reader, tenant, Policy::has_statements)?.is_some())
+}
+
+/// Finds an attached policy. The likeliest policies are read first, so that the usual cost does not grow with
+/// their number.
+fn find_attached(
+    reader: &dyn Reader,
+    tenant: &TenantName,
+    is_wanted: fn(&Policy) -> bool,
+) -> Result<Option<(Attachment, Policy)>, ReadError> {
+    if attachment_count(reader, tenant)? == 0 {
+        return Ok(None);
+    }
+    // A few policies can have thousands of attachments.
+    let sample: Vec<Policy> = rows(reader, keys::policies(tenant), SAMPLE_ROWS)?;
+    if sample.len() < SAMPLE_ROWS && !sample.iter().any(is_wanted) {
+        return Ok(None);
+    }
     let (of_tenant, all) = (keys::attached(tenant, &Attachment::Tenant), keys::attachments(tenant));
-    for (prefix, limit) in [(of_tenant, usize::MAX), (all.clone(), 8), (all, usize::MAX)] {
+    let mut seen = BTreeSet::new();
+    for (prefix, limit) in [(of_tenant, usize::MAX), (all.clone(), SAMPLE_ROWS), (all, usize::MAX)] {
         let attached: Vec<(Attachment, PolicyName)> = rows(reader, prefix, limit)?;
-        let mut seen = BTreeSet::new();
         // Labels sort after devices.
-        for (_, name) in attached.iter().rev() {
-            if seen.insert(name)
-                && policy(reader, tenant, name)?.is_some_and(|policy| policy.allows_connect())
+        for (attachment, name) in attached.into_iter().rev() {
+            if seen.insert(name.clone())
+                && let Some(found) = policy(reader, tenant, &name)?.filter(is_wanted)
             {
-                return Ok(true);
+                return Ok(Some((attachment, found)));
             }
         }
     }
-    Ok(false)
+    Ok(None)
 }
 
 /// The attachments of a tenant's policies, or of one policy. A limit bounds their number.
@@ -100,7 +125,8 @@ pub fn policies_in_force(reader: &dyn Reader, tenant: &TenantName) -> Result<Ten
     Ok(all)
 }
 
-/// The part of [`policies_in_force`] that decides for one client. Its cost does not depend on other clients.
+/// The part of [`policies_in_force`] that decides for one client. It reads the policies of other clients
+/// only if no statement applies to this one.
 pub fn policies_of_client(
     reader: &dyn Reader,
     tenant: &TenantName,
@@ -111,10 +137,9 @@ pub fn policies_of_client(
     for map in topic_maps(reader, tenant)? {
         part.set_map(map);
     }
-    // Any attachment restricts every client of the tenant.
-    let mut first: Vec<(Attachment, PolicyName)> = rows(reader, keys::attachments(tenant), 1)?;
-    let Some((attachment, name)) = first.pop() else { return Ok(part) };
-    part.attach(name, attachment);
+    if attachment_count(reader, tenant)? == 0 {
+        return Ok(part);
+    }
     for attachment in TenantPolicies::attachments_of(device, labels) {
         for name in attached(reader, tenant, &attachment)? {
             if let Some(policy) = policy(reader, tenant, &name)? {
@@ -122,6 +147,13 @@ pub fn policies_of_client(
             }
             part.attach(name, attachment.clone());
         }
+    }
+    // Any attached statement restricts every client of the tenant.
+    if !part.are_in_force()
+        && let Some((attachment, other)) = find_attached(reader, tenant, Policy::has_statements)?
+    {
+        part.attach(other.name.clone(), attachment);
+        part.set(other);
     }
     Ok(part)
 }

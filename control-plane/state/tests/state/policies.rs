@@ -81,6 +81,26 @@ fn the_policies_of_one_client_are_read_without_those_of_others() {
 }
 
 #[test]
+fn limits_need_format_5_and_do_not_put_policies_in_force() {
+    let (mut plane, tenant) = (crate::epochs::finalized(), TenantName::default());
+    // More attachments than a search samples.
+    for site in 0..10 {
+        let clients = Attachment::Label(name(&format!("site{site}")), None);
+        let slow = apply("slow", "limit messages 1", Some(clients));
+        assert!(slow.features().any(|feature| feature == Feature::Format5));
+        plane.run(slow).expect("applies");
+    }
+    for (text, expected) in [("allow connect\nlimit bytes 1kB/s", true), ("limit bytes 1kB/s", false)] {
+        plane.run(apply("zone", text, Some(Attachment::Label(name("zone1"), None)))).expect("applies");
+        assert_eq!(plane.last_entry().after, text.replace('\n', "; "));
+        let part = query::policies_of_client(&plane.store, &tenant, None, &Labels::new()).expect("reads");
+        assert_eq!(part.are_in_force(), expected);
+        assert_eq!(plane.view.policies(&tenant).expect("exist").are_in_force(), expected);
+        assert_eq!(query::are_policies_in_force(&plane.store, &tenant).expect("reads"), expected);
+    }
+}
+
+#[test]
 fn deleting_a_device_removes_its_attachments() {
     let mut plane = TestControlPlane::new();
     let unknown = apply("own", "allow connect", Some(Attachment::Device(name("d1"))));

@@ -25,6 +25,15 @@ pub(super) fn state(state: &impl Badge) -> Markup {
     word(state.tone(), &state.to_string())
 }
 
+/// Renders the state that broker nodes enforce for a credential, and the parent that causes it.
+pub(super) fn credential(
+    own: &Reported<State>,
+    effective: Option<&Reported<State>>,
+    denied_by: Option<&str>,
+) -> Markup {
+    html! { (state(effective.unwrap_or(own))) @if let Some(parent) = denied_by { ", denied by " (parent) } }
+}
+
 pub(super) fn word(tone: Tone, word: &str) -> Markup {
     let class = match tone {
         Tone::Good => "good",

@@ -35,8 +35,8 @@ impl ClientQuery {
 #[derive(Default)]
 pub(super) struct ClientBacklog {
     /// The filter and QoS of the first subscriptions.
-    pub(super) subscriptions: Vec<(String, u32)>,
-    pub(super) subscriptions_count: u64,
+    subscriptions: Vec<(String, u32)>,
+    subscriptions_count: u64,
     pub(super) queued: u64,
     has_more: bool,
     dropped: u64,
@@ -66,6 +66,17 @@ impl ClientBacklog {
         backlog
     }
 
+    /// Renders up to `limit` topic filters for a table cell, and counts the rest.
+    pub(super) fn first_subscriptions(&self, limit: usize) -> Markup {
+        let shown = self.subscriptions.iter().take(limit);
+        let more = self.subscriptions_count.saturating_sub(shown.len() as u64);
+        html! {
+            @for (filter, _) in shown { div { code { (filter) } } }
+            @if self.subscriptions_count == 0 { span .hint { "none" } }
+            @if more > 0 { span .hint { (parts::grouped(more)) " more" } }
+        }
+    }
+
     pub(super) fn queued(&self) -> Markup {
         html! { @if self.has_more { "over " } (parts::grouped(self.queued)) }
     }
@@ -91,6 +102,9 @@ pub(super) async fn page(
         }
         @for (session, stored) in &found.clients { (connection(session, stored.as_ref())) }
         (stored.unwrap_or_else(|problem| problem.render_fragment()))
+        @if found.clients.is_empty() || found.clients.iter().any(|(session, _)| session.device.is_empty()) {
+            p { a href=(link::diagnosis(&query.tenant, &query.id)) { "Diagnose the anonymous client with this identifier" } }
+        }
     };
     browser.page(MenuItem::Clients, &format!("Client {}", query.id), content)
 }
@@ -166,11 +180,22 @@ pub(super) fn device(tenant: &str, name: &str) -> Markup {
     html! { @if name.is_empty() { span .hint { "anonymous" } } @else { (parts::device(tenant, name)) } }
 }
 
+/// Renders a link to a client's diagnosis, with its tenant unless that is the viewer's default.
+pub(super) fn name(browser: &ConsoleSession, client: &v1::ClientName) -> Markup {
+    let v1::ClientName { tenant, device, client_id } = client;
+    let is_foreign = browser.caller().default_tenant().as_str() != tenant.as_str();
+    html! {
+        @if is_foreign { (tenant) "/" }
+        @if device.is_empty() { a href=(link::diagnosis(tenant, client_id)) { (client_id) } " " span .hint { "anonymous" } }
+        @else { (parts::device(tenant, device)) }
+    }
+}
+
 /// Warns about the sources that did not respond.
 pub(super) fn gaps(found: &InspectedClients) -> Markup {
     html! {
         (parts::missing_nodes(&found.missing))
-        @if found.is_log_missing { p .warning { "The message log did not respond, so its queues are not included." } }
+        (parts::missing_log(found.is_log_missing, "its queues"))
     }
 }
 

@@ -64,7 +64,7 @@ fn connected(browser: &ConsoleSession, found: &InspectedClients) -> Markup {
             client::device(&session.tenant, &session.device),
             parts::cell(&session.node_name),
             parts::cell(parts::ago(session.connected_ms.into(), browser.api().now())),
-            known(first_subscriptions),
+            known(|backlog| backlog.first_subscriptions(SUBSCRIPTIONS_SHOWN)),
             known(ClientBacklog::queued),
             known(ClientBacklog::dropped),
             client::disconnect_button(browser, row, session),
@@ -79,16 +79,6 @@ fn connected(browser: &ConsoleSession, found: &InspectedClients) -> Markup {
         }
         @if found.total > found.clients.len() as u64 { p { a href="#queues" { "Skip to the largest queues" } } }
         (parts::table("Connected clients", heads, rows))
-    }
-}
-
-fn first_subscriptions(backlog: &ClientBacklog) -> Markup {
-    let shown = backlog.subscriptions.iter().take(SUBSCRIPTIONS_SHOWN);
-    let more = backlog.subscriptions_count.saturating_sub(shown.len() as u64);
-    html! {
-        @for (filter, _) in shown { div { code { (filter) } } }
-        @if backlog.subscriptions_count == 0 { span .hint { "none" } }
-        @if more > 0 { span .hint { (parts::grouped(more)) " more" } }
     }
 }
 

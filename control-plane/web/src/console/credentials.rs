@@ -49,13 +49,7 @@ pub(super) async fn page(
             h2 { "Certificates" }
             form .filter {
                 (tenants.render_field())
-                label {
-                    "State"
-                    select name="state" {
-                        option value="" selected[filter.is_none()] { "any" }
-                        @for state in STATES { option value=(state) selected[filter == Some(state)] { (state) } }
-                    }
-                }
+                (state_field(&STATES, filter))
                 button { "Show" }
                 a .button href=(in_tenant("/expiring")) { "Expiring certificates" }
             }
@@ -68,7 +62,19 @@ pub(super) async fn page(
 /// The states that the filter offers.
 const STATES: [State; 4] = [State::Inactive, State::Active, State::Suspended, State::Revoked];
 
-fn state_filter(name: &str) -> Result<Option<State>, ApiError> {
+pub(super) fn state_field(states: &[State], selected: Option<State>) -> Markup {
+    html! {
+        label {
+            "State"
+            select name="state" {
+                option value="" selected[selected.is_none()] { "any" }
+                @for &state in states { option value=(state) selected[selected == Some(state)] { (state) } }
+            }
+        }
+    }
+}
+
+pub(super) fn state_filter(name: &str) -> Result<Option<State>, ApiError> {
     match STATES.into_iter().find(|state| state.to_string() == name) {
         None if !name.is_empty() => Err(ApiError::invalid("state", name, "select a state from the list")),
         state => Ok(state),
@@ -105,9 +111,7 @@ pub(super) fn render_certificates(
     let rows = all.iter().map(|one| {
         let change =
             TransitionTargetKind::Certificate.suspension_link(browser, &one.state, &one.tenant, &one.id);
-        let state = html! {
-            (badge::state(&one.state)) @if let Some(above) = &one.denied_by { " denied by " (above) }
-        };
+        let state = badge::credential(&one.state, one.effective_state.as_ref(), one.denied_by.as_deref());
         let device = parts::device(&one.tenant, &one.device);
         let authority = parts::cell(one.authority.as_deref().unwrap_or("none"));
         let used = html! { @if one.last_used.0.is_some() { (parts::time(one.last_used)) } @else { "never" } };
@@ -120,8 +124,12 @@ pub(super) fn render_certificates(
             (parts::empty("No matching certificates so far. Select More to continue the search.", ""))
         }
         @else if all.is_empty() { (parts::empty(absence, "")) }
-        @else { (parts::table("Certificates", heads, rows)) }
+        @else { (parts::table("Certificates", heads, rows)) (last_used_hint()) }
     }
+}
+
+pub(super) fn last_used_hint() -> Markup {
+    html! { p .hint { "“Last used” can be up to an hour old." } }
 }
 
 /// Renders the end of a validity period, with a badge if it is near or past.

@@ -1,12 +1,10 @@
-//! The device page: connection status, credentials and actions.
+//! The device page: diagnosis, credentials and actions.
 
 use std::time::Duration;
 
 use axum::response::Response;
 use maud::{Markup, html};
-use revoq_api::view::{
-    CredentialExplanation, Device, DeviceDetails, Refusal, Reported, SessionList, Timestamp,
-};
+use revoq_api::view::{CredentialExplanation, Device, DeviceDetails, Reported, Timestamp};
 use revoq_api::{AdminAction, ApiError};
 use revoq_credentials::{AdmissionVerdict, DeviceCredential, State};
 use revoq_proto::v1;
@@ -15,16 +13,11 @@ use revoq_proto::v1::selector::Selector;
 use super::badge::Tone;
 use super::change::CredentialTransitionKind::{Reactivate, Revoke, Suspend};
 use super::change::TransitionTargetKind::{self, Certificate, Password, Token};
-use super::connection_status::explain_status;
+use super::credentials::last_used_hint;
 use super::layout::MenuItem;
 use super::response::{ConsolePathExtractor, HtmlResult};
 use super::signed_in::ConsoleSession;
-use super::{Problem, badge, labels, link, live, parts};
-
-const SESSIONS_SHOWN: u32 = 20;
-/// The number of refusals fetched per broker node, across all devices of the tenant.
-const REFUSALS_FETCHED: u32 = 500;
-const REFUSALS_SHOWN: usize = 5;
+use super::{Problem, badge, diagnosis, labels, link, live, parts};
 
 pub(super) async fn page(
     browser: ConsoleSession,
@@ -51,38 +44,31 @@ async fn device(
     timeout: Duration,
 ) -> Result<Markup, Problem> {
     let named = v1::DeviceName { tenant: tenant.to_owned(), name: name.to_owned() };
-    let found = browser.api().show_device(browser.caller(), named.clone()).await?;
+    let found = browser.api().show_device(browser.caller(), named).await?;
     let Some(device) = DeviceDetails::new(found) else {
         return Err(Problem::new(axum::http::StatusCode::NOT_FOUND, "There is no such device."));
     };
-    let selector = Some(v1::Selector { selector: Some(Selector::Device(named)) });
-    let message = v1::ListSessionsRequest { selector, limit: SESSIONS_SHOWN, ..Default::default() };
-    let scoped = browser.caller().limited_to(tenant.parse().ok());
-    let (sessions, refused) = tokio::join!(
-        live::with_timeout(timeout, browser.api().list_sessions(browser.caller(), message)),
-        live::with_timeout(
-            timeout,
-            browser.api().list_refusals(scoped, v1::ListRefusalsRequest { limit: REFUSALS_FETCHED })
-        ),
-    );
-    let sessions = sessions?.map(SessionList::from);
-    let is_its = |refusal: &v1::Refusal| refusal.tenant == tenant && refusal.device == name;
-    let refused = refused?.map(|all| all.refusals).unwrap_or_default().into_iter().filter(is_its);
-    let refused: Vec<_> = refused.take(REFUSALS_SHOWN).map(Refusal::from).collect();
-    let now = browser.api().now();
-    let asked = || (false, "Checking the connection status …".to_owned());
+    let request =
+        v1::DiagnoseRequest { tenant: tenant.to_owned(), device: name.to_owned(), ..Default::default() };
+    let (summary, details) =
+        match live::with_timeout(timeout, browser.api().diagnose(browser.caller(), request)).await {
+            Ok(Some(found)) => (diagnosis::summary(browser, &found), diagnosis::details(&found)),
+            Ok(None) => {
+                let pending = html! { p .why role="status" { "Checking the connection status …" } };
+                (pending, Markup::default())
+            }
+            // A failed diagnosis must not hide the button that suspends the device.
+            Err(problem) => (problem.render_fragment(), Markup::default()),
+        };
     let (of, named) = (tenant.parse().map_err(ApiError::from)?, name.parse().map_err(ApiError::from)?);
     let verdicts = browser.api().device_verdicts(&browser.caller(), of, named).await?;
-    let why = |sessions| explain_status((&device.device.state, &verdicts), sessions, refused.first(), now);
-    let (is_connected, sentence) = sessions.as_ref().map_or_else(asked, why);
     Ok(html! {
-        p .why .on[is_connected] role="status" { (sentence) }
+        (summary)
         (actions(browser, &device.device))
         (about(&device.device))
+        (details)
         (credentials(browser, &device, &verdicts))
         (checks(browser, &device).await?)
-        @if let Some(sessions) = &sessions { (connected(sessions)) }
-        @if !refused.is_empty() { (refusals(&refused)) }
     })
 }
 
@@ -93,6 +79,7 @@ fn actions(browser: &ConsoleSession, device: &Device) -> Markup {
     html! {
         p .actions {
             @if browser.may(AdminAction::Follow) { a .button href=(link::about_device("values", tenant, name)) { "Live data" } }
+            @if browser.may(AdminAction::Trace) { a .button href=(link::trace(tenant, "device", name)) { "Live trace" } }
             @if browser.may(AdminAction::SetLabels) { a .button href=(link::about_device("labels", tenant, name)) { "Edit labels" } }
             @if may_change && *state == State::Active {
                 a .button .danger #stop href=(change(Suspend)) { "Suspend this device" }
@@ -138,32 +125,28 @@ fn credentials(
     verdicts: &[(DeviceCredential, AdmissionVerdict)],
 ) -> Markup {
     let tenant = &device.device.tenant;
-    let row = |kind: TransitionTargetKind,
-               name: &str,
-               own: &Reported<State>,
-               above: Option<&String>,
-               times| {
+    let row = |kind: TransitionTargetKind, name: &str, own: &Reported<State>, state: Markup, times| {
         let [used, ends]: [Timestamp; 2] = times;
         let is_final = matches!(own, Reported::Known(State::Revoked | State::Deleted));
         let change = html! {
             (kind.suspension_link(browser, own, tenant, name))
             @if !is_final && kind.is_changeable_by(browser) { " " a href=(kind.preview_url(Revoke, tenant, name)) { "Revoke" } }
         };
-        let state = html! { (badge::state(own)) @if let Some(above) = above { " denied by " (above) } };
         let time = |time: Timestamp| if time.0.is_some() { parts::time(time) } else { parts::cell("never") };
         [html! { (kind) }, parts::cell(name), state, time(used), time(ends), change]
     };
     let certificates = device.all_certificates.iter().map(|one| {
-        row(Certificate, &one.id, &one.state, one.denied_by.as_ref(), [one.last_used, one.not_after])
+        let state = badge::credential(&one.state, one.effective_state.as_ref(), one.denied_by.as_deref());
+        row(Certificate, &one.id, &one.state, state, [one.last_used, one.not_after])
     });
     let passwords = device.passwords.iter().map(|one| {
-        let times = [one.last_used, Timestamp::default()];
-        row(Password, &one.username, &one.state, one.denied_by.as_ref(), times)
+        let state = badge::credential(&one.state, one.effective_state.as_ref(), one.denied_by.as_deref());
+        row(Password, &one.username, &one.state, state, [one.last_used, Timestamp::default()])
     });
-    let tokens = device
-        .tokens
-        .iter()
-        .map(|one| row(Token, &one.id, &one.state, one.denied_by.as_ref(), [one.last_used, one.not_after]));
+    let tokens = device.tokens.iter().map(|one| {
+        let state = badge::credential(&one.state, one.effective_state.as_ref(), one.denied_by.as_deref());
+        row(Token, &one.id, &one.state, state, [one.last_used, one.not_after])
+    });
     let rows = certificates.chain(passwords).chain(tokens);
     let heads = ["Kind", "Name", "State", "Last used", "Expires", "Change"];
     let is_empty =
@@ -172,7 +155,7 @@ fn credentials(
         section {
             h2 { "Credentials" }
             @if is_empty { (parts::empty("This device has no certificate, password or token.", "")) }
-            @else { (parts::table("Credentials", heads, rows)) }
+            @else { (parts::table("Credentials", heads, rows)) (last_used_hint()) }
             @for (credential, _) in verdicts { (jwt_use(credential)) }
             @if device.device.state == State::Active { (credential_actions(browser, &device.device)) }
         }
@@ -206,38 +189,4 @@ async fn checks(browser: &ConsoleSession, device: &DeviceDetails) -> Result<Mark
             (parts::table("Checks", ["Check", "Finding", "Result"], rows))
         }
     })
-}
-
-fn connected(sessions: &SessionList) -> Markup {
-    let rows = sessions.items.iter().map(|session| {
-        let protocol = html! { "MQTT " (session.protocol) ", " (session.transport) };
-        let (node, address) = (parts::cell(&session.node_name), parts::cell(&session.address));
-        let client =
-            html! { a href=(link::client(&session.tenant, &session.client_id)) { (session.client_id) } };
-        [client, node, address, protocol, parts::time(session.connected)]
-    });
-    html! {
-        @if !sessions.items.is_empty() {
-            section {
-                h2 { "Sessions" }
-                (parts::table("Sessions", ["Client", "Broker node", "Address", "Protocol", "Connected since"], rows))
-            }
-        }
-        @if !sessions.missing.is_empty() {
-            p .warning { "These broker nodes did not respond and may have more sessions of this device: " (sessions.missing.join(", ")) "." }
-        }
-    }
-}
-
-fn refusals(refused: &[Refusal]) -> Markup {
-    let rows = refused.iter().map(|refusal| {
-        let (node, address) = (parts::cell(&refusal.node_name), parts::cell(&refusal.address));
-        [parts::time(refusal.time), parts::cell(&refusal.cause), node, address]
-    });
-    html! {
-        section {
-            h2 { "Recent refusals" }
-            (parts::table("Recent refusals", ["Time", "Cause", "Broker node", "Address"], rows))
-        }
-    }
 }

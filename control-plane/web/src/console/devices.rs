@@ -1,8 +1,11 @@
 //! The devices of a tenant.
 
+use std::time::{Duration, Instant};
+
 use maud::{Markup, html};
 use revoq_api::view::Device;
-use revoq_api::{AdminAction, ApiError, OnlineDevices};
+use revoq_api::{AdminAction, ApiError};
+use revoq_credentials::State;
 use revoq_proto::v1;
 use serde::Deserialize;
 
@@ -10,42 +13,68 @@ use super::badge::Tone;
 use super::layout::MenuItem;
 use super::response::{ConsoleQueryExtractor, HtmlResult};
 use super::signed_in::ConsoleSession;
-use super::{badge, labels, link, parts};
+use super::{badge, credentials, diagnosis, labels, link, parts};
 
 const ROWS: u32 = 100;
+/// The number of devices to examine after a page without matches.
+const SPARSE_PAGE_SIZE: u32 = 1_000;
+/// How long a request keeps searching to fill its page.
+const SEARCH_TIME: Duration = Duration::from_secs(1);
+const STATES: [State; 3] = [State::Active, State::Suspended, State::Revoked];
+const PRESENCES: [(&str, &str); 4] =
+    [("", "any"), ("online", "online"), ("offline", "offline"), ("never", "never connected")];
+const OFFLINE_MINUTES: [(&str, &str); 6] = [
+    ("0", "any time"),
+    ("5", "5 minutes"),
+    ("60", "1 hour"),
+    ("1440", "1 day"),
+    ("10080", "7 days"),
+    ("43200", "30 days"),
+];
 
 #[derive(Default, Deserialize)]
 #[serde(default)]
 pub(super) struct DevicesPageQuery {
     tenant: String,
     label: String,
+    state: String,
+    presence: String,
+    offline_minutes: u32,
     cursor: String,
 }
 
 pub(super) async fn page(
     browser: ConsoleSession,
-    ConsoleQueryExtractor(DevicesPageQuery { tenant, label, cursor }): ConsoleQueryExtractor<
-        DevicesPageQuery,
-    >,
+    ConsoleQueryExtractor(query): ConsoleQueryExtractor<DevicesPageQuery>,
 ) -> HtmlResult {
+    let DevicesPageQuery { tenant, label, state, presence, offline_minutes, cursor } = query;
     let tenants = browser.tenants(&tenant).await?;
-    let wanted = (!label.trim().is_empty()).then(|| labels::parse_one(&label));
-    let is_first_page = cursor.is_empty();
-    let message = v1::ListDevicesRequest {
+    let (wanted_state, is_first_page) = (credentials::state_filter(&state)?, cursor.is_empty());
+    let request = v1::ListPresenceRequest {
         tenant: tenants.current.clone(),
-        label: wanted,
+        label: (!label.trim().is_empty()).then(|| labels::parse_one(&label)),
+        state: wanted_state.map_or(v1::State::Unspecified, v1::State::from).into(),
+        presence: presence.clone(),
+        offline_ms: u64::from(offline_minutes) * 60_000,
         page_size: ROWS,
         page_token: cursor,
     };
-    let found = browser.api().list_devices(browser.caller(), message).await?;
-    let devices: Vec<_> = found.devices.into_iter().map(Device::from).collect();
-    let online = online(&browser, &tenants.current, &devices).await?;
-    let absence = match (found.next_page_token.is_empty(), is_first_page, label.is_empty()) {
+    let found = list(&browser, request).await?;
+    let is_unfiltered = label.is_empty() && state.is_empty() && presence.is_empty() && offline_minutes == 0;
+    let absence = match (found.next_page_token.is_empty(), is_first_page, is_unfiltered) {
         (false, ..) => "No matching devices so far. Select More to continue the search.",
         (_, false, _) => "There are no more devices.",
         (.., true) => "No devices yet. A device connects with an access token, a password or a certificate.",
-        (.., false) => "No device has this label.",
+        (.., false) => "No device matches.",
     };
+    let minutes = offline_minutes.to_string();
+    let filters: [(&str, &str); 5] = [
+        ("tenant", &tenants.current),
+        ("label", &label),
+        ("state", &state),
+        ("presence", &presence),
+        ("offline_minutes", &minutes),
+    ];
     let in_tenant = |path| link::with(path, &[("tenant", &tenants.current)]);
     let content = html! {
         p .actions {
@@ -55,41 +84,73 @@ pub(super) async fn page(
         form .filter {
             (tenants.render_field())
             label { "Label" input name="label" value=(label) placeholder="key=value" maxlength="256"; }
+            (credentials::state_field(&STATES, wanted_state))
+            label { "Presence" select name="presence" { (parts::options(PRESENCES, &presence)) } }
+            label { "Offline for at least" select name="offline_minutes" { (parts::options(OFFLINE_MINUTES, &minutes)) } }
             button { "Show" }
         }
-        @if devices.is_empty() { (parts::empty(absence, "")) } @else { (table(&devices, &online)) }
-        (parts::more("/devices", &[("tenant", &tenants.current), ("label", &label)], &found.next_page_token))
+        (parts::missing_nodes(&found.missing))
+        (parts::missing_log(found.is_log_missing, "older disconnects"))
+        @if found.devices.is_empty() { (parts::empty(absence, "")) } @else { (table(&found)) }
+        (parts::more("/devices", &filters, &found.next_page_token))
     };
     browser.page(MenuItem::Devices, "Devices", content)
 }
 
-async fn online(
+/// Joins short pages, which the API returns if few devices match.
+async fn list(
     browser: &ConsoleSession,
-    tenant: &str,
-    devices: &[Device],
-) -> Result<OnlineDevices, ApiError> {
-    let names = devices.iter().map(|device| device.name.parse()).collect::<Result<_, _>>()?;
-    browser.api().online_devices(&browser.caller(), tenant.parse()?, names).await
+    mut request: v1::ListPresenceRequest,
+) -> Result<v1::ListPresenceResponse, ApiError> {
+    let (started, mut found) = (Instant::now(), v1::ListPresenceResponse::default());
+    loop {
+        let page = browser.api().list_presence(browser.caller(), request.clone()).await?;
+        request.page_size = if page.devices.is_empty() { SPARSE_PAGE_SIZE } else { ROWS };
+        request.page_token = page.next_page_token;
+        found.devices.extend(page.devices);
+        found.missing.extend(page.missing);
+        found.is_log_missing |= page.is_log_missing;
+        if request.page_token.is_empty()
+            || found.devices.len() >= ROWS as usize
+            || started.elapsed() > SEARCH_TIME
+        {
+            found.missing.sort();
+            found.missing.dedup();
+            found.next_page_token = request.page_token;
+            return Ok(found);
+        }
+    }
 }
 
-fn table(devices: &[Device], online: &OnlineDevices) -> Markup {
-    let rows = devices.iter().map(|device| {
-        let connection = match (online.names.contains(&device.name), online.is_complete) {
-            (true, _) => badge::word(Tone::Good, "online"),
-            (false, true) => parts::cell("offline"),
-            (false, false) => badge::word(Tone::Open, "unknown"),
+fn table(found: &v1::ListPresenceResponse) -> Markup {
+    let rows = found.devices.iter().filter_map(|one| {
+        let device = Device::from(one.device.clone()?);
+        let presence = match one.presence.as_str() {
+            "online" => badge::word(Tone::Good, "online"),
+            _ if !found.missing.is_empty() => badge::word(Tone::Open, "unknown"),
+            "never" => parts::cell("never connected"),
+            other => parts::cell(other),
         };
-        [
+        Some([
             parts::device(&device.tenant, &device.name),
-            connection,
+            presence,
+            parts::optional(one.last_disconnect.as_ref().map(offline_since)),
             badge::state(&device.state),
             parts::cell(device.certificates),
-            labels::links(device),
+            labels::links(&device),
             parts::time(device.created),
-        ]
+        ])
     });
+    let heads = ["Device", "Online", "Offline since", "State", "Certificates", "Labels", "Created"];
+    parts::table("Devices", heads, rows)
+}
+
+fn offline_since(last: &v1::LastDisconnect) -> Markup {
     html! {
-        @if !online.is_complete { p .warning { "A broker node did not respond, so more devices may be online." } }
-        (parts::table("Devices", ["Device", "Online", "State", "Certificates", "Labels", "Created"], rows))
+        (parts::time(last.time_ms.into()))
+        div .hint {
+            @if last.reason == "unknown" { "last use; no disconnect is on record" }
+            @else { (diagnosis::reason(&last.reason, &last.detail)) }
+        }
     }
 }

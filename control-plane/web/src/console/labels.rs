@@ -6,13 +6,21 @@ use maud::{Markup, html};
 use revoq_api::AdminAction;
 use revoq_api::view::Device;
 use revoq_credentials::limits::LABELS_PER_DEVICE_MAX;
+use revoq_proto::diagnostics::SHARED_LOGIN;
 use revoq_proto::v1;
 use serde::Deserialize;
 
 use super::layout::MenuItem;
-use super::response::{ConsoleFormExtractor, ConsolePathExtractor, HtmlResult};
+use super::response::{ConsoleFormExtractor, ConsolePathExtractor, ConsoleQueryExtractor, HtmlResult};
 use super::signed_in::ConsoleSession;
 use super::{Problem, device_form, link};
+
+#[derive(Default, Deserialize)]
+#[serde(default)]
+pub(super) struct LabelsQuery {
+    /// Adds the label of a shared login to the draft.
+    shared: bool,
+}
 
 #[derive(Deserialize)]
 pub(super) struct LabelsForm {
@@ -24,10 +32,16 @@ pub(super) struct LabelsForm {
 pub(super) async fn page(
     browser: ConsoleSession,
     ConsolePathExtractor(path): ConsolePathExtractor<(String, String)>,
+    ConsoleQueryExtractor(query): ConsoleQueryExtractor<LabelsQuery>,
 ) -> HtmlResult {
     let device = device_form::load(&browser, path.clone()).await?;
-    let labels = texts(&device).collect::<Vec<_>>().join("\n");
-    render(&browser, &path, &LabelsForm { before: labels.clone(), labels }, None)
+    let mut lines: Vec<_> = texts(&device).collect();
+    let before = lines.join("\n");
+    if query.shared {
+        lines.retain(|line| parse_one(line).key != SHARED_LOGIN);
+        lines.push(format!("{SHARED_LOGIN}=yes"));
+    }
+    render(&browser, &path, &LabelsForm { before, labels: lines.join("\n") }, None)
 }
 
 pub(super) async fn save(
@@ -71,6 +85,7 @@ fn render(
     let content = html! {
         @if let Some(problem) = problem { (problem.render_fragment()) }
         p { "Policies can be attached to labels, so a change can affect what the connected device may do." }
+        p .hint { code { (SHARED_LOGIN) "=yes" } " suppresses the findings for a cloned credential and for flapping." }
         form .tall method="post" {
             input type="hidden" name="before" value=(form.before);
             (field(&form.labels))

@@ -14,7 +14,11 @@ pub(super) enum MenuItem {
     Overview,
     Devices,
     Clients,
+    TopClients,
+    Findings,
+    Trace,
     Retained,
+    Subscribers,
     Credentials,
     Authorities,
     JwtIssuers,
@@ -27,28 +31,55 @@ pub(super) enum MenuItem {
     ApiTokens,
 }
 
-const MENU: [(MenuItem, &str, &str); 14] = [
-    (MenuItem::Overview, "/", "Overview"),
-    (MenuItem::Devices, "/devices", "Devices"),
-    (MenuItem::Clients, "/clients", "Clients"),
-    (MenuItem::Retained, "/retained", "Retained"),
-    (MenuItem::Credentials, "/credentials", "Credentials"),
-    (MenuItem::Authorities, "/authorities", "Authorities"),
-    (MenuItem::JwtIssuers, "/jwt-issuers", "JWT issuers"),
-    (MenuItem::Webhooks, "/webhooks", "Webhooks"),
-    (MenuItem::Bridges, "/bridges", "Bridges"),
-    (MenuItem::Nodes, "/nodes", "Nodes"),
-    (MenuItem::Audit, "/audit", "Audit"),
-    (MenuItem::Policies, "/policies", "Policies"),
-    (MenuItem::Settings, "/settings", "Settings"),
-    (MenuItem::ApiTokens, "/access", "API tokens"),
+/// A page with its path and name.
+type MenuEntry = (MenuItem, &'static str, &'static str);
+
+/// The groups of pages. Each group links to its first page, which every role can open.
+const MENU: [(&str, &[MenuEntry]); 5] = [
+    ("Overview", &[(MenuItem::Overview, "/", "Overview")]),
+    (
+        "Devices",
+        &[
+            (MenuItem::Devices, "/devices", "Devices"),
+            (MenuItem::Clients, "/clients", "Clients"),
+            (MenuItem::TopClients, "/top-clients", "Top clients"),
+            (MenuItem::Findings, "/findings", "Findings"),
+            (MenuItem::Trace, "/trace", "Trace"),
+        ],
+    ),
+    (
+        "Messages",
+        &[
+            (MenuItem::Retained, "/retained", "Retained"),
+            (MenuItem::Subscribers, "/subscribers", "Subscribers"),
+            (MenuItem::Webhooks, "/webhooks", "Webhooks"),
+            (MenuItem::Bridges, "/bridges", "Bridges"),
+        ],
+    ),
+    (
+        "Security",
+        &[
+            (MenuItem::Credentials, "/credentials", "Credentials"),
+            (MenuItem::Authorities, "/authorities", "Authorities"),
+            (MenuItem::JwtIssuers, "/jwt-issuers", "JWT issuers"),
+            (MenuItem::Policies, "/policies", "Policies"),
+        ],
+    ),
+    (
+        "Admin",
+        &[
+            (MenuItem::Settings, "/settings", "Settings"),
+            (MenuItem::Nodes, "/nodes", "Nodes"),
+            (MenuItem::Audit, "/audit", "Audit"),
+            (MenuItem::ApiTokens, "/access", "API tokens"),
+        ],
+    ),
 ];
 
 impl ConsoleSession {
     /// Renders a page with the header and the menu.
     pub(super) fn page(&self, place: MenuItem, title: &str, content: Markup) -> HtmlResult {
         let caller = self.caller();
-        let has = |place: MenuItem| place != MenuItem::Nodes || self.may(AdminAction::ShowCluster);
         let top = html! {
             header {
                 a .brand href="/" { "Revoq" }
@@ -62,13 +93,35 @@ impl ConsoleSession {
                     button .quiet { "Sign out" }
                 }
             }
-            nav aria-label="Pages" {
-                @for (to, address, name) in MENU {
-                    @if has(to) { a href=(self.menu_link(to, address)) aria-current=[(to == place).then_some("page")] { (name) } }
+            (self.menu(place))
+        };
+        let bottom = html! { footer .hint { "Signed in as " (caller) } };
+        html_response(document(title, top, content, bottom))
+    }
+
+    /// Renders the groups, and the pages of the current group.
+    fn menu(&self, place: MenuItem) -> Markup {
+        let is_current = |pages: &[MenuEntry]| pages.iter().any(|(to, ..)| *to == place);
+        let is_offered = |to: MenuItem| match to {
+            MenuItem::Nodes => self.may(AdminAction::ShowCluster),
+            MenuItem::Trace => self.may(AdminAction::Trace),
+            _ => true,
+        };
+        let current = MENU.into_iter().find(|&(_, pages)| pages.len() > 1 && is_current(pages));
+        html! {
+            nav aria-label="Sections" {
+                @for (name, pages) in MENU {
+                    a href=(self.menu_link(pages[0].0, pages[0].1)) aria-current=[is_current(pages).then_some("true")] { (name) }
                 }
             }
-        };
-        html_response(document(title, top, content))
+            @if let Some((_, pages)) = current {
+                nav aria-label="Pages" {
+                    @for &(to, address, name) in pages {
+                        @if is_offered(to) { a href=(self.menu_link(to, address)) aria-current=[(to == place).then_some("page")] { (name) } }
+                    }
+                }
+            }
+        }
     }
 
     /// Keeps the selected tenant, for callers who can switch tenants.
@@ -83,11 +136,11 @@ impl ConsoleSession {
 
 /// Renders a page without navigation, for errors and signed-out visitors.
 pub(super) fn bare(title: &str, content: Markup) -> Markup {
-    document(title, html! { header { a .brand href="/" { "Revoq" } } }, content)
+    document(title, html! { header { a .brand href="/" { "Revoq" } } }, content, html! {})
 }
 
 #[expect(clippy::needless_pass_by_value, reason = "callers pass temporaries")]
-fn document(title: &str, top: Markup, content: Markup) -> Markup {
+fn document(title: &str, top: Markup, content: Markup, bottom: Markup) -> Markup {
     html! {
         (DOCTYPE)
         html lang="en" {
@@ -108,6 +161,7 @@ fn document(title: &str, top: Markup, content: Markup) -> Markup {
                     div #interrupted aria-live="polite" hidden { "Live updates are interrupted, so this page may be out of date." }
                     (content)
                 }
+                (bottom)
             }
         }
     }

@@ -39,6 +39,16 @@ pub(super) fn client(tenant: &str, client_id: &str) -> String {
     with("/client", &[("tenant", tenant), ("id", client_id)])
 }
 
+/// Returns the URL of an anonymous client's diagnosis.
+pub(super) fn diagnosis(tenant: &str, client_id: &str) -> String {
+    with("/diagnosis", &[("tenant", tenant), ("id", client_id)])
+}
+
+/// Returns the URL that starts a trace. `by` is `device`, `client_id` or `address`.
+pub(super) fn trace(tenant: &str, by: &str, target: &str) -> String {
+    with("/trace", &[("tenant", tenant), ("by", by), ("target", target)])
+}
+
 /// Appends a query string to `path`, omitting empty values.
 pub(super) fn with(path: &str, values: &[(&str, &str)]) -> String {
     let given = values.iter().filter(|(_, value)| !value.is_empty());

@@ -1,7 +1,7 @@
 //! The web console.
 //!
-//! It makes no decisions of its own. Pages work without JavaScript, except for sign-in, charts and live
-//! updates. User-supplied text reaches a page only through `maud`, which escapes it.
+//! It makes no decisions of its own. Pages work without JavaScript, except for sign-in, charts, traces and
+//! live updates. User-supplied text reaches a page only through `maud`, which escapes it.
 
 mod api_tokens;
 mod audit;
@@ -12,15 +12,16 @@ mod charts;
 mod client;
 mod clients;
 mod connect;
-mod connection_status;
 mod credentials;
 mod device;
 mod device_form;
 mod device_routes;
 mod device_token;
 mod devices;
+mod diagnosis;
 mod expiring;
 mod fence;
+mod findings;
 mod guard;
 mod integrations;
 mod issue;
@@ -46,8 +47,11 @@ mod setting_controls;
 mod settings;
 mod signed_in;
 mod sso;
+mod subscribers;
 mod telemetry;
 mod tenants;
+mod top_clients;
+mod trace;
 mod traffic;
 
 use std::sync::Arc;
@@ -107,6 +111,12 @@ pub(crate) fn router(console: WebConsoleState) -> Router {
         .route("/clients", get(clients::page))
         .route("/client", get(client::page))
         .route("/client/disconnect", post(client::disconnect))
+        .route("/diagnosis", get(diagnosis::anonymous_page))
+        .route("/findings", get(findings::page))
+        .route("/top-clients", get(top_clients::page))
+        .route("/subscribers", get(subscribers::page))
+        .route("/trace", get(trace::page))
+        .route("/live/trace", get(trace::live))
         .route("/retained", get(retained::page))
         .route("/retained/message", get(retained::message))
         .route("/retained/delete", post(retained::delete))

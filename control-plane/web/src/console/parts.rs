@@ -150,6 +150,11 @@ pub(super) fn missing_nodes(names: &[String]) -> Markup {
     }
 }
 
+/// Warns that `data` is absent if the message log did not respond.
+pub(super) fn missing_log(is_missing: bool, data: &str) -> Markup {
+    html! { @if is_missing { p .warning { "The message log did not respond, so " (data) " are not included." } } }
+}
+
 /// Renders a link to a device's page.
 pub(super) fn device(tenant: &str, name: &str) -> Markup {
     html! { a href=(link::device(tenant, name)) { (name) } }

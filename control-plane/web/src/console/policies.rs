@@ -46,8 +46,8 @@ pub(super) async fn page(
     let may_edit = browser.may(AdminAction::ApplyPolicy);
     let content = html! {
         (tenants.render_form())
-        @if policies.iter().all(|policy| policy.clients_count == 0) {
-            (parts::empty("This tenant has no attached policy, so its clients can publish and subscribe to any topic.", ""))
+        @if !policies.iter().any(Policy::is_in_force) {
+            (parts::empty("This tenant has no policy in force, so its clients can publish and subscribe to any topic.", ""))
         }
         @if may_edit {
             p .actions { a .button .primary href=(link::with("/policy", &[("tenant", &tenants.current)])) { "New policy" } }

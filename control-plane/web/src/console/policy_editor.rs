@@ -172,7 +172,7 @@ fn editor(
     let none = if stored.is_some() { "No further clients" } else { "No clients yet" };
     let kinds =
         [("", none), ("all", "All clients"), ("label", "Devices with a label"), ("device", "One device")];
-    let syntax = "One statement per line, such as `deny publish # retain yes`. The first match decides. Comments are not stored.";
+    let syntax = "One statement or limit per line, such as `deny publish # retain yes` or `limit messages 10/s`. The first match decides. Comments are not stored.";
     let content = html! {
         form method="post" action="/policy/preview#preview" data-invalidates="preview" {
             input type="hidden" name="tenant" value=(form.tenant);

@@ -27,6 +27,6 @@ fn effect(effect: PolicyEffect) -> Markup {
         PolicyEffect::LockedOut => badge::word(Tone::Bad, "cannot connect"),
         PolicyEffect::Unrestricted => badge::word(Tone::Open, "can use every topic"),
         PolicyEffect::Admitted => badge::word(Tone::Open, "can connect again"),
-        PolicyEffect::Changed => parts::cell("different statements apply"),
+        PolicyEffect::Changed => parts::cell("different statements or limits apply"),
     }
 }

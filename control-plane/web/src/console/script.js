@@ -1,5 +1,5 @@
 "use strict";
-// Progressive enhancements. Apart from sign-in, charts and live updates, pages work without this script.
+// Progressive enhancements. Apart from sign-in, charts, traces and live updates, pages work without this script.
 
 // `/` focuses the search field.
 document.addEventListener("keydown", (event) => {
@@ -185,4 +185,36 @@ for (const part of document.querySelectorAll("[data-values]")) {
     frame = requestAnimationFrame(() => rows.forEach((row) => draw(row, time)));
   };
   stream(part.dataset.values, { values, note: (text) => (status.textContent = text) });
+}
+
+const TRACE_ROWS_MAX = 1_000;
+
+// Each request starts a new trace. Unlike other streams, this one therefore never reconnects, and continues while the
+// page is hidden.
+for (const part of document.querySelectorAll("[data-trace]")) {
+  const [status, notes, stop] = ["traced", "trace-notes", "trace-stop"].map((id) => document.getElementById(id));
+  const [body, heads] = [part.querySelector("tbody"), part.querySelectorAll("th")];
+  const source = new EventSource(part.dataset.trace);
+  const end = (text) => {
+    source.close();
+    status.textContent = text;
+    status.classList.remove("on");
+    stop.hidden = true;
+  };
+  source.addEventListener("update", (event) => {
+    const update = JSON.parse(event.data);
+    if (!status.classList.contains("on")) status.textContent = `Tracing until ${clock(update.ends_ms)}.`;
+    status.classList.add("on");
+    notes.innerHTML = update.notes;
+    for (const cells of update.rows) {
+      const row = body.insertRow(0);
+      cells.forEach((textContent, n) => (Object.assign(row.insertCell(), { textContent }).dataset.head = heads[n].textContent));
+    }
+    while (body.rows.length > TRACE_ROWS_MAX) body.deleteRow(-1);
+    part.hidden = body.rows.length === 0;
+  });
+  source.addEventListener("last", (event) => end(JSON.parse(event.data)));
+  source.addEventListener("error", () => end("The trace was interrupted. Select Start to begin another."));
+  stop.querySelector("button").addEventListener("click", () => end("The trace has ended."));
+  addEventListener("pagehide", () => end("The trace has ended."));
 }

@@ -24,6 +24,11 @@ impl ConsoleSession {
         let all = self.api().list_tenants(caller, v1::ListTenantsRequest {}).await?.tenants;
         Ok(TenantSelector { current, all: all.into_iter().map(|tenant| tenant.name).collect() })
     }
+
+    /// Renders the tenant field of a page that shows all visible tenants by default.
+    pub(super) fn optional_tenant_field(&self, given: &str) -> Markup {
+        html! { @if self.is_cluster_wide() { label { "Tenant" input name="tenant" value=(given) placeholder="all" maxlength="64"; } } }
+    }
 }
 
 impl TenantSelector {

@@ -45,24 +45,27 @@ pub(super) struct DevicesQuery {
     cursor: PageCursor,
 }
 
+impl DevicesQuery {
+    pub(super) fn into_request(self, tenant: String) -> Result<v1::ListDevicesRequest, Problem> {
+        let label = match self.label {
+            None => None,
+            Some(LabelledText(label)) => {
+                let (key, value) =
+                    label.split_once('=').ok_or_else(|| Problem::invalid_field("label", "use key=value"))?;
+                Some(v1::Label { key: key.to_owned(), value: value.to_owned() })
+            }
+        };
+        Ok(v1::ListDevicesRequest { tenant, label, page_size: self.limit.0, page_token: self.cursor.0 })
+    }
+}
+
 /// List devices, ordered by name.
 #[utoipa::path(get, path = AdminAction::ListDevices.path(), params(TenantParameter, DevicesQuery), responses((status = 200, body = Page<Device>)))]
 pub(super) async fn devices(
     ApiClient { api, caller, tenant }: ApiClient,
-    RestQueryExtractor(DevicesQuery { label, limit, cursor: PageCursor(cursor) }): RestQueryExtractor<
-        DevicesQuery,
-    >,
+    RestQueryExtractor(query): RestQueryExtractor<DevicesQuery>,
 ) -> JsonResult<Page<Device>> {
-    let label = match label {
-        None => None,
-        Some(LabelledText(label)) => {
-            let (key, value) =
-                label.split_once('=').ok_or_else(|| Problem::invalid_field("label", "use key=value"))?;
-            Some(v1::Label { key: key.to_owned(), value: value.to_owned() })
-        }
-    };
-    let message = v1::ListDevicesRequest { tenant, label, page_size: limit.0, page_token: cursor };
-    let answer = api.list_devices(caller, message).await?;
+    let answer = api.list_devices(caller, query.into_request(tenant)?).await?;
     Ok(Json(Page::new(answer.revision, answer.devices, answer.next_page_token)))
 }
 
@@ -207,7 +210,7 @@ pub(super) async fn token(
 /// The state of a credential.
 #[derive(Clone, Copy, Deserialize, ToSchema)]
 #[serde(rename_all = "lowercase")]
-enum StateFilter {
+pub(super) enum StateFilter {
     Inactive = v1::State::Inactive as isize,
     Active = v1::State::Active as isize,
     Suspended = v1::State::Suspended as isize,
@@ -216,6 +219,6 @@ enum StateFilter {
 }
 
 /// Returns the wire value of a state filter. `None` matches every state.
-fn number(state: Option<StateFilter>) -> i32 {
+pub(super) fn number(state: Option<StateFilter>) -> i32 {
     state.map_or(v1::State::Unspecified.into(), |state| state as i32)
 }

@@ -30,7 +30,17 @@ const DRY_RUN_SPELLINGS: [&str; 3] = [DRY_RUN, "dry-run", "dryRun"];
 const TENANT: &str = "tenant";
 const PREFER: &str = "prefer";
 /// The prefixes of the routes that reject unknown query parameters. Clients may rely on older routes ignoring them.
-const STRICT_PATHS: [&str; 3] = ["/api/v1/bridges", "/api/v1/retained/by-publisher", "/api/v1/sso"];
+const STRICT_PATHS: [&str; 9] = [
+    "/api/v1/bridges",
+    "/api/v1/diagnosis",
+    "/api/v1/findings",
+    "/api/v1/presence",
+    "/api/v1/retained/by-publisher",
+    "/api/v1/sso",
+    "/api/v1/subscribers",
+    "/api/v1/top-clients",
+    "/api/v1/trace",
+];
 
 /// Whether the caller asked for a dry run. A handler that extracts this must also list it in its `params`.
 #[derive(Clone, Copy, IntoParams)]

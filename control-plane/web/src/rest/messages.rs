@@ -19,7 +19,7 @@ use super::response::{JsonBodyExtractor, RestQueryExtractor, event_stream, json_
 use super::{JsonResult, Problem};
 
 /// The keep-alive interval. It detects a disconnected follower, which frees its slot.
-const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(5);
+pub(super) const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(5);
 
 #[derive(Deserialize, IntoParams)]
 #[into_params(parameter_in = Query)]

@@ -17,6 +17,7 @@ mod cluster_authority;
 mod create;
 mod credentials;
 mod crls;
+mod diagnostics;
 mod etags;
 mod events;
 mod fences;
@@ -112,6 +113,7 @@ fn routes() -> OpenApiRouter<RestState> {
         policies: policies, apply_policy, policy, delete_policy, attach_policy, detach_policy;
         settings: settings, setting, put_setting, delete_setting;
         messages: follow, publish;
+        diagnostics: diagnosis, device_presence, top_clients, subscribers, findings, trace_clients;
         roots: cluster_root, authority_root;
         administrators: issue_administrator, reissue_administrator;
         sso: configure_sso, sso_provider, remove_sso, sso_mappings, map_sso_group, unmap_sso_group, sso_sessions,

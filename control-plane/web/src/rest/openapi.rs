@@ -22,7 +22,8 @@ const TENANT_OR_EMPTY: &str = "^([a-z0-9][a-z0-9._-]{0,63})?$";
 const CLUSTER_WIDE: [&str; 3] = ["/api/v1/settings", "/api/v1/status", "/api/v1/tenants"];
 
 /// These responses have no entity tag.
-const STREAMS: [AdminAction; 3] = [AdminAction::Follow, AdminAction::TakeBackup, AdminAction::WatchEvents];
+const STREAMS: [AdminAction; 4] =
+    [AdminAction::Follow, AdminAction::TakeBackup, AdminAction::Trace, AdminAction::WatchEvents];
 
 /// Returns the document without any paths.
 pub(super) fn base_document() -> OpenApi {

@@ -74,7 +74,7 @@ pub(super) async fn test_policies(
 pub(super) struct ClientStatements {
     #[serde(flatten)]
     list: List<PolicyStatement>,
-    /// The tenant has no attached policy, so the client is unrestricted.
+    /// The tenant has no policy in force, so the client is unrestricted.
     is_open: bool,
 }
 

@@ -411,6 +411,7 @@ impl SimulatedBroker {
             streams_opened: 0,
             will_check: connect.will.filter(|_| !is_will_void).map(check),
             reason: None,
+            detail: None,
         };
         self.command(&LogCommand::Detach(detach), PendingCommand::Nothing);
     }

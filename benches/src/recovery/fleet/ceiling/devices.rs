@@ -146,6 +146,7 @@ impl SimulatedDevice {
             streams_opened: 0,
             will_check: Some(WillAuthorization::AuthorizedUntil(u64::MAX)),
             reason: Some("connection_lost"),
+            detail: None,
         }))
     }
 

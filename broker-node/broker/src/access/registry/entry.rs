@@ -7,9 +7,12 @@ use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use parking_lot::Mutex;
 use revoq_credentials::{DeviceName, Millis, Principal, SessionStorageMode, TenantName};
 use revoq_mqtt::{ClientId, Version};
+use revoq_proto::diagnostics::ClientKey;
 
+use super::activity::ConnectionActivity;
 use super::inspection::InspectionRequests;
 use super::mailbox::DeliveryMailbox;
+use crate::access::ClientIdentity;
 use crate::access::gate::{ConnectionGate, DisconnectCause};
 
 /// How a client is connected.
@@ -46,6 +49,8 @@ impl ClientTransportKind {
 pub(crate) struct ConnectionEntry {
     /// Unique on this node.
     pub(crate) id: u64,
+    pub(crate) key: ClientKey,
+    pub(crate) activity: Mutex<ConnectionActivity>,
     /// Only its secret can change.
     principal: Mutex<Arc<Principal>>,
     pub(crate) tenant: TenantName,
@@ -96,8 +101,11 @@ impl ConnectionEntry {
             is_persistent,
             storage,
         } = new;
+        let device = principal.device.as_ref().map_or("", DeviceName::as_str);
         ConnectionEntry {
             id,
+            key: ClientKey::new(principal.tenant.as_str(), device, client_id.as_str()),
+            activity: Mutex::default(),
             not_after: AtomicU64::new(expiry(&principal)),
             tenant: principal.tenant.clone(),
             device: principal.device.clone(),
@@ -115,6 +123,16 @@ impl ConnectionEntry {
             dropped: AtomicU64::new(0),
             inspections: InspectionRequests::default(),
             admitted: AtomicBool::new(false),
+        }
+    }
+
+    pub(crate) fn identity(&self) -> ClientIdentity<'_> {
+        ClientIdentity {
+            key: Some(self.key),
+            tenant: Some(&self.tenant),
+            device: self.device.as_ref(),
+            client_id: self.client_id.as_str(),
+            address: self.address,
         }
     }
 

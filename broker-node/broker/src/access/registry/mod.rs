@@ -1,18 +1,20 @@
-//! The registry of all connections that have sent CONNECT, indexed by id and by credential.
+//! The registry of all connections that have sent CONNECT, indexed by id, by credential and by client.
 
+mod activity;
 mod entry;
 mod inspection;
 mod mailbox;
 #[cfg(test)]
 mod tests;
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, HashMap, HashSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use revoq_credentials::{AffectedPrincipals, Fingerprint, Principal, SecretCredential};
+use revoq_credentials::{AffectedPrincipals, Fingerprint, Principal, SecretCredential, TenantName};
+use revoq_proto::diagnostics::ClientKey;
 use tokio::runtime::Handle;
 use tokio::time::sleep;
 
@@ -32,6 +34,7 @@ type ConnectionsById = Mutex<HashMap<u64, Arc<ConnectionEntry>>>;
 /// Ordered, so that the connections of one credential form a range. A credential may have ten thousand
 /// connections, and removing a connection must be as cheap as inserting it.
 type ConnectionsByFingerprint = Mutex<BTreeMap<(Fingerprint, u64), Arc<ConnectionEntry>>>;
+type ConnectionsByClient = Mutex<BTreeMap<(ClientKey, u64), Arc<ConnectionEntry>>>;
 
 /// Sharded by connection id, with a separately sharded index by fingerprint, so that connecting takes no
 /// global lock.
@@ -44,6 +47,7 @@ pub(crate) struct ConnectionRegistry {
     next: AtomicU64,
     by_id: [ConnectionsById; SHARDS],
     by_fingerprint: [ConnectionsByFingerprint; SHARDS],
+    by_client: [ConnectionsByClient; SHARDS],
 }
 
 /// Keeps a connection in the registry until it is dropped.
@@ -98,12 +102,7 @@ impl ConnectionSweepResult {
     /// connections takes more CPU time than shutting their gates, so a large sweep is paced to leave time for
     /// the remaining sessions.
     pub(crate) fn wake(self) {
-        let batch = WAKE_BATCH_MIN.max(self.shut.len() / WAKE_BATCHES_MAX);
-        match Handle::try_current() {
-            Ok(runtime) if self.shut.len() > batch => drop(runtime.spawn(wake_paced(self.shut, batch))),
-            // There are few connections, or there is no runtime because the process is exiting.
-            _ => self.shut.iter().for_each(|entry| entry.gate.wake()),
-        }
+        wake(self.shut);
     }
 
     /// Returns the number of live sessions that were shut for one cause.
@@ -119,6 +118,15 @@ impl ConnectionSweepResult {
     }
 }
 
+fn wake(entries: Vec<Arc<ConnectionEntry>>) {
+    let batch = WAKE_BATCH_MIN.max(entries.len() / WAKE_BATCHES_MAX);
+    match Handle::try_current() {
+        Ok(runtime) if entries.len() > batch => drop(runtime.spawn(wake_paced(entries, batch))),
+        // There are few connections, or there is no runtime because the process is exiting.
+        _ => entries.iter().for_each(|entry| entry.gate.wake()),
+    }
+}
+
 async fn wake_paced(shut: Vec<Arc<ConnectionEntry>>, batch: usize) {
     for entries in shut.chunks(batch) {
         entries.iter().for_each(|entry| entry.gate.wake());
@@ -131,6 +139,7 @@ impl ConnectionRegistry {
         Arc::new(ConnectionRegistry {
             next: AtomicU64::new(1),
             by_id: std::array::from_fn(|_| Mutex::default()),
+            by_client: std::array::from_fn(|_| Mutex::default()),
             by_fingerprint: std::array::from_fn(|_| Mutex::default()),
         })
     }
@@ -139,12 +148,14 @@ impl ConnectionRegistry {
     pub(crate) fn register(self: &Arc<ConnectionRegistry>, new: NewConnection) -> RegistrationGuard {
         let entry = Arc::new(ConnectionEntry::new(self.next.fetch_add(1, Ordering::Relaxed), new));
         self.id_shard(entry.id).lock().insert(entry.id, entry.clone());
+        self.client_shard(entry.key).lock().insert((entry.key, entry.id), entry.clone());
         self.index(&entry, entry.principal().index_keys());
         RegistrationGuard { registry: self.clone(), entry }
     }
 
     fn remove(&self, entry: &Arc<ConnectionEntry>) {
         self.id_shard(entry.id).lock().remove(&entry.id);
+        self.client_shard(entry.key).lock().remove(&(entry.key, entry.id));
         self.unindex(entry, entry.principal().index_keys());
     }
 
@@ -201,10 +212,50 @@ impl ConnectionRegistry {
         swept
     }
 
+    pub(crate) fn get(&self, connection: u64) -> Option<Arc<ConnectionEntry>> {
+        self.id_shard(connection).lock().get(&connection).cloned()
+    }
+
     /// Returns the connections of one credential.
     pub(crate) fn of_fingerprint(&self, fingerprint: &Fingerprint) -> Vec<Arc<ConnectionEntry>> {
         let shard = self.fingerprint_shard(fingerprint).lock();
         shard.range((*fingerprint, 0)..=(*fingerprint, u64::MAX)).map(|(_, entry)| entry.clone()).collect()
+    }
+
+    /// Returns the connections of one client, oldest first.
+    pub(crate) fn of_client(&self, key: ClientKey) -> Vec<Arc<ConnectionEntry>> {
+        self.client_shard(key)
+            .lock()
+            .range((key, 0)..=(key, u64::MAX))
+            .map(|(_, entry)| entry.clone())
+            .collect()
+    }
+
+    /// Returns some of the connected clients. Consecutive values of `turn` cover all of them.
+    pub(crate) fn some_clients(&self, turn: usize) -> HashSet<ClientKey> {
+        self.by_client[turn % SHARDS].lock().keys().map(|(key, _)| *key).collect()
+    }
+
+    /// Counts a connection, unless its device already uses `limit` other client IDs on this node.
+    pub(crate) fn try_count(&self, new: &ConnectionEntry, limit: Option<u32>) -> bool {
+        let shard = self.client_shard(new.key).lock();
+        let has_room = limit.is_none_or(|limit| {
+            let own = shard.range((new.key, 0)..=(new.key, u64::MAX)).map(|(_, entry)| entry);
+            let counted = own.filter(|entry| entry.gate.is_open() && entry.activity.lock().is_counted);
+            let ids: HashSet<_> = counted.map(|entry| entry.client_id.as_bytes()).collect();
+            ids.len() < limit as usize || ids.contains(new.client_id.as_bytes())
+        });
+        new.activity.lock().is_counted = has_room;
+        has_room
+    }
+
+    /// Wakes the connections of some tenants and devices, so that idle ones notice a change too.
+    pub(crate) fn wake(&self, tenants: &HashSet<TenantName>, devices: &[ClientKey]) {
+        let mut found: Vec<_> = devices.iter().flat_map(|key| self.of_client(*key)).collect();
+        if !tenants.is_empty() {
+            self.each(|entry| found.extend(tenants.contains(&entry.tenant).then(|| entry.clone())));
+        }
+        wake(found);
     }
 
     /// Calls `each` for every connection. It runs under a shard's lock, so it must be fast.
@@ -239,8 +290,7 @@ impl ConnectionRegistry {
     pub(crate) fn shut_these(&self, connections: &[u64], why: DisconnectCause) -> ConnectionSweepResult {
         let mut swept = ConnectionSweepResult::default();
         for number in connections {
-            let entry = self.id_shard(*number).lock().get(number).cloned();
-            if let Some(entry) = entry.filter(|entry| entry.gate.is_open()) {
+            if let Some(entry) = self.get(*number).filter(|entry| entry.gate.is_open()) {
                 swept.shut(&entry, why);
             }
         }
@@ -267,6 +317,10 @@ impl ConnectionRegistry {
 
     fn id_shard(&self, number: u64) -> &ConnectionsById {
         &self.by_id[usize::try_from(number % SHARDS as u64).unwrap_or(0)]
+    }
+
+    fn client_shard(&self, key: ClientKey) -> &ConnectionsByClient {
+        &self.by_client[usize::from(key.0[0]) % SHARDS]
     }
 
     fn fingerprint_shard(&self, fingerprint: &Fingerprint) -> &ConnectionsByFingerprint {

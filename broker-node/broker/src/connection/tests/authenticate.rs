@@ -127,7 +127,7 @@ async fn failed_authentications_are_recorded_with_device_and_cause() {
     let malformed = "malformed SCRAM-SHA-256 message; channel binding is not supported";
     let unreachable_cause = "the control plane is unreachable";
     let first = [("", "a", malformed), ("", "a", unreachable_cause), ("", "", "Bad authentication method")];
-    assert_eq!(rejections, [&first[..], &[unknown, wrong, unknown, wrong]].concat());
+    assert_eq!(rejections, [&first[..], &[unknown, wrong]].concat());
     let log = log.text();
     for (_, _, cause) in [first[0], first[1], first[2], unknown, wrong] {
         assert_eq!(log.lines().filter(|line| line.contains(cause)).count(), 1, "{cause}: {log}");

@@ -127,13 +127,14 @@ async fn a_rejected_certificate_is_recorded_with_its_own_cause_and_device() {
         authority.issue("urn:revoq:default:meter-1"),
         authority.issue_until("urn:revoq:default:meter-2", 2020),
     ];
-    let changes = [authority.change("devices", State::Active, true), optional(), revoked(&leaf)];
-    let broker = TestBroker::new(Limits::default(), changes);
     let (good, anonymous) = (authority.issue("urn:revoq:default:meter-3"), client(None, &TLS13));
     let mut stolen = ClientConfig::clone(&anonymous);
     stolen.client_auth_cert_resolver = resolver(good.chain(), &leaf);
-    let (stolen, mut expected) = (Arc::new(stolen), Vec::new());
+    let stolen = Arc::new(stolen);
     for _ in 0..3 {
+        // A node merges repeated refusals, so each round starts a new node.
+        let changes = [authority.change("devices", State::Active, true), optional(), revoked(&leaf)];
+        let broker = TestBroker::new(Limits::default(), changes);
         refused(&broker, &client(Some(&leaf), &TLS13)).await;
         refused(&broker, &client(Some(&old), &TLS13)).await;
         refused(&broker, &stolen).await;
@@ -141,24 +142,24 @@ async fn a_rejected_certificate_is_recorded_with_its_own_cause_and_device() {
         // A failure over TCP, on the same thread.
         let mut plain = TcpStream::connect(broker.tls).await.expect("connect failed");
         plain.write_all(&[0x10, 0x12]).await.expect("send failed");
-        expected.extend([
+        let mut expected = [
             ("default/meter-1", "certificate denied"),
             ("default/meter-2", "certificate expired"),
             ("", "wrong private key"),
             ("", "no common ALPN protocol"),
             ("", "no TLS"),
-        ]);
+        ];
         let refusals = &broker.node.access.refusals;
         broker
             .until("all rejections to be recorded", |_| refusals.last(usize::MAX).len() == expected.len())
             .await;
+        let recorded = refusals.last(usize::MAX).into_iter();
+        let mut recorded: Vec<_> = recorded.map(|refusal| (refusal.device_path(), refusal.cause)).collect();
+        recorded.sort();
+        expected.sort_unstable();
+        let recorded: Vec<_> = recorded.iter().map(|(who, cause)| (&who[..], &cause[..])).collect();
+        assert_eq!(recorded, expected);
     }
-    let recorded = broker.node.access.refusals.last(usize::MAX).into_iter();
-    let mut recorded: Vec<_> = recorded.map(|refusal| (refusal.device_path(), refusal.cause)).collect();
-    recorded.sort();
-    expected.sort_unstable();
-    let recorded: Vec<_> = recorded.iter().map(|(who, cause)| (&who[..], &cause[..])).collect();
-    assert_eq!(recorded, expected);
 }
 
 #[tokio::test]

@@ -7,7 +7,7 @@
 use std::future::Future;
 use std::sync::{Arc, OnceLock};
 
-use revoq_credentials::{DeviceName, Principal, TenantName};
+use revoq_credentials::{DeviceName, Fingerprint, Principal, TenantName};
 use rustls::Error;
 
 tokio::task_local! {
@@ -19,6 +19,7 @@ tokio::task_local! {
 #[derive(Debug, Default)]
 pub(crate) struct CertificateRejection {
     device: OnceLock<(TenantName, DeviceName)>,
+    certificate: OnceLock<Fingerprint>,
     error: OnceLock<Error>,
 }
 
@@ -34,6 +35,11 @@ impl CertificateRejection {
     /// Returns the certificate's device, if one of our authorities issued it.
     pub(crate) fn device(&self) -> Option<(TenantName, DeviceName)> {
         self.device.get().cloned()
+    }
+
+    /// Returns the certificate's fingerprint, if another authority issued it.
+    pub(crate) fn certificate(&self) -> Option<Fingerprint> {
+        self.certificate.get().copied()
     }
 
     pub(crate) fn error(&self) -> Option<&Error> {
@@ -54,6 +60,11 @@ pub(super) fn record_device(principal: &Principal) {
     let device = principal.device.clone().map(|device| (principal.tenant.clone(), device));
     // Outside a handshake, nothing needs the record.
     let _ = HERE.try_with(|current| device.map(|device| current.device.set(device)));
+}
+
+/// Records an external certificate that is being rejected.
+pub(super) fn record_certificate(fingerprint: Fingerprint) {
+    let _ = HERE.try_with(|current| current.certificate.set(fingerprint));
 }
 
 /// Records an error, and returns it for rustls.

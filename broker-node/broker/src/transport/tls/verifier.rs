@@ -84,9 +84,11 @@ impl ClientCertificateVerifier {
             CertificateIdentity::Unknown { fingerprint, .. }
                 if view.denied(&fingerprint).is_some_and(|denial| denial.state != State::Suspended) =>
             {
+                rejection::record_certificate(fingerprint);
                 Err(CertificateError::Revoked)
             }
-            CertificateIdentity::Unknown { not_after, .. } if now.millis() > not_after => {
+            CertificateIdentity::Unknown { fingerprint, not_after, .. } if now.millis() > not_after => {
+                rejection::record_certificate(fingerprint);
                 Err(CertificateError::Expired)
             }
             CertificateIdentity::Unknown { .. } => Ok(()),

@@ -183,6 +183,7 @@ async fn list(app: &mut CommandContext<'_>, arguments: &ListPasswordsArgs) -> Re
         ..Default::default()
     };
     let list: List<Password> = collect(&api, &request, arguments.limit.limit).await?;
+    app.note_last_used(list.items.iter().map(|password| password.last_used));
     app.output.list(&list)
 }
 

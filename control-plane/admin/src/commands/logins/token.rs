@@ -161,6 +161,7 @@ async fn list(app: &mut CommandContext<'_>, arguments: &ListTokensArgs) -> Resul
         Ok(FetchedPage { items, next_page_token: answer.next_page_token, revision: answer.revision })
     };
     let list: List<Token> = pages::collect("tokens", arguments.limit.limit, fetch).await?;
+    app.note_last_used(list.items.iter().map(|token| token.last_used));
     app.output.list(&list)
 }
 

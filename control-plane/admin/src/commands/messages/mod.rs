@@ -14,6 +14,7 @@ use revoq_proto::v1::topics_client::TopicsClient;
 use tokio::time::{Instant, timeout};
 use tonic::{Status, Streaming};
 
+use super::diagnostics;
 use super::revocation::watch::fail_over;
 use crate::api::rpc;
 use crate::app::CommandContext;
@@ -21,9 +22,9 @@ use crate::error::Error;
 use crate::view::{FollowedMessage, PublishedMessage, plural};
 use crate::{files, parse};
 
-/// Follow and publish MQTT messages
+/// Follow and publish MQTT messages, and list the subscribers of a topic
 ///
-/// The setting `message_access` must allow it.
+/// The setting `message_access` must allow following and publishing.
 #[derive(Debug, Subcommand)]
 pub enum MessageCommand {
     /// Print the messages that a device publishes, until Ctrl-C
@@ -33,6 +34,15 @@ pub enum MessageCommand {
     Follow(FollowMessagesArgs),
     /// Publish a message as a client of the tenant would
     Publish(PublishArgs),
+    /// List the sessions that would receive a message on a topic
+    #[command(after_help = "Example:\n  revoqctl message subscribers site/7/valve")]
+    Subscribers {
+        /// The topic, without wildcards
+        topic: String,
+        /// List at most this many sessions
+        #[arg(long, default_value_t = 100, value_name = "COUNT", value_parser = parse::number(1_u32, Some(1_000)))]
+        limit: u32,
+    },
 }
 
 /// The arguments of `message follow`.
@@ -82,6 +92,7 @@ pub async fn run(app: &mut CommandContext<'_>, command: MessageCommand) -> Resul
             timeout(time, follow(app, arguments)).await.unwrap_or(Ok(()))
         }
         MessageCommand::Publish(arguments) => publish(app, arguments).await,
+        MessageCommand::Subscribers { topic, limit } => diagnostics::subscribers(app, topic, limit).await,
     }
 }
 

@@ -11,6 +11,7 @@ use super::{ApplyPolicyArgs, PolicyNameArgs, confirm_first_attachment, show};
 use crate::api::{ControlPlaneClient, rpc};
 use crate::app::CommandContext;
 use crate::commands::changed;
+use crate::commands::revocation::transition::is_interactive;
 use crate::error::Error;
 use crate::files;
 use crate::view::{CommittedChange, PolicyClientSelector};
@@ -32,12 +33,12 @@ const SERVICE_LABEL: &str = "service";
 pub(super) async fn run(app: &mut CommandContext<'_>, arguments: &ApplyPolicyArgs) -> Result<(), Error> {
     let (name, wait) = (&arguments.name, arguments.wait);
     let clients = arguments.clients.wire();
-    let source = match (&arguments.file, name.name.as_str()) {
+    let (source, has_statements) = match (&arguments.file, name.name.as_str()) {
         (Some(file), _) => read(name.name.clone(), file)?,
         (None, OWN_TOPICS) => {
             return own_topics(app, arguments, clients.unwrap_or_else(|| (&Attachment::Tenant).into())).await;
         }
-        (None, SERVICES) => SERVICES_TEXT.to_owned(),
+        (None, SERVICES) => (SERVICES_TEXT.to_owned(), true),
         (None, other) => {
             let remedy = format!(
                 "without a file, name a built-in policy: {OWN_TOPICS} or {SERVICES}. For your own policy, \
@@ -47,7 +48,13 @@ pub(super) async fn run(app: &mut CommandContext<'_>, arguments: &ApplyPolicyArg
         }
     };
     let api = app.api()?;
-    confirm_first_attachment(app, &api, clients.as_ref()).await?;
+    if has_statements {
+        let affected = match clients.clone() {
+            None if is_interactive() => widest_attachment(&api, name.wire(&app.tenant().await?)).await?,
+            given => given,
+        };
+        confirm_first_attachment(app, &api, affected.as_ref()).await?;
+    }
     let whom =
         clients.clone().map(|clients| format!(" and attached to {}", PolicyClientSelector::from(clients)));
     let whom = whom.unwrap_or_default();
@@ -56,12 +63,28 @@ pub(super) async fn run(app: &mut CommandContext<'_>, arguments: &ApplyPolicyArg
     changed::show(app, &api, change, wait, text).await
 }
 
+/// An existing attachment of a policy, preferably that to all clients. An attached policy with only limits
+/// turns on authorization when it gains a statement.
+async fn widest_attachment(
+    api: &ControlPlaneClient,
+    name: v1::PolicyName,
+) -> Result<Option<v1::PolicyClients>, Error> {
+    match show(api, name).await {
+        Err(Error::Status(status)) if status.code() == Code::NotFound => Ok(None),
+        found => {
+            let widest = found?.clients.into_iter().max_by_key(|clients| clients.all);
+            Ok(widest.and_then(|clients| v1::PolicyClients::try_from(clients).ok()))
+        }
+    }
+}
+
 /// Reads and validates a policy file. The text is sent unchanged, so that warnings cite the file's own line
-/// numbers.
-fn read(name: PolicyName, file: &Path) -> Result<String, Error> {
+/// numbers. Also returns whether the policy has a statement.
+fn read(name: PolicyName, file: &Path) -> Result<(String, bool), Error> {
     let source = files::read_text(file)?;
-    Policy::parse(name, &source).map_err(|problem| Error::Policy { path: file.to_owned(), problem })?;
-    Ok(source)
+    let policy =
+        Policy::parse(name, &source).map_err(|problem| Error::Policy { path: file.to_owned(), problem })?;
+    Ok((source, policy.has_statements()))
 }
 
 async fn apply(

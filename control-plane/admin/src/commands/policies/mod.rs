@@ -226,9 +226,8 @@ async fn confirm_first_attachment(
     if !is_for_some || !is_interactive() {
         return Ok(());
     }
-    let is_in_force = |listed: &v1::list_policies_response::Listed| listed.clients_count > 0;
     let tenant = app.tenant().await?;
-    if list(api, &tenant).await?.policies.iter().any(is_in_force) {
+    if list(api, &tenant).await?.policies.into_iter().any(|listed| Policy::from(listed).is_in_force()) {
         return Ok(());
     }
     let preview = format!(
@@ -251,10 +250,11 @@ async fn set(
     let api = app.api()?;
     let clients =
         arguments.clients.wire().ok_or(Error::Usage("give --device, --label or --all".to_owned()))?;
-    if attached {
+    let policy = arguments.name.wire(&app.tenant().await?);
+    if attached && is_interactive() && show(&api, policy.clone()).await?.has_statements() {
         confirm_first_attachment(app, &api, Some(&clients)).await?;
     }
-    let change = attach(&api, arguments.name.wire(&app.tenant().await?), clients.clone(), attached).await?;
+    let change = attach(&api, policy, clients.clone(), attached).await?;
     let (name, clients) = (&arguments.name.name, PolicyClientSelector::from(clients));
     let verb = if attached { "attached to" } else { "detached from" };
     let text = format!("policy {name} is {verb} {clients}; revision {}\n", change.revision);
@@ -287,8 +287,9 @@ async fn explain(app: &mut CommandContext<'_>, arguments: &ExplainPolicyArgs) ->
     let request = v1::ExplainPolicyRequest { subject: Some(arguments.wire(&app.tenant().await?)) };
     let response = app.api()?.read(request, rpc!(PoliciesClient::explain)).await?;
     let list = List::<PolicyStatement>::new(response.revision, response.statements);
-    let may = match (response.is_open, list.items.is_empty()) {
-        (true, _) => ": the tenant has no attached policy, so everything is allowed",
+    let may = match (response.is_open, list.items.iter().all(PolicyStatement::is_limit)) {
+        (true, _) if list.items.is_empty() => ": the tenant has no policy in force, so everything is allowed",
+        (true, _) => ": every topic is allowed, within these limits",
         (false, true) => ": policies are attached only to other clients, so everything is denied",
         (false, false) => "",
     };

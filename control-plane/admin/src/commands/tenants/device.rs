@@ -9,6 +9,8 @@ use crate::api::rpc;
 use crate::app::CommandContext;
 use crate::commands::arguments::LimitArg;
 use crate::commands::changed;
+use crate::commands::diagnostics::trace::{self, TraceArgs};
+use crate::commands::diagnostics::{self, DiagnoseArgs, PresenceArgs, TopArgs};
 use crate::commands::pages::{self, FetchedPage};
 use crate::commands::revocation::transition::{self, NamedTransitionArgs, RevocationArgs, TransitionArgs};
 use crate::error::Error;
@@ -32,16 +34,39 @@ pub enum DeviceCommand {
     /// Set or remove labels; policies apply to connected clients with the new labels
     Label(SetLabelsArgs),
     /// List the devices of a tenant
+    #[command(after_help = "Example:\n  revoqctl device list --state active --offline-for 1h")]
     List {
         /// List only devices with this label
         #[arg(long, value_name = "KEY=VALUE", value_parser = parse::label)]
         label: Option<(LabelKey, LabelValue)>,
+        /// The conditions on state and presence.
+        #[command(flatten)]
+        conditions: PresenceArgs,
         /// The maximum number of results.
         #[command(flatten)]
         limit: LimitArg,
     },
     /// Show a device, with its certificates, passwords and tokens
     Show(DeviceNameArgs),
+    /// Explain why a device is offline or in trouble, and show its recent history
+    #[command(after_help = "Example:\n  revoqctl device diagnose pump-7")]
+    Diagnose(DiagnoseArgs),
+    /// Print the handshakes, packets and decisions of a device, client id or address as they happen
+    ///
+    /// The trace covers all broker nodes, continues across reconnects, and is audited. It shows payloads only
+    /// if the setting `message_access` is `allow`.
+    #[command(after_help = "Example:\n  revoqctl device trace pump-7 --for 10m")]
+    Trace(TraceArgs),
+    /// List the clients with the most messages, bytes, reconnects or denials
+    #[command(after_help = "Example:\n  revoqctl device top --by reconnects")]
+    Top(TopArgs),
+    /// List the cloned credentials, client id conflicts, flapping and repeated denials of the last 24 hours
+    #[command(after_help = "Example:\n  revoqctl device findings --tenant acme")]
+    Findings {
+        /// List at most this many findings
+        #[arg(long, default_value_t = 100, value_name = "COUNT", value_parser = parse::number(1_u32, Some(1_000)))]
+        limit: u32,
+    },
     /// Reject a device's credentials until it is reactivated, and cut its sessions
     Suspend(NamedTransitionArgs<DeviceNameArgs, TransitionArgs>),
     /// Undo a suspension
@@ -83,8 +108,15 @@ pub async fn run(app: &mut CommandContext<'_>, command: DeviceCommand) -> Result
     match command {
         DeviceCommand::Create { name, labels } => create(app, &name, &labels).await,
         DeviceCommand::Label(arguments) => set_labels(app, &arguments).await,
-        DeviceCommand::List { label, limit } => list(app, label, limit).await,
+        DeviceCommand::List { label, conditions, limit } if conditions.is_given() => {
+            diagnostics::list_presence(app, label, conditions, limit).await
+        }
+        DeviceCommand::List { label, limit, .. } => list(app, label, limit).await,
         DeviceCommand::Show(name) => show(app, &name).await,
+        DeviceCommand::Diagnose(arguments) => diagnostics::diagnose(app, arguments).await,
+        DeviceCommand::Trace(arguments) => trace::run(app, arguments).await,
+        DeviceCommand::Top(arguments) => diagnostics::top(app, arguments).await,
+        DeviceCommand::Findings { limit } => diagnostics::findings(app, limit).await,
         DeviceCommand::Suspend(of) => change(app, of.name, Transition::Suspend, &of.how).await,
         DeviceCommand::Reactivate(of) => change(app, of.name, Transition::Reactivate, &of.how).await,
         DeviceCommand::Revoke(of) => {
@@ -144,6 +176,8 @@ async fn show(app: &mut CommandContext<'_>, name: &DeviceNameArgs) -> Result<(),
     let request = v1::DeviceName { tenant: app.tenant().await?.to_string(), name: name.name.to_string() };
     let answer = app.api()?.read(request, rpc!(DevicesClient::show)).await?;
     let shown = DeviceDetails::new(answer).ok_or(Error::IncompleteResponse("the device"))?;
+    let times = shown.passwords.iter().map(|password| password.last_used);
+    app.note_last_used(times.chain(shown.tokens.iter().map(|token| token.last_used)));
     app.output.document_or_text(&shown, || {
         let certificates = rows(&shown.all_certificates);
         let (passwords, tokens) = (table(&shown.passwords), table(&shown.tokens));

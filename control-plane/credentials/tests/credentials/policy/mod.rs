@@ -2,6 +2,7 @@
 
 mod decisions;
 mod encoding;
+mod limits;
 mod naive;
 mod order;
 mod text;

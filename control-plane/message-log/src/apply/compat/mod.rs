@@ -45,6 +45,8 @@ earlier_behavior! {
     repeats_expiry_cancellation until CompleteDelivery;
     /// Presence events have no node or address.
     omits_origins until CompleteDelivery;
+    /// The reason for a disconnect is not stored.
+    forgets_disconnects until LastDisconnects;
 }
 
 /// Whether a command must be treated as unknown, because another replica may not know it.

@@ -196,13 +196,13 @@ pub(crate) fn of_hold(reader: &dyn Reader, operation: &Operation) -> Result<Opti
     Ok(None)
 }
 
-/// Warns if no policy allows `connect`. Once a policy is attached, clients may do only what a policy allows,
+/// Warns if no policy allows `connect`. Once a policy is in force, clients may do only what a policy allows,
 /// and that includes connecting.
 pub(crate) fn of_policies(reader: &dyn Reader, tenant: &TenantName) -> Result<Option<String>, ReadError> {
-    let (locks_out, consequence) = if query::attachment_count(reader, tenant)? == 0 {
+    let (locks_out, consequence) = if !query::are_policies_in_force(reader, tenant)? {
         let policies = query::policies(reader, tenant)?;
         (
-            !policies.is_empty() && !policies.iter().any(Policy::allows_connect),
+            policies.iter().any(Policy::has_statements) && !policies.iter().any(Policy::allows_connect),
             format!(
                 "no policy of tenant {tenant} allows `connect`, so attaching one will refuse every client"
             ),
@@ -253,7 +253,7 @@ pub(super) fn of_tenants(reader: &dyn Reader, has_policies: bool) -> Result<Opti
     loop {
         let page = query::list_tenants(reader, size, next.as_ref())?;
         for tenant in page.items {
-            if !has_policies || query::attachment_count(reader, &tenant.name)? == 0 {
+            if !has_policies || !query::are_policies_in_force(reader, &tenant.name)? {
                 count += 1;
                 names.push(tenant.name);
                 names.truncate(NAMES_MAX);

@@ -97,7 +97,7 @@ impl AdminOperations {
 
 /// The policies and topic maps that apply to a client.
 struct ClientPermissions {
-    /// In evaluation order.
+    /// The statements, which `rules` refers to by index, and then the limits, each in evaluation order.
     statements: Vec<v1::PolicyStatement>,
     rules: CompiledPolicyRules,
     maps: TopicMaps,
@@ -136,16 +136,21 @@ fn resolve_permissions(
     };
     let policies =
         query::policies_of_client(reader, &client.tenant, client.device.as_ref(), &attributes.labels)?;
-    let (mut sources, mut statements) = (Vec::new(), Vec::new());
+    let (mut sources, mut statements, mut limits) = (Vec::new(), Vec::new(), Vec::new());
     for (clients, policy) in policies.of(client.device.as_ref(), &attributes.labels) {
         sources.extend(policy.statements());
-        statements.extend(policy.statements().iter().map(|statement| v1::PolicyStatement {
+        let row = |text: String, filter: Option<String>| v1::PolicyStatement {
             policy: policy.name.to_string(),
             clients: Some(v1::PolicyClients::from(&clients)),
-            text: statement.to_string(),
-            filter: statement.filter.as_ref().and_then(|filter| filter.resolve(&subject)).unwrap_or_default(),
+            text,
+            filter: filter.unwrap_or_default(),
+        };
+        statements.extend(policy.statements().iter().map(|statement| {
+            row(statement.to_string(), statement.filter.as_ref().and_then(|filter| filter.resolve(&subject)))
         }));
+        limits.extend(policy.limit_lines().map(|line| row(line, None)));
     }
+    statements.append(&mut limits);
     let rules = CompiledPolicyRules::compile(sources, &subject);
     let maps = policies.maps().map(|map| map.resolve(&subject)).collect();
     Ok(ClientPermissions { statements, rules, maps, is_open: !policies.are_in_force() })

@@ -131,11 +131,26 @@ impl AdminOperations {
     ) -> Result<v1::ChangeResponse, Error> {
         let PolicyOperation { action, tenant, operation, lints } = PolicyOperation::parse(change)?;
         let permit = self.access.permit_in(caller, action, &tenant)?;
+        // Limits that replace the last statements in force turn off authorization.
+        let mut may_open = false;
         if let Operation::ApplyPolicy { policy, .. } = &operation {
             self.raise_policy_limit(permit, &tenant, &policy.name).await?;
+            if !policy.has_statements() {
+                let reader = self.read(permit).await?;
+                may_open = query::are_policies_in_force(&reader, &tenant)?;
+            }
         }
         let revision = self.change_idempotently(permit, operation).await?.revision.0;
-        let check = async { Ok::<_, Error>(warnings::of_policies(&self.read(permit).await?, &tenant)?) };
+        let check = async {
+            let reader = self.read(permit).await?;
+            if may_open && !query::are_policies_in_force(&reader, &tenant)? {
+                return Ok(Some(format!(
+                    "the attached policies of tenant {tenant} have only limits left, so every client may \
+                     publish and subscribe to every topic; the audit log shows the replaced statements"
+                )));
+            }
+            Ok::<_, Error>(warnings::of_policies(&reader, &tenant)?)
+        };
         // The change is committed, so a failed check must not fail the request.
         let warning = check.await.unwrap_or_else(|error| {
             warn!(%error, "failed to check the policies after a change");

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use revoq_api::{AuthenticatedCaller, PolicyChange, PolicyEffect, PolicyPreview};
-use revoq_credentials::policy::{TenantPolicies, Value};
+use revoq_credentials::policy::{ClientLimits, TenantPolicies, Value};
 use revoq_credentials::{
     CompiledPolicyRules, DeviceName, Labels, Policy, PolicyName, State, Subject, TenantName,
 };
@@ -102,7 +102,10 @@ impl PolicyComparison<'_> {
             self.states.map(|state| state.of(device, labels).into_iter().map(|(_, policy)| policy).collect());
         let names = policies.each_ref().map(|all| all.iter().map(|&policy| &policy.name).collect());
         let [before, after] = [0, 1].map(|n| self.states[n].are_in_force().then_some(&policies[n][..]));
-        *self.known.entry((device.is_none(), names)).or_insert_with(|| effect(device, before, after))
+        *self.known.entry((device.is_none(), names)).or_insert_with(|| {
+            let [old, new] = policies.each_ref().map(|all| ClientLimits::of(all.iter().copied()));
+            effect(device, before, after).or((old != new).then_some(PolicyEffect::Changed))
+        })
     }
 }
 

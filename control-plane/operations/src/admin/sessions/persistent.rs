@@ -7,9 +7,7 @@ use revoq_api::{AdminAction, AuthenticatedCaller};
 use revoq_consensus::StateReader;
 use revoq_credentials::{DeviceName, Fingerprint, Millis, NodeId, State, TenantName};
 use revoq_message_log::query::{self as log, PersistentSession, SubscriptionInfo};
-use revoq_message_log::{
-    Client, CommandBatch, DiscardTarget, LogCommand, MessageLogEntry, Position, TenantLimits,
-};
+use revoq_message_log::{Client, DiscardTarget, LogCommand, Position};
 use revoq_proto::convert::{parse, parse_optional};
 use revoq_proto::v1;
 use revoq_proto::v1::kept_session::Subscription;
@@ -36,16 +34,6 @@ const SUBSCRIPTIONS_LISTED_MAX: usize = 100;
 const FILTER_BYTES_LISTED_MAX: usize = 64 * 1024;
 /// A connected client is reported as slow if a message stays unacknowledged for longer than this.
 const SLOW_ACK_THRESHOLD: Duration = Duration::from_secs(2);
-
-/// The tenant limits in a log entry that carries an administrator's command. These limits apply only until
-/// quotas are in force. Such an entry publishes at most one will.
-const NO_LIMITS: TenantLimits = TenantLimits {
-    queue_messages: u64::MAX,
-    queue_bytes: u64::MAX,
-    retained_messages: u64::MAX,
-    retained_bytes: u64::MAX,
-    sessions: u64::MAX,
-};
 
 pub(crate) const SESSIONS_NOT_IN_LOG: &str = "this cluster keeps sessions in the memory of broker nodes, which \
     cannot list them: the metric revoq_broker_sessions_away counts them, and a client can discard its own \
@@ -217,14 +205,7 @@ impl AdminOperations {
 
     /// Proposes a command as a separate entry of the message log. Returns once the leader has applied it.
     pub(crate) async fn propose_to_log(&self, command: &LogCommand<'_>) -> Result<(), Error> {
-        let mut commands = Vec::new();
-        command.encode(&mut commands);
-        // The leader's own commands have higher numbers, so it cannot mistake this result for the result of
-        // one of those commands.
-        let batches = vec![CommandBatch { from: None, first: 0, commands: &commands }];
-        let entry = MessageLogEntry { time: self.state.clock.stamp().0, limits: NO_LIMITS, batches }.encode();
-        self.messages.serving()?.propose(entry).await?;
-        Ok(())
+        self.messages.propose(self.state.clock.stamp().0, command).await
     }
 }
 
@@ -288,7 +269,7 @@ impl CredentialAndMessageState {
     }
 
     /// Describes a client's session. `messages` and `bytes` are the remaining budget for counting backlogs.
-    fn describe(
+    pub(crate) fn describe(
         &self,
         client: &Client<'_>,
         (messages, bytes): &mut (usize, u64),

@@ -15,8 +15,8 @@ use super::{LeaderCommand, LeaderContext};
 use crate::cluster::{ACTOR, Cluster};
 use crate::error::Error;
 
-/// Each rule with its feature. Once the feature is in use, nodes that would diverge under the rule are
-/// rejected.
+/// The rules whose features the leader puts in use itself. Once a feature is in use, nodes that would diverge
+/// under its rule are rejected.
 const RULES: [(UpgradeRule, Feature); 6] = [
     (UpgradeRule::AuthorizeWills, Feature::WillAuthorization),
     (UpgradeRule::SearchAllMembers, Feature::MemberSearch),
@@ -27,6 +27,8 @@ const RULES: [(UpgradeRule, Feature); 6] = [
 ];
 /// How often a log that has never served a broker node is checked.
 const BOOTSTRAP_POLL: Duration = Duration::from_millis(100);
+/// How often the leader checks whether the upgrade is final.
+const UPGRADE_POLL: Duration = Duration::from_millis(250);
 /// The delay after a failure.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -57,6 +59,13 @@ pub(super) async fn enable(
     }
     if !query::are_sessions_counted(&context.group.reader()?)? {
         let _ = commands.send(LeaderCommand::CountSessions).await;
+    }
+    if !query::is_enabled(&context.group.reader()?, UpgradeRule::LastDisconnects)? {
+        // Putting this feature in use would make the upgrade final, even if it is on hold.
+        while !context.cluster.state.is_in_use(Feature::Format5) {
+            sleep(UPGRADE_POLL).await;
+        }
+        let _ = commands.send(LeaderCommand::Enable(UpgradeRule::LastDisconnects)).await;
     }
     Ok(())
 }

@@ -1,5 +1,6 @@
 //! Builds `mosquitto_pub` command lines for a POSIX shell.
 
+use revoq_api::view::shell_word;
 use revoq_proto::v1;
 
 /// Stands for the host if the broker node does not know its name.
@@ -60,7 +61,7 @@ pub(super) fn publish(
         None => {}
     }
     words.extend(["-V", "5", "-q", "1", "-i", &message.client_id, "-t", &message.topic, "-m", PAYLOAD]);
-    preparation.to_owned() + &words.into_iter().map(quoted).collect::<Vec<_>>().join(" ")
+    preparation.to_owned() + &words.into_iter().map(shell_word).collect::<Vec<_>>().join(" ")
 }
 
 /// Returns a topic name that matches a filter.
@@ -73,14 +74,6 @@ pub(super) fn topic_matching(filter: &str) -> String {
     levels.collect::<Vec<_>>().join("/")
 }
 
-fn quoted(word: &str) -> String {
-    let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"-_./:".contains(&byte);
-    if !word.is_empty() && word.bytes().all(is_plain) {
-        return word.to_owned();
-    }
-    format!("'{}'", word.replace('\'', r"'\''"))
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -90,7 +83,7 @@ mod tests {
         for (word, expected) in
             [("a/b-1", "a/b-1"), ("", "''"), ("~", "'~'"), ("$a b", "'$a b'"), ("it's", r"'it'\''s'")]
         {
-            assert_eq!(quoted(word), expected);
+            assert_eq!(shell_word(word), expected);
         }
     }
 

@@ -1,0 +1,136 @@
+//! Adds a connection's traffic, denials, drops and end to its client's history.
+
+use std::sync::atomic::Ordering;
+
+use bytes::Bytes;
+use revoq_mqtt::{QoS, TopicFilter};
+use revoq_session::{LimitCounters, Message, PacketCount};
+
+use super::{AcceptedClient, MqttServer};
+use crate::access::{ClientEvent, ClientRights, ConnectionEntry, Count, EventKind};
+use crate::clock;
+
+/// Only connections shorter than this are signs of flapping, or of a fight over a client ID.
+const SHORT_MS: u64 = 60_000;
+
+impl AcceptedClient {
+    #[inline]
+    pub(super) fn count_traffic(
+        &self,
+        now: u64,
+        (received, sent): (PacketCount, PacketCount),
+        is_throttled: bool,
+    ) {
+        if received.bytes + sent.bytes == 0 {
+            return;
+        }
+        self.subscriptions.stats().count_traffic((received, sent));
+        let mut activity = self.registered.entry().activity.lock();
+        activity.traffic.add(now, Count::Published, received.messages.into());
+        activity.traffic.add(now, Count::Delivered, sent.messages.into());
+        activity.traffic.add(now, Count::Bytes, received.bytes + sent.bytes);
+        // A throttled backlog is no sign that the client is still there.
+        if received.packets > 0 && !is_throttled {
+            activity.last_received = now;
+        }
+    }
+
+    /// Returns the drops from the session's queue and from the mailbox since the last call.
+    #[inline]
+    pub(super) fn take_drops(&mut self) -> u64 {
+        let dropped = self.registered.entry().dropped.load(Ordering::Relaxed);
+        dropped - std::mem::replace(&mut self.recorded_drops, dropped)
+    }
+}
+
+impl MqttServer {
+    pub(super) fn record_start(&self, entry: &ConnectionEntry) {
+        let now = clock::now().boot;
+        self.access
+            .history
+            .traces
+            .add(&entry.identity(), now, "decision", &|| ("accepted".to_owned(), Bytes::new()));
+        let mut activity = entry.activity.lock();
+        (activity.is_served, activity.since) = (true, now);
+    }
+
+    /// `reason` is that of the presence event.
+    pub(super) fn record_end(&self, entry: &ConnectionEntry, reason: &str, detail: &str) {
+        let (now, activity) = (clock::now().boot, std::mem::take(&mut *entry.activity.lock()));
+        let (mut counts, duration_ms) = (activity.counts(), now.saturating_sub(activity.since));
+        match reason {
+            _ if duration_ms >= SHORT_MS => {}
+            "taken_over" => counts.add(now, Count::Takeovers, 1),
+            "client_disconnect" | "connection_lost" | "keep_alive_timeout" | "protocol_error"
+            | "too_slow" => {
+                counts.add(now, Count::ShortConnections, 1);
+            }
+            _ => {}
+        }
+        let event = ClientEvent { detail, duration_ms, ..ClientEvent::new(EventKind::Disconnected, reason) };
+        self.access.history.record_with(&entry.identity(), now, event, Some(&counts));
+    }
+
+    #[cold]
+    pub(super) fn record_limits(&self, entry: &ConnectionEntry, now: u64, counts: LimitCounters) {
+        for (kind, reason, detail, count) in [
+            (EventKind::Dropped, "queue_full", "", counts.dropped_queue_full),
+            (EventKind::Dropped, "expired", "", counts.dropped_expired),
+            (EventKind::Dropped, "too_large", "", counts.dropped_too_large),
+            (EventKind::Throttled, "publish_rate", "", counts.paused),
+            (
+                EventKind::Denied,
+                "subscribe",
+                "the limit on subscriptions or on topic levels",
+                counts.filters_refused,
+            ),
+        ] {
+            if count > 0 {
+                let event = ClientEvent { detail, count, ..ClientEvent::new(kind, reason) };
+                self.access.history.record(&entry.identity(), now, event);
+            }
+        }
+    }
+
+    #[cold]
+    pub(super) fn record_denied_publish(
+        &self,
+        entry: &ConnectionEntry,
+        rights: &ClientRights,
+        message: &Message,
+    ) {
+        let topic = message.topic();
+        let detail = if topic.is_reserved_for(entry.client_id.as_bytes()) {
+            Some("the topic is reserved".to_owned())
+        } else {
+            let (device, qos) = (entry.device.as_ref(), message.qos().into());
+            rights.denying_statement(device, |rules| rules.publish(topic.as_bytes(), qos, message.retain()))
+        };
+        let detail = detail.as_deref().unwrap_or("the topic has the token of another client");
+        self.record_denial(entry, "publish", topic.as_str(), detail);
+    }
+
+    /// A subscription that a new policy withdraws is no request, so it does not count against the client.
+    pub(super) fn record_if_denied(
+        &self,
+        entry: &ConnectionEntry,
+        rights: &ClientRights,
+        (filter, qos): (&TopicFilter, QoS),
+        is_request: bool,
+    ) {
+        if !rights.may_subscribe(filter, qos) {
+            let detail = rights.denying_statement(entry.device.as_ref(), |rules| {
+                rules.subscribe(filter.as_bytes(), qos.into())
+            });
+            let detail = detail.as_deref().unwrap_or("events need a statement that allows them");
+            let event = ClientEvent::new(EventKind::Denied, "subscribe");
+            let event = ClientEvent { topic: filter.as_str(), detail, is_metered: is_request, ..event };
+            self.access.history.record(&entry.identity(), clock::now().boot, event);
+        }
+    }
+
+    pub(super) fn record_denial(&self, entry: &ConnectionEntry, action: &str, topic: &str, detail: &str) {
+        let event = ClientEvent { topic, detail, ..ClientEvent::new(EventKind::Denied, action) };
+        self.access.history.record(&entry.identity(), clock::now().boot, event);
+    }
+}

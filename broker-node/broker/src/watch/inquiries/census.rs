@@ -1,0 +1,69 @@
+//! This node's part in the leader's census, which raises findings and limits connections across nodes.
+
+use bytes::Bytes;
+use revoq_proto::diagnostics::{ClientKey, network_id};
+use revoq_proto::v1;
+
+use super::Responder;
+use crate::access::{ClientEvent, DisconnectCause, EventKind};
+
+/// Twice the highest limit on connections. Later censuses close the rest.
+const COUNTED_MAX: usize = 2_000;
+
+impl Responder {
+    pub(super) fn census(&self, turn: usize) -> Bytes {
+        let access = &self.context.access;
+        ClientKey::join(access.history.take_changed().chain(access.registry.some_clients(turn)))
+    }
+
+    pub(super) fn tallies(&self, keys: &[u8]) -> Vec<v1::ClientTally> {
+        (0..).zip(ClientKey::split(keys)).filter_map(|(index, key)| self.tally(index, key)).collect()
+    }
+
+    fn tally(&self, index: u32, key: ClientKey) -> Option<v1::ClientTally> {
+        let (mut tally, live) = (v1::ClientTally { index, ..Default::default() }, self.live_connections(key));
+        self.context.access.history.read(key, |record| {
+            tally.tenant = record.name.as_ref().map(|name| name.tenant.clone()).unwrap_or_default();
+            tally.recent = Some(record.meter.recent(self.now));
+            tally
+                .findings
+                .extend(record.findings.iter().map(|finding| (finding.kind.clone(), finding.last_ms)));
+        });
+        // The newest connection has the most recent policies.
+        let Some(newest) = live.last() else { return tally.recent.is_some().then_some(tally) };
+        newest.tenant.as_str().clone_into(&mut tally.tenant);
+        let network = network_id(newest.address.ip());
+        tally.network =
+            if live.iter().all(|entry| network_id(entry.address.ip()) == network) { network } else { 0 };
+        tally.connections = u32::try_from(live.len()).unwrap_or(u32::MAX);
+        tally.connections_max = newest.activity.lock().connections_max;
+        if tally.connections_max > 0 {
+            tally.counted.extend(live.iter().take(COUNTED_MAX).map(|entry| v1::CountedConnection {
+                node: self.context.node.0,
+                connection: entry.id,
+                client: ClientKey::join([ClientKey::new("", "", entry.client_id.as_str())]),
+                connected_ms: self.epoch + entry.activity.lock().since,
+            }));
+        }
+        Some(tally)
+    }
+
+    pub(super) fn conclude(&self, conclusions: &v1::inquiry::Conclusions) {
+        let access = &self.context.access;
+        for finding in &conclusions.findings {
+            let Some(name) = &finding.client else { continue };
+            let key = name.into();
+            if access.history.read(key, |_| ()).is_some() || !self.live_connections(key).is_empty() {
+                access.history.store_finding(name, finding);
+            }
+        }
+        let own = conclusions.excess.iter().filter(|excess| excess.node == self.context.node.0);
+        let own: Vec<_> = own.map(|excess| excess.connection).collect();
+        for entry in own.iter().filter_map(|connection| access.registry.get(*connection)) {
+            let detail = &format!("`limit connections {}`", entry.activity.lock().connections_max);
+            let event = ClientEvent { detail, ..ClientEvent::new(EventKind::Denied, "connect") };
+            access.history.record(&entry.identity(), self.now, event);
+        }
+        access.disconnect_these(&own, DisconnectCause::Policy);
+    }
+}

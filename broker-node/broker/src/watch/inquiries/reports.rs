@@ -1,0 +1,154 @@
+//! Describes clients for administrators, from their records and their open connections.
+
+use std::cmp::Reverse;
+use std::collections::{BTreeSet, HashMap, HashSet};
+use std::sync::Arc;
+
+use bytes::Bytes;
+use futures_util::future::join_all;
+use revoq_mqtt::{Topic, TopicFilter};
+use revoq_proto::diagnostics::{ClientKey, network_id};
+use revoq_proto::v1;
+
+use super::Responder;
+use crate::access::{ClientMeter, ConnectionEntry};
+use crate::watch::inspection::inspect;
+use crate::watch::sessions::describe;
+
+/// The most connections of one client that are described.
+const CONNECTIONS_MAX: usize = 20;
+const FINDING_LIFETIME_MS: u64 = 24 * 60 * 60 * 1_000;
+
+impl Responder {
+    /// Returns a client's accepted, open connections, oldest first.
+    pub(super) fn live_connections(&self, key: ClientKey) -> Vec<Arc<ConnectionEntry>> {
+        let mut connections = self.context.access.registry.of_client(key);
+        connections.retain(|entry| {
+            let activity = entry.activity.lock();
+            activity.is_served && activity.is_counted && entry.gate.is_open()
+        });
+        connections
+    }
+
+    pub(super) async fn reports(&self, query: &v1::inquiry::Report) -> Vec<v1::ClientReport> {
+        let mut reports = Vec::new();
+        for (index, key) in (0..).zip(ClientKey::split(&query.keys)) {
+            reports.extend(self.report(index, key, query).await);
+        }
+        reports
+    }
+
+    async fn report(
+        &self,
+        index: u32,
+        key: ClientKey,
+        query: &v1::inquiry::Report,
+    ) -> Option<v1::ClientReport> {
+        let mut report = v1::ClientReport { index, ..Default::default() };
+        let mut counts = self.context.access.history.read(key, |record| {
+            report.client.clone_from(&record.name);
+            let last = record.events(self.epoch).find(|event| event.kind == "disconnected");
+            report.last_disconnect = last.map(|last| v1::LastDisconnect {
+                time_ms: last.last_ms,
+                reason: last.reason,
+                detail: last.detail,
+            });
+            if query.with_history {
+                report.history = record.events(self.epoch).collect();
+                report.findings =
+                    record.findings.iter().filter(|finding| self.is_current(finding)).cloned().collect();
+            }
+            record.meter.clone()
+        });
+        for entry in self.context.access.registry.of_client(key) {
+            report.client = report.client.or_else(|| entry.identity().name());
+            counts.get_or_insert_default().merge(&entry.activity.lock().counts());
+        }
+        let (counts, live) = (counts?, self.live_connections(key));
+        (report.recent, report.total) = (Some(counts.recent(self.now)), Some(counts.total()));
+        report.connections_count = live.len() as u64;
+        if query.with_history {
+            let described: Vec<_> =
+                sample(&live).map(|entry| self.connection(entry, query.with_activity)).collect();
+            report.connections = join_all(described).await;
+        }
+        Some(report)
+    }
+
+    async fn connection(&self, entry: &ConnectionEntry, with_activity: bool) -> v1::ClientConnection {
+        let mut session = describe(&self.context, entry);
+        if with_activity {
+            session.activity = inspect(entry).await.1;
+        }
+        let activity = entry.activity.lock();
+        v1::ClientConnection {
+            session: Some(v1::Session { connected_ms: self.epoch + activity.since, ..session }),
+            last_received_ms: self.epoch + activity.last_received.max(activity.since),
+            total: Some(activity.traffic.total()),
+        }
+    }
+
+    pub(super) fn top(&self, query: &v1::ListTopClientsRequest) -> Bytes {
+        let mut scores = HashMap::<ClientKey, u64>::new();
+        let mut add = |key, counts: &ClientMeter| {
+            let counts = if query.total { counts.total() } else { counts.recent(self.now) };
+            if let Some(score @ 1..) = counts.ranked_by(&query.by) {
+                *scores.entry(key).or_default() += score;
+            }
+        };
+        self.context.access.history.each(&query.tenant, |key, record| add(key, &record.meter));
+        self.context.access.registry.each(|entry| {
+            if query.tenant.is_empty() || entry.tenant.as_str() == query.tenant {
+                add(entry.key, &entry.activity.lock().counts());
+            }
+        });
+        let mut ranked: Vec<_> = scores.into_iter().map(|(key, score)| (Reverse(score), key)).collect();
+        ranked.sort_unstable();
+        ClientKey::join(ranked.into_iter().take(query.limit as usize).map(|(_, key)| key))
+    }
+
+    /// Returns the findings of the clients that have the newest ones.
+    pub(super) fn findings(&self, query: &v1::ListFindingsRequest) -> Vec<v1::Finding> {
+        let (history, mut newest) = (&self.context.access.history, BTreeSet::new());
+        history.each(&query.tenant, |key, record| {
+            newest.extend(record.findings.iter().map(|finding| (finding.last_ms, key)).max());
+        });
+        let keys = newest.into_iter().rev().take(query.limit as usize);
+        let findings =
+            keys.filter_map(|(_, key)| history.read(key, |record| record.findings.clone())).flatten();
+        findings.filter(|finding| self.is_current(finding)).collect()
+    }
+
+    pub(super) async fn subscribers(
+        &self,
+        query: &v1::ListSubscribersRequest,
+    ) -> Option<Vec<v1::Subscriber>> {
+        let topic: Topic = query.topic.parse().ok()?;
+        let found = self
+            .context
+            .router
+            .existing(&query.tenant.parse().ok()?)?
+            .subscribers(&topic, query.limit as usize);
+        let is_match = |filter: TopicFilter| revoq_mqtt::matches(&filter.inner().unwrap_or(filter), &topic);
+        let inspections: Vec<_> = found.iter().map(|entry| inspect(entry)).collect();
+        let subscribers = join_all(inspections).await.into_iter().map(|(entry, activity)| {
+            let mut subscriptions = activity.unwrap_or_default().subscriptions;
+            subscriptions.retain(|subscription| subscription.filter.parse().is_ok_and(is_match));
+            let v1::Session { device, client_id, node_name, .. } = describe(&self.context, entry);
+            v1::Subscriber { device, client_id, node_name, subscriptions }
+        });
+        Some(subscribers.collect())
+    }
+
+    fn is_current(&self, finding: &v1::Finding) -> bool {
+        self.epoch + self.now < finding.last_ms + FINDING_LIFETIME_MS
+    }
+}
+
+/// Selects the oldest connection from each network, so that a clone cannot hide the original, and then the newest.
+fn sample(live: &[Arc<ConnectionEntry>]) -> impl Iterator<Item = &Arc<ConnectionEntry>> {
+    let mut networks = HashSet::new();
+    let (oldest, others): (Vec<_>, Vec<_>) =
+        live.iter().partition(|entry| networks.insert(network_id(entry.address.ip())));
+    oldest.into_iter().chain(others.into_iter().rev()).take(CONNECTIONS_MAX)
+}

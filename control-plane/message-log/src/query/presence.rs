@@ -1,0 +1,54 @@
+//! The connection state and last disconnect of a device.
+
+use revoq_rows::{ReadError, Reader, decode_row};
+
+use super::row;
+use crate::records::{DisconnectRow, SessionRow};
+use crate::{Client, keys};
+
+/// The maximum number of sessions that are read for one device.
+const DEVICE_SESSIONS_MAX: usize = 100;
+
+/// A summary of a device's sessions.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct DevicePresence {
+    /// Whether any of its clients is connected.
+    pub is_connected: bool,
+    /// The latest disconnect of any of its clients, even if that client has reconnected.
+    pub last_disconnect: Option<LastDisconnect>,
+    /// The client IDs of its persistent sessions, connected or not, in order.
+    pub persistent_clients: Vec<String>,
+}
+
+/// The end of a connection.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct LastDisconnect {
+    /// When the log recorded it, in milliseconds since the Unix epoch.
+    pub time: u64,
+    /// As in presence events, or `unknown` if it precedes
+    /// [`UpgradeRule::LastDisconnects`](crate::UpgradeRule::LastDisconnects).
+    pub reason: String,
+    /// As in [`DetachCommand`](crate::DetachCommand); empty if there is none.
+    pub detail: String,
+}
+
+/// Summarizes a device's ended sessions, and the first 100 of its current sessions by client ID.
+///
+/// # Errors
+/// Fails if a row cannot be read.
+pub fn device_presence(reader: &dyn Reader, tenant: &str, device: &str) -> Result<DevicePresence, ReadError> {
+    let mut presence = DevicePresence::default();
+    let mut last = row::<DisconnectRow>(reader, &keys::last_disconnect(tenant, device))?;
+    let below = keys::session(&Client { tenant, device, id: "" });
+    for (key, bytes) in reader.scan_prefix(below, DEVICE_SESSIONS_MAX)? {
+        let session: SessionRow = decode_row(&key, &bytes)?;
+        presence.is_connected |= session.holder.is_some();
+        last = last.max(session.last_disconnect());
+        if session.expiry_s > 0 {
+            presence.persistent_clients.push(keys::client(&key)?.id.to_owned());
+        }
+    }
+    presence.last_disconnect =
+        last.map(|DisconnectRow { time, reason, detail, .. }| LastDisconnect { time, reason, detail });
+    Ok(presence)
+}

@@ -1,0 +1,112 @@
+//! Collects the facts about one client.
+
+use revoq_api::{AdminAction, AuthenticatedCaller};
+use revoq_credentials::policy::ClientLimits;
+use revoq_credentials::{Device, Millis, TenantName};
+use revoq_message_log::{Client, query as log};
+use revoq_proto::convert::parse;
+use revoq_proto::v1;
+use revoq_replica::Error;
+use revoq_replica::diagnostics::reports::{self, Detail};
+use revoq_rows::Reader;
+use revoq_state::query;
+
+use super::presence::Presence;
+use super::{existing_device, keys_of, lists, problems, status};
+use crate::admin::AdminOperations;
+use crate::admin::sessions::persistent::CredentialAndMessageState;
+
+/// The most connections, and the most persistent sessions, in a diagnosis.
+const SESSIONS_MAX: usize = 20;
+const EVENTS_MAX: usize = 200;
+/// The queued messages, and their bytes, that are counted for all sessions together.
+const BACKLOG_COUNTED_MAX: (usize, u64) = (10_000, 32 * 1024 * 1024);
+
+impl AdminOperations {
+    pub(crate) async fn diagnose(
+        &self,
+        caller: &AuthenticatedCaller,
+        request: v1::DiagnoseRequest,
+    ) -> Result<v1::Diagnosis, Error> {
+        let tenant: TenantName = parse("tenant", &request.tenant)?;
+        let (permit, _, reader) = self.read_visible(caller, AdminAction::Diagnose, tenant.as_str()).await?;
+        if request.device.is_empty() == request.client_id.is_empty() {
+            return Err(Error::invalid(
+                "device",
+                request.device,
+                "give either a device or the client_id of an anonymous client",
+            ));
+        }
+        let device = request
+            .client_id
+            .is_empty()
+            .then(|| existing_device(&reader, &tenant, &request.device))
+            .transpose()?;
+        let name = device.as_ref().map(|device| device.name.to_string()).unwrap_or_default();
+        let client =
+            v1::ClientName { tenant: tenant.to_string(), device: name, client_id: request.client_id };
+        let (keys, verdicts) = match &device {
+            Some(device) => (
+                keys_of(&reader, device)?,
+                self.device_verdicts(caller, tenant.clone(), device.name.clone()).await?,
+            ),
+            None => (vec![(&client).into()], Vec::new()),
+        };
+        let (named, now) = (client.clone(), self.now());
+        let (reports, stored) = tokio::join!(
+            reports::gather(&self.brokers, &keys, Detail::Subscriptions),
+            self.read_log(permit, move |states| stored(&states, &named, now)),
+        );
+        let mut report = reports.items.into_iter().fold(v1::ClientReport::default(), reports::merge);
+        report.connections.truncate(SESSIONS_MAX);
+        report.history.truncate(EVENTS_MAX);
+        let (is_log_missing, (presence, persistent_sessions)) =
+            (stored.is_none(), stored.unwrap_or_default());
+        let Presence { is_connected, last_disconnect } =
+            Presence::new(device.as_ref(), &report, presence, &reports.missing);
+        let mut diagnosis = v1::Diagnosis {
+            client: Some(client.clone()),
+            time_ms: self.now().0,
+            is_connected,
+            connections: report.connections,
+            connections_count: report.connections_count,
+            persistent_sessions,
+            last_disconnect,
+            history: report.history,
+            recent: report.recent,
+            total: report.total,
+            findings: lists::with_actions(&reader, report.findings)?,
+            limits: limits(&reader, &tenant, device.as_ref())?,
+            missing: reports.missing,
+            is_log_missing,
+            ..Default::default()
+        };
+        let (status, offline) =
+            status::explain(&client, device.map(|device| (device.status.state, &verdicts[..])), &diagnosis);
+        (diagnosis.status, diagnosis.problems) = (status, problems::list(&client, offline, &diagnosis));
+        Ok(diagnosis)
+    }
+}
+
+fn stored(
+    states: &CredentialAndMessageState,
+    v1::ClientName { tenant, device, client_id }: &v1::ClientName,
+    now: Millis,
+) -> Result<(log::DevicePresence, Vec<v1::KeptSession>), Error> {
+    let presence = match device.as_str() {
+        "" => log::DevicePresence { persistent_clients: vec![client_id.clone()], ..Default::default() },
+        device => log::device_presence(&states.messages, tenant, device)?,
+    };
+    let (mut sessions, mut budget) = (Vec::new(), BACKLOG_COUNTED_MAX);
+    for id in presence.persistent_clients.iter().take(SESSIONS_MAX) {
+        sessions.extend(states.describe(&Client { tenant, device, id }, &mut budget, now)?);
+    }
+    Ok((presence, sessions))
+}
+
+fn limits(reader: &dyn Reader, tenant: &TenantName, device: Option<&Device>) -> Result<Vec<String>, Error> {
+    let (name, labels) =
+        (device.map(|device| &device.name), device.map(|device| device.labels.clone()).unwrap_or_default());
+    let policies = query::policies_of_client(reader, tenant, name, &labels)?;
+    Ok(ClientLimits::of(policies.of(name, &labels).into_iter().map(|(_, policy)| policy)).lines())
+}

@@ -1,0 +1,166 @@
+//! Top clients, the subscribers of a topic, and findings.
+
+use std::cmp::Reverse;
+use std::collections::BTreeSet;
+
+use revoq_api::{AdminAction, AuthenticatedCaller};
+use revoq_credentials::{State, TenantName};
+use revoq_message_log::query::{self as log, OfflineSubscriber};
+use revoq_mqtt::Topic;
+use revoq_proto::convert::parse;
+use revoq_proto::diagnostics::ClientKey;
+use revoq_proto::v1;
+use revoq_proto::v1::inquiry::Query;
+use revoq_proto::v1::session_activity::Subscription;
+use revoq_replica::Error;
+use revoq_replica::diagnostics::is_suppressed;
+use revoq_replica::diagnostics::reports::{self, Detail};
+use revoq_rows::Reader;
+use revoq_state::query;
+
+use super::command;
+use crate::admin::{AdminOperations, pages};
+
+/// Each node nominates this many top clients, whose counts are then summed over all nodes.
+const TOP_MAX: u32 = 100;
+const LIST_MAX: u32 = 1_000;
+
+impl AdminOperations {
+    pub(crate) async fn list_top_clients(
+        &self,
+        caller: &AuthenticatedCaller,
+        request: v1::ListTopClientsRequest,
+    ) -> Result<v1::ListTopClientsResponse, Error> {
+        let (_, tenant, _) = self.read_visible(caller, AdminAction::ListTopClients, &request.tenant).await?;
+        let limit = limit(request.limit, 20, TOP_MAX)?;
+        if v1::ClientCounters::default().ranked_by(&request.by).is_none() {
+            return Err(Error::invalid(
+                "by",
+                &request.by,
+                "use messages, deliveries, bytes, reconnects or denials",
+            ));
+        }
+        let tenant = tenant.map(|name| name.to_string()).unwrap_or_default();
+        let nominated = self
+            .brokers
+            .inquire(Query::Top(v1::ListTopClientsRequest { tenant, limit: TOP_MAX, ..request.clone() }))
+            .await;
+        let keys: BTreeSet<_> =
+            nominated.items.iter().flat_map(|reply| ClientKey::split(&reply.keys)).collect();
+        let reports = reports::gather(&self.brokers, &Vec::from_iter(keys), Detail::Counters).await;
+        let mut clients = Vec::from_iter(
+            reports.items.into_iter().filter(|report| report.client.is_some()).map(|report| {
+                let counters = if request.total { report.total } else { report.recent };
+                v1::TopClient { client: report.client, counters, connections: report.connections_count }
+            }),
+        );
+        clients.sort_by_key(|client| {
+            Reverse(client.counters.and_then(|counters| counters.ranked_by(&request.by)))
+        });
+        clients.truncate(limit as usize);
+        let missing: BTreeSet<_> = nominated.missing.into_iter().chain(reports.missing).collect();
+        Ok(v1::ListTopClientsResponse { clients, missing: Vec::from_iter(missing) })
+    }
+
+    pub(crate) async fn list_subscribers(
+        &self,
+        caller: &AuthenticatedCaller,
+        request: v1::ListSubscribersRequest,
+    ) -> Result<v1::ListSubscribersResponse, Error> {
+        let tenant: TenantName = parse("tenant", &request.tenant)?;
+        let (permit, ..) = self.read_visible(caller, AdminAction::ListSubscribers, tenant.as_str()).await?;
+        let invalid =
+            |error| Error::invalid("topic", &request.topic, format!("{error}; give the topic of a message"));
+        let (topic, limit) =
+            (request.topic.parse::<Topic>().map_err(invalid)?, limit(request.limit, 100, LIST_MAX)?);
+        let (connected, offline) = tokio::join!(
+            self.brokers
+                .inquire(Query::Subscribers(v1::ListSubscribersRequest { limit: limit + 1, ..request })),
+            self.read_log(permit, move |states| Ok(log::offline_subscribers(
+                &states.messages,
+                tenant.as_str(),
+                &topic,
+                limit as usize
+            )?)),
+        );
+        let (is_log_missing, (offline, is_cut)) = (offline.is_none(), offline.unwrap_or_default());
+        let mut all: Vec<_> = connected.items.into_iter().flat_map(|reply| reply.subscribers).collect();
+        all.extend(offline.into_iter().map(|OfflineSubscriber { device, client_id, subscriptions }| {
+            let subscriptions =
+                subscriptions.into_iter().map(|one| Subscription { filter: one.filter, qos: one.qos.into() });
+            v1::Subscriber {
+                device,
+                client_id,
+                node_name: String::new(),
+                subscriptions: subscriptions.collect(),
+            }
+        }));
+        all.sort_by(|a, b| (&a.device, &a.client_id).cmp(&(&b.device, &b.client_id)));
+        all.dedup_by(|a, b| (&a.device, &a.client_id) == (&b.device, &b.client_id));
+        let (subscribers, has_more) = first(all, limit);
+        Ok(v1::ListSubscribersResponse {
+            subscribers,
+            has_more: has_more || is_cut,
+            missing: connected.missing,
+            is_log_missing,
+        })
+    }
+
+    pub(crate) async fn list_findings(
+        &self,
+        caller: &AuthenticatedCaller,
+        request: v1::ListFindingsRequest,
+    ) -> Result<v1::ListFindingsResponse, Error> {
+        let (_, tenant, reader) =
+            self.read_visible(caller, AdminAction::ListFindings, &request.tenant).await?;
+        let (limit, tenant) =
+            (limit(request.limit, 100, LIST_MAX)?, tenant.map(|name| name.to_string()).unwrap_or_default());
+        let replies = self
+            .brokers
+            .inquire(Query::Findings(v1::ListFindingsRequest { tenant, limit: LIST_MAX + 1 }))
+            .await;
+        let all =
+            reports::latest_findings(replies.items.into_iter().flat_map(|reply| reply.findings).collect());
+        let (all, is_cut) = first(all, LIST_MAX);
+        let (findings, has_more) = first(with_actions(&reader, all)?, limit);
+        Ok(v1::ListFindingsResponse { findings, has_more: has_more || is_cut, missing: replies.missing })
+    }
+}
+
+/// Adds the command that suspends each device, and drops the findings that a label or a deletion has settled.
+pub(super) fn with_actions(
+    reader: &dyn Reader,
+    findings: Vec<v1::Finding>,
+) -> Result<Vec<v1::Finding>, Error> {
+    let mut kept = Vec::new();
+    for mut finding in findings {
+        if let Some(client) = finding.client.as_ref().filter(|client| !client.device.is_empty()) {
+            let device = query::device(reader, &client.tenant.parse()?, &client.device.parse()?)?;
+            let Some(device) = device.filter(|device| !is_suppressed(&finding.kind, &device.labels)) else {
+                continue;
+            };
+            if device.status.state == State::Active {
+                finding.suspend_command = command("device suspend", client);
+            }
+        }
+        kept.push(finding);
+    }
+    Ok(kept)
+}
+
+fn limit(requested: u32, default: u32, most: u32) -> Result<u32, Error> {
+    match requested {
+        0 => Ok(default),
+        _ if requested <= most => Ok(requested),
+        _ => Err(Error::invalid("limit", requested, format!("use at most {most}"))),
+    }
+}
+
+/// Returns the items for one response, and whether there were more.
+fn first<T: prost::Message>(mut items: Vec<T>, limit: u32) -> (Vec<T>, bool) {
+    let count = items.len();
+    items.truncate(limit as usize);
+    let items = pages::truncate_to_fit(items);
+    let has_more = items.len() < count;
+    (items, has_more)
+}

@@ -1,0 +1,235 @@
+//! Turns a client's history into causes and next steps.
+
+use revoq_api::shortened;
+use revoq_api::view::{plural, time_span};
+use revoq_proto::v1;
+use revoq_replica::diagnostics::reports::ip;
+
+use super::command;
+
+/// Older events count as problems only if they belong to the client's last connection, in milliseconds.
+const RECENT_MS: u64 = 60 * 60 * 1_000;
+/// A connected client is behind if this many messages wait on its node, or a stored one has waited this long.
+const BEHIND_MESSAGES: u64 = 100;
+const BEHIND_MS: u64 = 10_000;
+
+const READ_FASTER: &str = "Make the client read and acknowledge faster, or subscribe to less.";
+const RECONNECT: &str =
+    "Nothing is wrong with the client. If it stays offline, make it reconnect after a disconnect.";
+
+/// Makes a sentence of `cause`. Without a next step, nothing is wrong.
+pub(super) fn problem(cause: &str, next_step: &str) -> Option<v1::ClientProblem> {
+    let (first, rest) = cause.split_at_checked(1).filter(|_| !next_step.is_empty())?;
+    Some(v1::ClientProblem {
+        cause: format!("{}{rest}.", first.to_uppercase()),
+        next_step: next_step.to_owned(),
+    })
+}
+
+/// Lists the problems, beginning with the one that keeps the client `offline`. Events with the same next step are
+/// represented by the latest.
+pub(super) fn list(
+    client: &v1::ClientName,
+    offline: Option<v1::ClientProblem>,
+    facts: &v1::Diagnosis,
+) -> Vec<v1::ClientProblem> {
+    let mut all = Vec::from_iter(offline);
+    let findings = facts.findings.iter().cloned();
+    all.extend(
+        findings.map(|finding| v1::ClientProblem { cause: finding.evidence, next_step: finding.next_step }),
+    );
+    let last =
+        facts.history.iter().find(|event| event.kind == "disconnected").filter(|_| !facts.is_connected);
+    let open = facts.connections.iter().filter_map(|one| Some(one.session.as_ref()?.connected_ms));
+    let starts = open.chain(last.map(|last| last.last_ms.saturating_sub(last.duration_ms)));
+    let since = starts.fold(facts.time_ms.saturating_sub(RECENT_MS), u64::min);
+    let events = facts.history.iter().filter(|event| event.last_ms >= since && !is_solved(event, facts));
+    for found in events.filter_map(|event| of_event(client, event, facts)).chain(backlogs(facts)) {
+        if all.iter().all(|earlier| earlier.next_step != found.next_step) {
+            all.push(found);
+        }
+    }
+    all
+}
+
+/// Returns whether a refused client has connected from the same address since.
+fn is_solved(event: &v1::ClientEvent, facts: &v1::Diagnosis) -> bool {
+    let open =
+        facts.connections.iter().flat_map(|one| &one.session).map(|one| (one.connected_ms, &one.address));
+    let ended = facts.history.iter().filter(|other| other.kind == "disconnected");
+    let mut starts = open.chain(ended.map(|end| (end.last_ms.saturating_sub(end.duration_ms), &end.address)));
+    (event.kind == "refused" || event.reason == "connect")
+        && starts.any(|(start, address)| start > event.last_ms && ip(address) == ip(&event.address))
+}
+
+fn of_event(
+    client: &v1::ClientName,
+    event: &v1::ClientEvent,
+    facts: &v1::Diagnosis,
+) -> Option<v1::ClientProblem> {
+    let v1::ClientEvent { kind, reason, detail, topic, count, .. } = event;
+    let ago = time_span(facts.time_ms.saturating_sub(event.last_ms));
+    let when = if *count == 1 { format!("{ago} ago") } else { format!("{count} times, last {ago} ago") };
+    let dropped = |because| format!("a message for it was dropped {when}, because {because}");
+    match (kind.as_str(), reason.as_str()) {
+        ("denied", _) => {
+            let explain = if client.device.is_empty() {
+                "revoqctl policy list".to_owned()
+            } else {
+                command("policy explain", client)
+            };
+            let cause = format!("`{}` was denied {when} ({detail})", format!("{reason} {topic}").trim_end());
+            problem(
+                &cause,
+                &format!("Correct the client, or let it {reason}. `{explain}` lists its policies."),
+            )
+        }
+        // The status covers a credential that is still denied.
+        ("refused", _) if reason.ends_with("suspended") && !facts.is_connected => None,
+        ("refused", _) => {
+            problem(&format!("it was refused {when} ({reason})"), &after_refusal(client, reason))
+        }
+        ("dropped", "too_large") => problem(
+            &dropped("it exceeded the client's Maximum Packet Size"),
+            "Raise that size in the client, or send smaller messages.",
+        ),
+        ("dropped", "expired") => problem(&dropped("it expired in the queue"), READ_FASTER),
+        ("dropped", _) => problem(&dropped("its queue was full"), READ_FASTER),
+        ("throttled", _) => problem(
+            &format!("it exceeded its publish rate, and was slowed down {when}"),
+            "Make the client publish less, or raise the `limit` in its policy or the node's `publish_rate_max`.",
+        ),
+        ("disconnected", "keep_alive_timeout" | "protocol_error" | "too_slow" | "taken_over") => {
+            let (because, next_step) = after_disconnect(reason, detail);
+            // A device that reconnects before its node has noticed the loss takes over from itself.
+            let is_routine = reason == "taken_over" && *count < 3;
+            problem(&format!("a connection ended {when}, because {because}"), next_step)
+                .filter(|_| !is_routine)
+        }
+        _ => None,
+    }
+}
+
+fn backlogs(facts: &v1::Diagnosis) -> Vec<v1::ClientProblem> {
+    let behind = |id: &str, count| {
+        problem(&format!("client `{}` is behind by {}", shortened(id), plural(count, "message")), READ_FASTER)
+    };
+    let mut found = Vec::new();
+    for session in facts.connections.iter().filter_map(|one| one.session.as_ref()) {
+        let queued = session.activity.as_ref().map_or(0, |activity| activity.queued);
+        found.extend(behind(&session.client_id, queued).filter(|_| queued >= BEHIND_MESSAGES));
+    }
+    for session in &facts.persistent_sessions {
+        if session.node != 0 && session.messages > 0 && session.oldest_ms + BEHIND_MS < facts.time_ms {
+            found.extend(behind(&session.client_id, session.messages));
+        }
+        if let lost @ 1.. = session.evicted + session.rejected {
+            let cause = format!(
+                "a quota has cost the session `{}` {}",
+                shortened(&session.client_id),
+                plural(lost, "message")
+            );
+            found.extend(problem(
+                &cause,
+                "See `revoqctl session queues`. Keep the client online, or raise the quota.",
+            ));
+        }
+    }
+    found
+}
+
+/// Returns the next step for the cause of a refusal. A denial by a policy is reported with its statement instead.
+pub(super) fn after_refusal(client: &v1::ClientName, cause: &str) -> String {
+    let has = |words: &[&str]| words.iter().any(|word| cause.contains(word));
+    match () {
+        () if has(&["by policy"]) => String::new(),
+        () if has(&["password"]) => {
+            "Correct the password in the client, or set a new one with `revoqctl password set`.".to_owned()
+        }
+        () if has(&["suspended", "revoked", "denied", "deleted", "expired"]) => {
+            format!(
+                "Check which credential the client uses. `{}` shows those that are valid.",
+                command("device show", client)
+            )
+        }
+        () if has(&["node", "message log", "control plane", "view", "lookups"]) => {
+            "The cause is in the cluster. Run `revoqctl cluster status`.".to_owned()
+        }
+        () => format!(
+            "Correct that cause. `{}` shows the client's next attempt.",
+            command("device trace", client)
+        ),
+    }
+}
+
+/// Returns the end of the sentence "The connection ended, because", and the next step.
+pub(super) fn after_disconnect(reason: &str, detail: &str) -> (String, &'static str) {
+    let violation = "it violated the protocol or a limit";
+    let (because, next_step) = match reason {
+        "client_disconnect" => ("the client sent DISCONNECT", ""),
+        "connection_lost" => (
+            "the connection closed without DISCONNECT",
+            "Check the device's power, process and network, and the idle timeout of any proxy.",
+        ),
+        "keep_alive_timeout" => (
+            "it missed its keep-alive",
+            "Check the device's network, and that nothing blocks its MQTT loop. A longer keep-alive tolerates more.",
+        ),
+        "protocol_error" if detail.contains("maximum packet size") => (
+            violation,
+            "Send smaller messages, or raise `packet_size_max` on the broker nodes. Its default is 1 MiB.",
+        ),
+        "protocol_error" if detail.contains("wildcard in a topic name") => {
+            (violation, "Publish to a topic without + and #.")
+        }
+        "protocol_error" => (violation, "Correct the client. `revoqctl device trace` shows its packets."),
+        "taken_over" => (
+            "another connection took its client ID",
+            "Give each client its own ID. If there should be only one, its credential may have been copied.",
+        ),
+        "too_slow" => ("it did not keep up with its messages", READ_FASTER),
+        "denied" => (
+            "its credential was denied at the time",
+            "See `revoqctl audit list`, and make it reconnect with a valid credential.",
+        ),
+        "ordered" => {
+            ("an administrator disconnected it", "`revoqctl audit list` shows who. The client may reconnect.")
+        }
+        "expired" => ("its credential expired", "Make it reconnect with a valid credential."),
+        "policy" => ("a policy denied it", "Check its policies and their limits."),
+        "certificate_required" => ("certificates became required", "Give it a certificate."),
+        "credential_required" => ("anonymous clients became forbidden", "Give it a credential."),
+        "topic_map" => ("a topic map changed its subscriptions", RECONNECT),
+        "draining" | "moved" => ("its broker node was shut down, drained or rebalanced", RECONNECT),
+        "node_lost" | "lapsed" => ("its broker node failed or was cut off", RECONNECT),
+        "log_replaced" => ("the cluster was restored or recovered", RECONNECT),
+        "aborted" => (
+            "its broker node could not complete CONNECT or store a message",
+            "Run `revoqctl cluster status`.",
+        ),
+        _ => ("of a cause that was not recorded", ""),
+    };
+    (if detail.is_empty() { because.to_owned() } else { format!("{because} ({detail})") }, next_step)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_refusal_is_a_problem_until_its_address_connects() {
+        let event = |kind: &str, reason: &str, address: &str, last_ms| {
+            let [kind, reason, address] = [kind, reason, address].map(str::to_owned);
+            v1::ClientEvent { kind, reason, address, last_ms, ..Default::default() }
+        };
+        for (address, time, problems) in [("192.0.2.1:2", 3, 0), ("192.0.2.1:2", 1, 1), ("192.0.2.9:2", 3, 1)]
+        {
+            let history = vec![
+                event("disconnected", "client_disconnect", address, time),
+                event("denied", "connect", "192.0.2.1:1", 2),
+            ];
+            let facts = v1::Diagnosis { history, ..Default::default() };
+            assert_eq!(list(&Default::default(), None, &facts).len(), problems, "{address} at {time}");
+        }
+    }
+}

@@ -1,0 +1,255 @@
+//! Explains a client's connection status in one sentence.
+
+use std::collections::BTreeSet;
+
+use revoq_api::view::{plural, time_span};
+use revoq_credentials::{AdmissionVerdict, DeviceCredential, RejectionCause, State};
+use revoq_proto::v1;
+
+use super::command;
+use super::problems::{after_disconnect, after_refusal, problem};
+
+type Verdicts<'a> = &'a [(DeviceCredential, AdmissionVerdict)];
+
+const UNIDENTIFIED: &str = "No responding broker node remembers an attempt. If the client is trying, look for its address in \
+    `revoqctl session refused`, as an administrator of the cluster and without a tenant.";
+
+/// Returns the status, and the problem that keeps the client offline. `device` is `None` for an anonymous client.
+pub(super) fn explain(
+    client: &v1::ClientName,
+    device: Option<(State, Verdicts<'_>)>,
+    facts: &v1::Diagnosis,
+) -> (String, Option<v1::ClientProblem>) {
+    if let Some(session) = facts.connections.first().and_then(|newest| newest.session.as_ref()) {
+        let since = time_span(facts.time_ms.saturating_sub(session.connected_ms));
+        let more = match facts.connections_count {
+            0 | 1 => String::new(),
+            total => format!(", with {} in the cluster", plural(total, "session")),
+        };
+        return (format!("Connected to {} for {since}{more}.", session.node_name), None);
+    }
+    if facts.is_connected {
+        return (
+            "Connected to a broker node that does not respond, according to the message log.".to_owned(),
+            None,
+        );
+    }
+    let denied = device.and_then(|(state, verdicts)| denial(client, state, verdicts));
+    let (cause, next_step) =
+        denied.unwrap_or_else(|| last_attempt(client, device.map(|(_, verdicts)| verdicts), facts));
+    let is_new = facts.history.first().is_some_and(|last| last.reason.starts_with("awaiting approval"));
+    let cause =
+        if is_new { cause.replace("certificate is suspended", "certificate awaits approval") } else { cause };
+    (format!("Not connected: {cause}."), problem(&cause, &next_step))
+}
+
+/// Returns the cause and the next step if no credential of the device would be accepted.
+fn denial(client: &v1::ClientName, state: State, verdicts: Verdicts<'_>) -> Option<(String, String)> {
+    let mut denials = Vec::new();
+    for (credential, verdict) in verdicts {
+        let AdmissionVerdict::Deny(cause) = verdict else { return None };
+        denials.push((credential, *cause));
+    }
+    let texts: BTreeSet<_> =
+        denials.iter().map(|(credential, cause)| denial_text(credential, *cause)).collect();
+    let cause = match state {
+        State::Active if texts.is_empty() => "it has no certificate, password or token yet".to_owned(),
+        State::Active => Vec::from_iter(texts).join("; "),
+        // A denied device denies all its credentials.
+        state => format!("the device is {state}"),
+    };
+    let remedy = denials.iter().find_map(|(credential, cause)| remedy(credential, *cause));
+    let next_step = match (state, remedy) {
+        (State::Suspended, _) => {
+            format!("`revoqctl audit list` shows who suspended it. To undo that, run `{}`.", command("device reactivate", client))
+        }
+        (State::Active, Some(remedy)) => remedy,
+        (State::Active, None) => "Give it a new certificate, password or token.".to_owned(),
+        _ => "A revocation is permanent. Delete the device or choose another name, and give it a new credential.".to_owned(),
+    };
+    Some((cause, next_step))
+}
+
+/// Returns how a denied credential can be made to work again, if it can.
+fn remedy(credential: &DeviceCredential, cause: RejectionCause) -> Option<String> {
+    use RejectionCause::{Authority, Certificate, JwtIssuer, Password, Predecessor, Tenant, Token};
+    let noun = match (cause, credential) {
+        (Certificate(State::Suspended), DeviceCredential::Certificate(own)) => {
+            return Some(format!(
+                "To reactivate or approve it, run `revoqctl certificate reactivate {}`.",
+                own.id
+            ));
+        }
+        (Authority(State::Suspended) | Predecessor(State::Suspended), DeviceCredential::Certificate(own)) => {
+            return Some(format!(
+                "`revoqctl certificate explain {}` names the authority. Reactivate it to undo that.",
+                own.id
+            ));
+        }
+        (RejectionCause::NotYetValid, _) => {
+            return Some("Check the clock of its issuer, or wait.".to_owned());
+        }
+        (RejectionCause::CertificateRequired, _) => {
+            return Some("Give it a certificate, or change the setting `client_certificate`.".to_owned());
+        }
+        (Password(State::Suspended), _) => "password",
+        (Token(State::Suspended), _) => "token",
+        (JwtIssuer(State::Suspended), _) => "JWT issuer",
+        (Tenant(State::Suspended), _) => "tenant",
+        _ => return None,
+    };
+    Some(format!("`revoqctl audit list` shows who suspended the {noun}. Reactivate it to undo that."))
+}
+
+fn denial_text(credential: &DeviceCredential, cause: RejectionCause) -> String {
+    let noun = match credential {
+        DeviceCredential::Certificate(_) => "certificate",
+        DeviceCredential::Password(_) => "password",
+        DeviceCredential::Token(_) => "token",
+        DeviceCredential::Jwt(_) => "JWT",
+    };
+    match cause {
+        RejectionCause::Certificate(state)
+        | RejectionCause::Password(state)
+        | RejectionCause::Jwt(state)
+        | RejectionCause::Token(state) => {
+            format!("its {noun} is {state}")
+        }
+        RejectionCause::Authority(state) => format!("an authority in its certificate chain is {state}"),
+        RejectionCause::AuthorityUnknown => "an authority in its certificate chain is deleted".to_owned(),
+        RejectionCause::Predecessor(state) => {
+            format!("its certificate was obtained with one whose authority is {state}")
+        }
+        RejectionCause::Device(_)
+        | RejectionCause::Unrecorded
+        | RejectionCause::JwtIssuer(_)
+        | RejectionCause::JwtWithdrawn => cause.to_string(),
+        RejectionCause::Tenant(state) => format!("its tenant is {state}"),
+        RejectionCause::NotYetValid => "its certificate is not valid yet".to_owned(),
+        RejectionCause::Expired | RejectionCause::TokenExpired => format!("its {noun} has expired"),
+        RejectionCause::UnusableKey(key) => format!("its certificate has an unsupported key ({key})"),
+        RejectionCause::CertificateRequired | RejectionCause::CredentialRequired => {
+            format!("a certificate is required in addition to its {noun}")
+        }
+    }
+}
+
+/// Explains why a client is offline although it would be authenticated.
+fn last_attempt(
+    client: &v1::ClientName,
+    verdicts: Option<Verdicts<'_>>,
+    facts: &v1::Diagnosis,
+) -> (String, String) {
+    let ago = |time: u64| time_span(facts.time_ms.saturating_sub(time));
+    let used = verdicts
+        .into_iter()
+        .flatten()
+        .filter_map(|(credential, _)| credential.last_used())
+        .max()
+        .map(|time| time.0);
+    let ended = facts.last_disconnect.as_ref().map(|last| last.time_ms).or(used);
+    let latest = |kind: &str, reason: &str| {
+        facts.history.iter().find(|event| {
+            event.kind == kind && event.reason.starts_with(reason) && Some(event.last_ms) > ended
+        })
+    };
+    match (latest("refused", ""), latest("denied", "connect"), &facts.last_disconnect, used) {
+        (Some(refused), ..) => (
+            format!("it was refused {} ago ({})", ago(refused.last_ms), refused.reason),
+            after_refusal(client, &refused.reason),
+        ),
+        (_, Some(denied), ..) => {
+            (format!("it was refused {} ago ({})", ago(denied.last_ms), denied.detail), String::new())
+        }
+        (_, _, Some(last), _) => {
+            let (because, next_step) = after_disconnect(&last.reason, &last.detail);
+            (
+                format!("its connection ended {} ago, because {because}", ago(last.time_ms)),
+                next_step.to_owned(),
+            )
+        }
+        (.., Some(used)) => (
+            format!("its credentials are valid and were last used {} ago, or up to an hour later", ago(used)),
+            UNIDENTIFIED.to_owned(),
+        ),
+        _ if verdicts.is_some() => {
+            ("its credentials are valid but have never been used".to_owned(), UNIDENTIFIED.to_owned())
+        }
+        _ => (
+            "no broker node remembers an anonymous client with this ID".to_owned(),
+            format!("A client with a credential is diagnosed by the name of its device. {UNIDENTIFIED}"),
+        ),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use revoq_credentials::{Fingerprint, Millis, Revision, Status, TenantName, Token};
+
+    use super::*;
+
+    const NOW: u64 = 1_800_000_000_000;
+
+    fn token(verdict: AdmissionVerdict, last_used: Option<u64>) -> (DeviceCredential, AdmissionVerdict) {
+        let token = Token {
+            fingerprint: Fingerprint([1; 32]),
+            tenant: TenantName::default(),
+            device: "pump".parse().expect("a name"),
+            not_after: None,
+            status: Status::ACTIVE,
+            created: Millis(0),
+            first_used: None,
+            last_used: last_used.map(Millis),
+            revision: Revision(1),
+        };
+        (DeviceCredential::Token(Box::new(token)), verdict)
+    }
+
+    fn cause(state: State, verdicts: Verdicts<'_>, facts: v1::Diagnosis) -> String {
+        let (status, problem) =
+            explain(&Default::default(), Some((state, verdicts)), &v1::Diagnosis { time_ms: NOW, ..facts });
+        assert!(problem.is_some(), "{status} has no next step");
+        status.strip_prefix("Not connected: ").expect("the prefix is present").to_owned()
+    }
+
+    #[test]
+    fn an_offline_device_is_explained_by_its_verdicts() {
+        let denied = |cause| token(AdmissionVerdict::Deny(cause), None);
+        let (revoked, valid) =
+            (denied(RejectionCause::Token(State::Revoked)), |used| token(AdmissionVerdict::Allow, used));
+        assert_eq!(cause(State::Suspended, &[], Default::default()), "the device is suspended.");
+        for (verdicts, expected) in [
+            (vec![], "it has no certificate, password or token yet."),
+            (vec![denied(RejectionCause::NotYetValid)], "its certificate is not valid yet."),
+            (
+                vec![revoked.clone(), denied(RejectionCause::TokenExpired)],
+                "its token has expired; its token is revoked.",
+            ),
+            (vec![valid(None), revoked], "its credentials are valid but have never been used."),
+            (
+                vec![valid(Some(NOW - 60_000))],
+                "its credentials are valid and were last used 1m ago, or up to an hour later.",
+            ),
+        ] {
+            assert_eq!(cause(State::Active, &verdicts, Default::default()), expected);
+        }
+    }
+
+    #[test]
+    fn the_later_of_a_refusal_and_a_disconnect_is_the_cause() {
+        let last = v1::LastDisconnect {
+            time_ms: NOW - 60_000,
+            reason: "keep_alive_timeout".into(),
+            detail: String::new(),
+        };
+        for (age, expected) in [
+            (5_000, "it was refused 5s ago (wrong password)."),
+            (90_000, "its connection ended 1m ago, because it missed its keep-alive."),
+        ] {
+            let (kind, reason) = ("refused".to_owned(), "wrong password".to_owned());
+            let history = vec![v1::ClientEvent { kind, reason, last_ms: NOW - age, ..Default::default() }];
+            let facts = v1::Diagnosis { history, last_disconnect: Some(last.clone()), ..Default::default() };
+            assert_eq!(cause(State::Active, &[token(AdmissionVerdict::Allow, None)], facts), expected);
+        }
+    }
+}

@@ -1,0 +1,132 @@
+//! Driver: polls all broker nodes for the events of a trace.
+
+use std::collections::HashMap;
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use futures_util::{Stream, StreamExt as _, stream};
+use parking_lot::Mutex;
+use revoq_credentials::TenantName;
+use revoq_proto::v1;
+use revoq_proto::v1::inquiry::{Query, Trace};
+use tokio::sync::{mpsc, oneshot};
+use tokio::time::{Instant, sleep};
+use tokio_stream::wrappers::ReceiverStream;
+
+use crate::brokers::BrokerNodes;
+use crate::error::{Error, STOPPED};
+
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
+const EVENTS_PER_UPDATE_MAX: usize = 256;
+/// The updates that wait for a slow reader. The events of further ones are skipped.
+const UPDATES_MAX: usize = 4;
+const TRACES_MAX: usize = 32;
+const TRACES_PER_TENANT_MAX: usize = 8;
+
+/// Counts towards the limits on traces until it is dropped.
+pub type TraceSlot = Arc<Option<TenantName>>;
+
+/// The running traces of this replica.
+#[derive(Default)]
+pub struct TraceSlots(Mutex<Vec<Weak<Option<TenantName>>>>);
+
+impl TraceSlots {
+    pub fn acquire(&self, tenant: Option<TenantName>) -> Result<TraceSlot, Error> {
+        let mut running = self.0.lock();
+        running.retain(|slot| slot.strong_count() > 0);
+        let own = running.iter().filter_map(Weak::upgrade).filter(|other| **other == tenant).count();
+        for (count, limit) in [(own, TRACES_PER_TENANT_MAX), (running.len(), TRACES_MAX)] {
+            if count >= limit {
+                return Err(Error::Limit {
+                    name: "the number of traces",
+                    limit: limit as u64,
+                    remedy: "stop another trace first",
+                });
+            }
+        }
+        let slot = Arc::new(tenant);
+        running.push(Arc::downgrade(&slot));
+        Ok(slot)
+    }
+}
+
+/// Returns whether the caller may see payloads, and fails if it has lost its access.
+pub type AccessCheck = Box<dyn Fn() -> Result<bool, Error> + Send + Sync>;
+
+/// Runs a trace for `duration`, or until the stream is dropped.
+pub fn start(
+    brokers: &Arc<BrokerNodes>,
+    (trace, slot): (Trace, TraceSlot),
+    duration: Duration,
+    check: AccessCheck,
+) -> impl Stream<Item = Result<v1::TraceUpdate, Error>> + use<> {
+    let ((updates, received), (end, ended), own) =
+        (mpsc::channel(UPDATES_MAX), oneshot::channel(), brokers.clone());
+    brokers.tasks.spawn(async move {
+        _ = end.send(run(&own, Trace { id: rand::random(), ..trace }, duration, &check, updates).await);
+        drop(slot);
+    });
+    let error = stream::once(ended).filter_map(|ended| {
+        std::future::ready(ended.unwrap_or_else(|_| Err(Error::Unavailable(STOPPED.to_owned()))).err())
+    });
+    ReceiverStream::new(received).map(Ok).chain(error.map(Err))
+}
+
+async fn run(
+    brokers: &BrokerNodes,
+    mut trace: Trace,
+    duration: Duration,
+    check: &AccessCheck,
+    updates: mpsc::Sender<v1::TraceUpdate>,
+) -> Result<(), Error> {
+    let (end, ends_ms) =
+        (Instant::now() + duration, brokers.state.clock.now().0 + duration.as_secs() * 1_000);
+    let (mut counts, mut reported, mut unreported) = (HashMap::new(), None, 0);
+    while !updates.is_closed() {
+        let is_last = Instant::now() >= end;
+        trace.with_payloads = check()?;
+        let replies = brokers.inquire(Query::Trace(trace.clone())).await;
+        let (has_payloads, mut events) = (check()?, Vec::new());
+        for reply in replies.items {
+            // The count starts again if the node has closed the trace meanwhile.
+            let before = counts.insert(reply.node, reply.events_count).unwrap_or(0);
+            unreported += reply.events_count.saturating_sub(before).max(reply.events.len() as u64);
+            events.extend(
+                reply
+                    .events
+                    .into_iter()
+                    .map(|event| v1::TraceEvent { node_name: reply.node_name.clone(), ..event }),
+            );
+        }
+        events.sort_by_key(|event| event.time_ms);
+        events.truncate(EVENTS_PER_UPDATE_MAX);
+        events.iter_mut().filter(|_| !has_payloads).for_each(|event| event.payload.clear());
+        let (status, left_out) =
+            (Some((replies.missing.clone(), has_payloads)), unreported - events.len() as u64);
+        let update = v1::TraceUpdate { events, left_out, missing: replies.missing, has_payloads, ends_ms };
+        // The last update has a place reserved, so that skipped events are always reported.
+        let has_room = is_last || updates.capacity() > 1;
+        if (unreported > 0 || status != reported) && has_room && updates.try_send(update).is_ok() {
+            (reported, unreported) = (status, 0);
+        }
+        if is_last {
+            break;
+        }
+        sleep(POLL_INTERVAL).await;
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn one_tenant_cannot_take_all_traces() {
+        let slots = TraceSlots::default();
+        let fill =
+            |tenant: &str| Vec::from_iter(std::iter::from_fn(|| slots.acquire(tenant.parse().ok()).ok()));
+        assert_eq!(["a", "b", "c", "d", "e"].map(fill).map(|held| held.len()), [8, 8, 8, 8, 0]);
+        assert_eq!(fill("e").len(), 8);
+    }
+}

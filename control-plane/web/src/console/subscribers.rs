@@ -1,0 +1,60 @@
+//! The sessions that would receive a message on a topic.
+
+use maud::{Markup, html};
+use revoq_proto::v1;
+use serde::Deserialize;
+
+use super::layout::MenuItem;
+use super::response::{ConsoleQueryExtractor, HtmlResult};
+use super::signed_in::ConsoleSession;
+use super::{Problem, client, link, parts};
+
+const ROWS: u32 = 100;
+
+#[derive(Default, Deserialize)]
+#[serde(default)]
+pub(super) struct SubscribersQuery {
+    tenant: String,
+    topic: String,
+}
+
+pub(super) async fn page(
+    browser: ConsoleSession,
+    ConsoleQueryExtractor(query): ConsoleQueryExtractor<SubscribersQuery>,
+) -> HtmlResult {
+    let tenants = browser.tenants(&query.tenant).await?;
+    let found = list(&browser, &tenants.current, &query.topic).await;
+    let content = html! {
+        form .filter {
+            (tenants.render_field())
+            label { "Topic, without wildcards" input name="topic" value=(query.topic) required; }
+            button { "Show" }
+        }
+        (found.unwrap_or_else(|problem| problem.render_fragment()))
+    };
+    browser.page(MenuItem::Subscribers, "Subscribers", content)
+}
+
+async fn list(browser: &ConsoleSession, tenant: &str, topic: &str) -> Result<Markup, Problem> {
+    if topic.is_empty() {
+        return Ok(parts::empty("Enter a topic to see the sessions that subscribe to it.", ""));
+    }
+    let request =
+        v1::ListSubscribersRequest { tenant: tenant.to_owned(), topic: topic.to_owned(), limit: ROWS };
+    let found = browser.api().list_subscribers(browser.caller(), request).await?;
+    let rows = found.subscribers.iter().map(|one| {
+        [
+            html! { a href=(link::client(tenant, &one.client_id)) { (one.client_id) } },
+            client::device(tenant, &one.device),
+            html! { @if one.node_name.is_empty() { span .hint { "offline" } } @else { (one.node_name) } },
+            html! { @for of in &one.subscriptions { div { code { (of.filter) } ", QoS " (of.qos) } } },
+        ]
+    });
+    Ok(html! {
+        (parts::missing_nodes(&found.missing))
+        (parts::missing_log(found.is_log_missing, "offline clients"))
+        @if found.has_more { p { "The list is incomplete, because it reached a limit." } }
+        @if found.subscribers.is_empty() { (parts::empty("No subscribers found.", "")) }
+        @else { (parts::table("Subscribers", ["Client", "Device", "Broker node", "Subscriptions"], rows)) }
+    })
+}

@@ -1,0 +1,110 @@
+//! Each finding has evidence, an event and a metric, and suspends nothing.
+
+use std::time::Duration;
+
+use anyhow::{Context, Result, ensure};
+use revoq_proto::v1;
+use revoq_proto::v1::policy_clients::Clients;
+use revoq_tests::{ClusterAccess, MqttTestClient};
+use serde_json::Value;
+use tokio::time::{Instant, sleep_until};
+
+use super::{
+    connect_from, diagnostics, restrict_topics, start_fleet, take_over, wait_for, wait_for_diagnosis,
+};
+use crate::revoqctl::{stdout, succeed};
+
+/// Longer than the time for which both connections of a cloned credential must be in use.
+const OVERLAP: Duration = Duration::from_secs(6);
+
+/// The kind, device and parts of the evidence of each finding.
+const EXPECTED: [(&str, &str, &[&str]); 4] = [
+    ("cloned_credential", "cloned", &["127.0.0.2", "127.0.0.3"]),
+    ("client_id_conflict", "twin", &["10 times"]),
+    ("flapping", "flapper", &["20"]),
+    ("policy_denials", "prober", &["10 requests"]),
+];
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn only_suspicious_devices_are_reported_and_they_stay_active() -> Result<()> {
+    let fleet = start_fleet().await?;
+    let mut monitor = subscribe_to_findings(&fleet).await?;
+    let mut clients = cause_findings(&fleet).await?;
+    let mut events: Vec<Value> = Vec::new();
+    for (kind, device, evidence) in EXPECTED {
+        wait_for_diagnosis(&fleet, device, &format!("{kind} with {evidence:?}"), |found| {
+            let has_evidence = |one: &v1::Finding| evidence.iter().all(|part| one.evidence.contains(*part));
+            found.findings.iter().any(|one| one.kind == kind && has_evidence(one))
+        })
+        .await?;
+        let metric = format!("revoq_control_findings_total{{kind=\"{kind}\"}}");
+        wait_for(&metric, || fleet.replica_metric(0, &metric), |count: &f64| *count == 1.0).await?;
+        let message = monitor.next_message().await.with_context(|| format!("events so far: {events:?}"))?;
+        let event: Value = serde_json::from_slice(&message.payload)?;
+        ensure!(message.topic.as_str().rsplit('/').next() == event["kind"].as_str(), "{message:?}");
+        ensure!(event["type"] == "finding.raised" && event["evidence"].is_string(), "{event}");
+        events.push(event);
+    }
+
+    let list = diagnostics(&fleet)?.list_findings(v1::ListFindingsRequest::default()).await?.into_inner();
+    ensure!(list.findings.len() == EXPECTED.len(), "{list:#?}");
+    for (kind, device, _) in EXPECTED {
+        ensure!(events.iter().any(|event| event["kind"] == kind && event["device"] == device), "{events:?}");
+        let finding =
+            list.findings.iter().find(|one| one.kind == kind).with_context(|| format!("{list:#?}"))?;
+        // Only an active device has this command.
+        let command = &finding.suspend_command;
+        ensure!(command.contains("device suspend") && command.contains(device), "{finding:#?}");
+        ensure!(!finding.next_step.is_empty(), "{finding:#?}");
+    }
+    for client in &mut clients {
+        client.ping().await?;
+    }
+    Ok(())
+}
+
+async fn subscribe_to_findings(cluster: &ClusterAccess) -> Result<MqttTestClient> {
+    let monitor = cluster.issue("monitor").await?;
+    restrict_topics(cluster).await?;
+    cluster
+        .apply_policy("events", "allow subscribe $revoq/events/#", Clients::Device("monitor".into()))
+        .await?;
+    let enable = || stdout(cluster, "setting set events on --output=json");
+    wait_for("the message log applies the setting", enable, |out: &String| !out.contains("not applied"))
+        .await?;
+    let mut client = cluster.connect(2, &monitor, "monitor").await?;
+    client.subscribe("$revoq/events/finding/+").await?;
+    Ok(client)
+}
+
+/// Causes the expected findings, and returns the connected clients.
+///
+/// `shared` and `roamer` act before the suspicious devices, so a false finding would precede the true one.
+async fn cause_findings(cluster: &ClusterAccess) -> Result<Vec<MqttTestClient>> {
+    let (shared, roamer) = (cluster.issue("shared").await?, cluster.issue("roamer").await?);
+    let (cloned, flapper) = (cluster.issue("cloned").await?, cluster.issue("flapper").await?);
+    succeed(cluster, "device label shared shared-login=yes --wait").await?;
+    let mut clients = Vec::new();
+    for device in [&roamer, &shared, &cloned] {
+        clients.push(connect_from(cluster, ("127.0.0.2", 0), device, "older").await?);
+        clients.push(connect_from(cluster, ("127.0.0.3", 1), device, "newer").await?);
+    }
+    let overlapped = Instant::now() + OVERLAP;
+    for device in [&shared, &flapper] {
+        for n in 0..20 {
+            drop(cluster.connect(n % 3, device, &format!("brief-{n}")).await?);
+        }
+    }
+    clients.push(take_over(cluster, &cluster.issue("twin").await?, 10).await?);
+    let mut prober = cluster.connect(2, &cluster.issue("prober").await?, "prober").await?;
+    for _ in 0..10 {
+        prober.publish_acknowledged("secret/a", "x").await?;
+    }
+    clients.push(prober);
+    sleep_until(overlapped).await;
+    // The older connection of `roamer` stays silent.
+    for client in &mut clients[1..] {
+        client.ping().await?;
+    }
+    Ok(clients)
+}

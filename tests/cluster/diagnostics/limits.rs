@@ -1,0 +1,136 @@
+//! The `limit` lines of policies apply to live sessions.
+
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, Result, bail, ensure};
+use revoq_mqtt::ReasonCode;
+use revoq_proto::v1::policy_clients::Clients;
+use revoq_tests::{ClusterAccess, ConnectRejection, DeviceWithCertificate, MqttTestClient};
+use tokio::time::timeout;
+
+use super::{TIMEOUT, connect_from, start_fleet, try_connect_from, wait_for_diagnosis};
+
+/// Replaces the cluster's only policy, which is attached to the device `pump`.
+async fn limit_pump(cluster: &ClusterAccess, text: &str) -> Result<()> {
+    cluster.apply_policy("limits", text, Clients::Device("pump".into())).await.map(drop)
+}
+
+/// Publishes numbered messages of `size` bytes, without waiting for PUBACK.
+async fn send(publisher: &mut MqttTestClient, count: usize, size: usize) -> Result<()> {
+    for n in 0..count {
+        publisher.publish("data/a", &format!("{n:size$}")).await?;
+    }
+    Ok(())
+}
+
+/// Expects the messages of [`send`] to be acknowledged, and delivered in order.
+async fn receive(
+    publisher: &mut MqttTestClient,
+    subscriber: &mut MqttTestClient,
+    count: usize,
+) -> Result<()> {
+    for n in 0..count {
+        publisher.expect_puback().await?;
+        let message = subscriber.next_message().await?;
+        let number: usize = String::from_utf8_lossy(&message.payload).trim().parse()?;
+        ensure!(number == n, "expected message {n}, not {number}");
+    }
+    Ok(())
+}
+
+fn expect_refusal(attempt: Result<MqttTestClient, ConnectRejection>, expected: ReasonCode) -> Result<()> {
+    match attempt.map(drop) {
+        Err(ConnectRejection::ConnAck(reason)) if reason == expected => Ok(()),
+        other => bail!("expected {expected:?}, not {other:?}"),
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_rate_slows_a_live_session_and_loses_no_message() -> Result<()> {
+    let fleet = start_fleet().await?;
+    let mut publisher = fleet.connect(0, &fleet.issue("pump").await?, "pump").await?;
+    let mut subscriber = fleet.connect(1, &fleet.issue("backend").await?, "backend").await?;
+    for line in ["limit messages 10/s", "limit bytes 10KiB/s"] {
+        limit_pump(&fleet, line).await?;
+        // No statement allows this, but a policy with only limits denies nothing.
+        subscriber.subscribe("data/#").await?;
+        let started = Instant::now();
+        send(&mut publisher, 40, 1024).await?;
+        receive(&mut publisher, &mut subscriber, 40).await.context(line)?;
+        // After a burst of ten messages, the rest take about three seconds.
+        let elapsed = started.elapsed();
+        ensure!(elapsed >= Duration::from_secs(2), "{line}: 40 messages took {elapsed:?}");
+        wait_for_diagnosis(&fleet, "pump", &format!("throttling by `{line}`"), |found| {
+            found.history.iter().any(|event| event.kind == "throttled")
+                && found.limits.iter().any(|limit| limit.contains(line))
+        })
+        .await?;
+    }
+
+    // At this rate, the backlog would outlast the timeout.
+    limit_pump(&fleet, "limit messages 1/s").await?;
+    send(&mut publisher, 200, 3).await?;
+    limit_pump(&fleet, "limit messages none").await?;
+    timeout(TIMEOUT, receive(&mut publisher, &mut subscriber, 200))
+        .await
+        .context("the limit still applies")?
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn connections_and_addresses_are_limited_across_nodes() -> Result<()> {
+    let fleet = start_fleet().await?;
+    let pump = fleet.issue("pump").await?;
+    for line in ["limit addresses 10.0.0.0/33", "limit messages fast", "limit bytes -1/s"] {
+        let outcome = limit_pump(&fleet, &format!("limit connections 2\n{line}")).await;
+        ensure!(format!("{outcome:?}").contains("line 2"), "{line}: {outcome:?}");
+    }
+    check_connections(&fleet, &pump).await?;
+    limit_pump(&fleet, "limit connections none").await?;
+    check_addresses(&fleet, &pump).await
+}
+
+async fn check_connections(cluster: &ClusterAccess, pump: &DeviceWithCertificate) -> Result<()> {
+    let mut oldest = cluster.connect(0, pump, "oldest").await?;
+    let mut second = cluster.connect(0, pump, "second").await?;
+    limit_pump(cluster, "limit connections 2").await?;
+    expect_refusal(cluster.try_connect(0, pump, "third").await?, ReasonCode::QuotaExceeded)?;
+    for n in [0, 1] {
+        let next = cluster.connect(n, pump, "second").await.context("a takeover at the limit")?;
+        second.disconnected(ReasonCode::SessionTakenOver).await?;
+        second = next;
+    }
+    wait_for_diagnosis(cluster, "pump", "connections older than the error of the nodes' clocks", |found| {
+        found
+            .connections
+            .iter()
+            .flat_map(|one| &one.session)
+            .all(|one| one.connected_ms + 500 < found.time_ms)
+    })
+    .await?;
+    // A node counts only its own connections, so the leader's census closes this one.
+    if let Ok(third) = cluster.try_connect(2, pump, "third").await? {
+        third.ended().await.context("an excess connection on another node")?;
+    }
+    second.ping().await.context("a connection within the limit")?;
+
+    limit_pump(cluster, "limit connections 1").await?;
+    second.ended().await.context("an idle connection above a lowered limit")?;
+    oldest.ping().await.context("the oldest connection")
+}
+
+async fn check_addresses(cluster: &ClusterAccess, pump: &DeviceWithCertificate) -> Result<()> {
+    let (allowed, excepted, outside) = (("127.0.1.2", 0), ("127.0.1.200", 1), ("127.0.2.2", 2));
+    let mut inside = connect_from(cluster, allowed, pump, "inside").await?;
+    let excluded = [
+        (excepted, connect_from(cluster, excepted, pump, "excepted").await?),
+        (outside, connect_from(cluster, outside, pump, "outside").await?),
+    ];
+    limit_pump(cluster, "limit addresses 127.0.1.0/24, 2001:db8::/32 except 127.0.1.128/25").await?;
+    for (route, client) in excluded {
+        client.ended().await.context(route.0)?;
+        expect_refusal(try_connect_from(cluster, route, pump, "again").await?, ReasonCode::NotAuthorized)?;
+    }
+    inside.ping().await?;
+    connect_from(cluster, allowed, pump, "again").await?.subscribe("data/#").await?;
+    connect_from(cluster, outside, &cluster.issue("valve").await?, "valve").await?.subscribe("data/#").await
+}
