@@ -22,6 +22,7 @@ iproute2                        iproute               iproute2              has_
 jq                              jq                    jq                    has_commands jq
 libclang-dev                    clang-devel           clang                 has_libclang
 libfaketime                     libfaketime           libfaketime           has_library faketime/libfaketimeMT.so.1
+libmosquitto-dev                mosquitto-devel       mosquitto           has_file /usr/include/mosquitto.h
 libnginx-mod-stream             nginx-mod-stream      nginx-mod-stream      has_library nginx/modules/ngx_stream_module.so
 libstrongswan-standard-plugins  strongswan            strongswan            has_library */plugins/libstrongswan-openssl.so
 mmdebstrap                      -                     -                     has_commands mmdebstrap
