@@ -19,10 +19,12 @@ use bytes::Bytes;
 
 /// The SASL mechanism name, which is also the MQTT Authentication Method.
 pub(crate) const METHOD: &str = "SCRAM-SHA-256";
-/// The maximum size of a client message, in bytes. It fits the longest username and nonce.
-const MESSAGE_BYTES_MAX: usize = 2_048;
-/// The maximum size of a client's nonce, in bytes.
-const NONCE_BYTES_MAX: usize = 256;
+/// The maximum size of a client's SCRAM-SHA-256 message. A larger one is rejected with 0x87.
+///
+/// It fits the longest username and nonce.
+const MESSAGE_BYTES_MAX: usize = 2_048; // limit: client-input
+/// The maximum size of a client's SCRAM-SHA-256 nonce.
+const NONCE_BYTES_MAX: usize = 256; // limit: client-input
 const KEY_BYTES: usize = 32;
 
 /// The client's first message.

@@ -2,12 +2,16 @@
 
 use std::collections::VecDeque;
 
-/// The number of unfinished effects at which the connection is no longer read.
-const EFFECTS_MAX: usize = 1_000;
-/// The corresponding limit in bytes. One effect is always accepted.
-const BYTES_MAX: usize = 1024 * 1024;
-/// The limit in bytes while storage has no room. It is small, because every connection may then reach it.
-const BLOCKED_BYTES_MAX: usize = 8 * 1024;
+/// The number of a client's packets that may wait for the message log or for other nodes. Reading then
+/// pauses, which counts as `pending_packets`.
+const EFFECTS_MAX: usize = 1_000; // limit: client-input
+/// The total size of the packets that may wait in this way. One packet is always accepted.
+const BYTES_MAX: usize = 1024 * 1024; // limit: client-input
+/// The size of one client's waiting packets while storage has no room. The client is then not read, and its
+/// keep-alive is suspended.
+///
+/// It is small, because every connection may then reach it.
+const BLOCKED_BYTES_MAX: usize = 8 * 1024; // limit: waiting
 /// The bytes that each effect counts towards that limit in addition to its size.
 const EFFECT_OVERHEAD: usize = 256;
 

@@ -15,7 +15,7 @@ const SLOT_SIZE: usize = 64;
 const UNREPORTED_BYTES_MAX: usize = 4096;
 /// How long deliveries wait for memory, in milliseconds. Clients that free none in this time have stalled, so
 /// deliveries continue, and the limit disconnects the clients that hold the most.
-const SHORTAGE_MS_MAX: u64 = 30_000;
+const SHORTAGE_MS_MAX: u64 = 30_000; // limit: outbound
 
 /// Counts the memory of the messages that are queued or in flight for connected clients. A message for
 /// several clients counts once. Clones share the count.

@@ -28,8 +28,9 @@ macro_rules! features {
     };
 }
 
-// A release adds at most one feature, at the end.
+// A release adds at most one feature, at the end. The manual's list is generated from these comments.
 features! {
+    // Release 0.2.0
     /// Denying an authority also denies the registered certificates that it signed.
     LinkedCertificates = "linked-certificates",
     /// Broker nodes learn each other's addresses and form a mesh.
@@ -54,6 +55,7 @@ features! {
     Restore = "restore",
     /// API tokens, console sign-in, stored fences, idempotent requests and conditional setting changes.
     Access = "access",
+    // Release 0.3.0
     /// Broker nodes evaluate whole authority paths and honour the pruning horizon. Serial numbers and keys
     /// can be revoked, and audit entries carry structured records.
     DurableRevocation = "durable-revocation",
@@ -107,6 +109,7 @@ features! {
     FilteredSubscriptions = "filtered-subscriptions",
     /// A first-use rule can accept existing devices, and can exclude intermediates.
     FirstUseOptions = "first-use-options",
+    // Release 0.4.0
     /// A policy statement can apply only to anonymous clients, or only to devices.
     AnonymousCondition = "anonymous-condition",
     /// Denials of devices, predecessors and issuers also reach credentials that have no row, or that come later.
@@ -128,7 +131,9 @@ features! {
     Bridges = "bridges",
     /// Messages can name their publisher, and presence events can omit addresses.
     PublisherIdentity = "publisher-identity",
-    /// Everything that release 0.5.0 adds. A recovery ends with `cluster open`, and keeps no aliases.
+    // Release 0.5.0
+    /// Everything that release 0.5.0 adds, such as limits in policies and stored disconnect reasons. A recovery
+    /// ends with `cluster open`, and keeps no aliases.
     Format5 = "format-5",
 }
 

@@ -11,32 +11,33 @@ use revoq_mqtt::ReasonCode;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 #[repr(u8)]
 pub(crate) enum DisconnectCause {
-    /// The credential, its device, authority or tenant was suspended, revoked or deleted.
+    /// The credential, its device, authority or tenant was suspended, revoked or deleted. Reason code 0x98.
     Denied = 1,
-    /// The certificate or token expired.
+    /// The certificate or token expired. Reason code 0x87.
     Expired = 2,
-    /// Client certificates became required, and this client has none.
+    /// Client certificates became required, and this client has none. Reason code 0x87.
     CertificateRequired = 3,
-    /// An administrator disconnected the session.
+    /// An administrator disconnected the session. Reason code 0x98.
     AdminDisconnect = 4,
-    /// The node's lease and grace period expired, or the node was removed from the cluster.
+    /// The node's lease and grace period expired, the node was removed from the cluster, or the message log
+    /// considered it failed. Reason code 0x9C.
     Lapsed = 5,
-    /// Another connection claimed the client identifier.
+    /// Another connection claimed the client identifier. Reason code 0x8E.
     TakenOver = 6,
-    /// The client did not keep up with its messages.
+    /// The client did not keep up with its messages. Reason code 0x97.
     TooSlow = 7,
-    /// The node is shutting down.
+    /// The node is shutting down. Reason code 0x8B, or 0x9C with `server_reference`.
     Draining = 8,
-    /// Anonymous clients are no longer allowed, and this client has no credential.
+    /// Anonymous clients are no longer allowed, and this client has no credential. Reason code 0x87.
     CredentialRequired = 9,
-    /// A policy denies the connection, or an action of the client.
+    /// A policy denies the connection, or an action of the client. Reason code 0x87.
     Policy = 10,
-    /// A topic map change affects the client's subscriptions.
+    /// A topic map change affects the client's subscriptions. Reason code 0x98.
     TopicMap = 11,
-    /// An administrator drained the node or rebalanced sessions.
+    /// An administrator drained the node or rebalanced sessions. Reason code 0x9C.
     Moved = 12,
-    /// The message log was replaced by one that does not have the current state of the client's session, or
-    /// a recovery may have lost the client's credential.
+    /// The message log was replaced by one that does not have the current state of the client's session, or a
+    /// recovery may have lost the client's credential. Reason code 0x9C.
     LogReplaced = 13,
 }
 

@@ -24,7 +24,7 @@ const RESET_AFTER_MS: u64 = 600_000;
 /// The number of distinct wrong passwords that are recognized when they are repeated.
 const RECENT_WRONG_MAX: usize = 32;
 /// The maximum number of address and username pairs whose wrong passwords are counted.
-const GUESSERS_MAX: usize = 65_536;
+const GUESSERS_MAX: usize = 65_536; // limit: lookups
 
 /// The result of verifying a password.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

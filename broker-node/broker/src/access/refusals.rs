@@ -12,9 +12,9 @@ use revoq_proto::diagnostics::ClientKey;
 
 use super::{ClientEvent, ClientHistory, ClientIdentity, EventKind};
 
-/// The maximum number of refusals kept in memory. Beyond that, the tenant with the most refusals loses its
-/// oldest refusal, so no tenant can displace the refusals of another.
-const RECENT_MAX: usize = 1_000;
+/// The maximum number of rejected clients that a broker node remembers. Beyond that, the tenant with the most
+/// refusals loses its oldest, so no tenant can displace the refusals of another.
+const RECENT_MAX: usize = 1_000; // limit: lists
 /// The most refusals of one device, or of the unidentified clients with one address and cause.
 const PER_SOURCE_MAX: usize = 8;
 /// Each cause is logged at most once per address in this interval, in milliseconds.

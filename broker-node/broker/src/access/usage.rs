@@ -14,8 +14,9 @@ use crate::cache::SharedCache;
 const REPORT_INTERVAL_MS: u64 = 3_600_000;
 /// The maximum number of credentials that are remembered as reported.
 const REPORTED_MAX: usize = 262_144;
-/// The maximum number of pending reports. Further credentials are reported at their next connect.
-const PENDING_MAX: usize = 400_000;
+/// The maximum number of a broker node's uncommitted reports of credential use. Further credentials are
+/// reported at their next connect.
+const PENDING_MAX: usize = 400_000; // limit: lookups
 
 /// Collects the usage reports that the watch driver sends.
 pub(crate) struct CredentialUsageTracker {

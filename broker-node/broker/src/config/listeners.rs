@@ -107,7 +107,7 @@ impl FromStr for LoginMode {
 /// The configuration of one listener.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Listener {
-    /// The transport protocol.
+    /// The transport protocol: `tcp`, `tls`, `ws`, `wss` or `quic`.
     pub kind: ListenerKind,
     /// The address to listen on.
     pub address: SocketAddr,
@@ -120,7 +120,8 @@ pub struct Listener {
     pub proxy_protocol: Option<bool>,
     /// QUIC only: whether connections may have data streams. Defaults to [`Config::quic_multi_stream`].
     pub multi_stream: Option<bool>,
-    /// All kinds except QUIC: the topic pattern in which clients without other credentials send a token.
+    /// All kinds except QUIC: the topic pattern in which clients without other credentials send a token, such
+    /// as `kp1/+/+/{token}/#`.
     pub topic_token: Option<TopicToken>,
     /// With `topic_token`: clients with a certificate need a token too, and a client may publish only under
     /// its own token.
@@ -134,7 +135,8 @@ pub struct Listener {
     pub tenant: Option<TenantName>,
     /// Secure kinds only: rejects clients without a certificate, whatever `client_certificate` allows.
     pub require_certificate: bool,
-    /// The treatment of passwords, tokens and JWTs.
+    /// The treatment of passwords, tokens and JWTs: `optional` (the default), `required` even with a
+    /// certificate, or `ignored`.
     pub login: LoginMode,
 }
 

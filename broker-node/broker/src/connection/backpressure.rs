@@ -14,9 +14,12 @@ use crate::clock::ClockReading;
 const PARTIAL_BYTES_MAX: usize = 4 * 1024;
 /// The first byte of a PUBLISH at QoS 0 without RETAIN, which never waits for storage.
 const UNSTORED_PUBLISH: u8 = 0x30;
-/// How long the packets of a closed connection may wait without progress, in milliseconds. This outlasts an
-/// election, because a client may send its last messages and close without awaiting a response.
-const ABANDON_TIMEOUT_MS: u64 = 10_000;
+/// How long the packets of a closed connection may wait without progress. They are then discarded,
+/// unacknowledged.
+///
+/// This outlasts an election, because a client may send its last messages and close without awaiting a
+/// response.
+const ABANDON_TIMEOUT_MS: u64 = 10_000; // limit: waiting
 const ABANDONED: &str = "the connection closed while its packets waited for the message log, so they were \
      discarded without acknowledgement; check `revoqctl cluster status`";
 

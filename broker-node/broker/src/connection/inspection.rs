@@ -7,8 +7,8 @@ use revoq_proto::v1::session_activity::Subscription;
 
 use super::{AcceptedClient, MqttConnection};
 
-/// The maximum number of listed subscriptions. The others are only counted.
-const SUBSCRIPTIONS_LISTED_MAX: usize = 100;
+/// The maximum number of subscriptions that are listed for a connection. The others are only counted.
+const SUBSCRIPTIONS_LISTED_MAX: usize = 100; // limit: console
 /// The maximum total size of the listed filters.
 const FILTER_BYTES_LISTED_MAX: usize = 4 * 1024;
 

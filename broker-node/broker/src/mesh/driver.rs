@@ -17,8 +17,8 @@ use crate::receive_progress::ReceiveProgress;
 
 /// Each node sends a frame at least this often, as a heartbeat.
 const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(500);
-/// A stream that receives no byte for this long is considered dead.
-const IDLE_TIMEOUT: Duration = Duration::from_millis(1_800);
+/// A link that receives no byte for this long is considered dead. The next link resumes where it ended.
+const IDLE_TIMEOUT: Duration = Duration::from_millis(1_800); // limit: mesh
 /// The maximum delay before received items are acknowledged. Items that the peer is waiting on are
 /// acknowledged immediately.
 const ACK_DELAY: Duration = Duration::from_millis(20);

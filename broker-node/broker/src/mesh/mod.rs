@@ -63,14 +63,17 @@ use wire::MeshItemDecoder;
 
 /// This node's slot in the interest table.
 const LOCAL_SLOT: u8 = 0;
-/// The maximum number of filters and groups that are tracked individually for one peer.
-const ANNOUNCED_MAX: usize = 10_000_000;
+/// The maximum number of a peer's filters, and of its shared subscriptions. If a tenant's filters do not fit,
+/// the peer receives all of that tenant's messages. Members of further shared subscriptions receive only the
+/// messages of their own node.
+const ANNOUNCED_MAX: usize = 10_000_000; // limit: mesh
 /// The approximate size of one part of an announcement, in bytes.
 const PART_SIZE: usize = 64 * 1024;
-/// A peer that has not acknowledged a subscription or a flush within this time is treated as having no link.
-const INTEREST_ACK_TIMEOUT: Duration = Duration::from_millis(250);
-/// The longest that a publisher waits for a slow peer.
-const BACKPRESSURE_TIMEOUT: Duration = Duration::from_millis(250);
+/// A peer that has not acknowledged a subscription or a flush within this time is treated as having no link,
+/// so SUBACK is sent anyway.
+const INTEREST_ACK_TIMEOUT: Duration = Duration::from_millis(250); // limit: mesh
+/// The longest that a publisher waits for a slow peer, once the queue for that peer is a quarter full.
+const BACKPRESSURE_TIMEOUT: Duration = Duration::from_millis(250); // limit: mesh
 /// The longest that a stopping node waits for its peers to acknowledge its last messages.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(1);
 

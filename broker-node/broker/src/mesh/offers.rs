@@ -12,8 +12,9 @@ use revoq_mqtt::QoS;
 
 use super::outbox::{OfferId, SharedSubscriptionOffer};
 
-/// The maximum number of tracked offers. Further offers are still sent, but are lost if they are refused.
-const OUTSTANDING_MAX: usize = 200_000;
+/// The maximum number of unacknowledged messages of shared subscriptions, across all peers. Further ones are
+/// still sent, but are lost if the member leaves.
+const OUTSTANDING_MAX: usize = 200_000; // limit: mesh
 
 /// A message offered to a shared subscription.
 #[derive(Clone, Debug)]

@@ -13,9 +13,11 @@ use revoq_routing::InterestNotice;
 use super::wire::MeshItemEncoder;
 use crate::clock::ClusterEpoch;
 
-/// The maximum number of queued items. QoS 0 messages may use only half. The byte limit is not enough,
-/// because small messages cost the peer more than their size suggests.
-const ITEMS_MAX: usize = 200_000;
+/// The maximum number of items queued for one peer. QoS 0 messages may use only half. Further messages are
+/// lost, and counted in `mesh_lost_messages_total`.
+///
+/// The byte limit is not enough, because small messages cost the peer more than their size suggests.
+const ITEMS_MAX: usize = 200_000; // limit: mesh
 /// The maximum batch size in bytes, unless a single item is larger. Large enough to amortize the cost of a
 /// frame, and small enough that the first item does not wait long for the last item.
 const BATCH_SIZE: usize = 64 * 1024;

@@ -19,11 +19,12 @@ use crate::clock;
 const COPIES_MAX: usize = 100;
 /// The corresponding budget in bytes. It counts names and the displayed part of payloads.
 const BYTES_MAX: usize = 256 * 1024;
-/// The byte budget of all taps on a node together. They share the path to the control plane with the traffic
-/// that ends sessions.
-const TOTAL_BYTES_MAX: usize = 1024 * 1024;
+/// The bytes per second that a broker node sends to all followers together.
+///
+/// They share the path to the control plane with the traffic that ends sessions.
+const TOTAL_BYTES_MAX: usize = 1024 * 1024; // limit: inspection
 /// The maximum number of payload bytes displayed.
-pub(crate) const PAYLOAD_PREVIEW_BYTES: usize = 16 * 1024;
+pub(crate) const PAYLOAD_PREVIEW_BYTES: usize = 16 * 1024; // limit: inspection
 
 /// All taps of a node.
 #[derive(Default)]

@@ -20,7 +20,7 @@ use crate::overload::LoadShedder;
 
 /// The maximum number of addresses whose connection rate is tracked. Beyond that, the least recently seen are
 /// evicted and count as new. The node-wide rate limit still applies to them.
-const TRACKED_ADDRESSES_MAX: usize = 65_536;
+const TRACKED_ADDRESSES_MAX: usize = 65_536; // limit: connections
 
 /// Enforces the limits on total connections, connections per address, connection rate and handshakes.
 pub(crate) struct ConnectionLimiter {

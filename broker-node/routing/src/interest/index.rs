@@ -7,8 +7,11 @@ use super::shape::{FilterKey, FilterShape, HashedTopic};
 use super::split_map::ShardedHashMap;
 use crate::hash::{HashSeeds, shrink_if_sparse};
 
-/// Maximum number of filter shapes per tenant, across all nodes. Each message needs one lookup per shape.
-pub const SHAPES_MAX: usize = 256;
+/// The maximum number of filter shapes per tenant, across all nodes. A node whose filters have more receives
+/// every message of the tenant.
+///
+/// Each message needs one lookup per shape.
+pub const SHAPES_MAX: usize = 256; // limit: mesh
 
 /// Maximum number of tenants whose filters are stored. This limit exceeds the number of tenants that a
 /// cluster can have.

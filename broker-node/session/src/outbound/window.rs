@@ -10,7 +10,7 @@ use crate::{Delivery, StreamId};
 
 /// The maximum number of packets in flight per stream once a connection has several streams, so that 33
 /// streams fit in 65,535 identifiers.
-const SHARED_SIZE_MAX: u16 = 1_985;
+const SHARED_SIZE_MAX: u16 = 1_985; // limit: outbound
 
 /// The number of identifiers that must be free before any identifier is reused.
 const FREE_BEFORE_REUSE: usize = 8;

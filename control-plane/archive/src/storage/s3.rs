@@ -22,8 +22,9 @@ use super::{REQUEST_TIMEOUT, with_timeout, within};
 const RETRIES_MAX: usize = 5;
 /// Leaves time for a second DNS server, and for a TLS handshake on a saturated link.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(20);
-/// The slowest supported uplink, 128 kbit/s.
-const UPLOAD_BYTES_PER_SECOND_MIN: u64 = 16_000;
+/// The slowest supported uplink to S3, per second: 128 kbit/s. On a slower one, large uploads time out and
+/// are repeated.
+const UPLOAD_BYTES_PER_SECOND_MIN: u64 = 16_000; // limit: archive
 /// A service can take minutes to assemble the parts of an object.
 const COMPLETION_TIMEOUT: Duration = Duration::from_secs(600);
 

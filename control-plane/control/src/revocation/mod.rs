@@ -23,14 +23,14 @@ use tracing::debug;
 use crate::config::Config;
 use crate::metrics::Metrics;
 
-/// Further connections wait in the listen backlog.
-const CONNECTIONS_MAX: usize = 256;
+/// The maximum number of connections. Further ones wait in the listen backlog.
+const CONNECTIONS_MAX: usize = 256; // limit: publication
 /// The maximum size of a request's head, and of its body.
-const REQUEST_BYTES_MAX: usize = 8 * 1_024;
+const REQUEST_BYTES_MAX: usize = 8 * 1_024; // limit: publication
 /// How long a client may take to send a request's head, and its body.
-const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(5); // limit: publication
 /// How long a connection may last. It serves one request.
-const CONNECTION_TIMEOUT: Duration = Duration::from_secs(120);
+const CONNECTION_TIMEOUT: Duration = Duration::from_secs(120); // limit: publication
 const RETRY_INTERVAL: Duration = Duration::from_millis(250);
 
 /// Starts the listener, if one is configured, and returns its address. It stops with the control plane.

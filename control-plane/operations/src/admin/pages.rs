@@ -12,10 +12,10 @@ use super::WithInheritedDenial;
 
 /// The default page size.
 const ROWS_DEFAULT: usize = 100;
-/// The maximum page size.
-const ROWS_MAX: usize = 1_000;
+/// The maximum number of items in a page.
+const ROWS_MAX: usize = 1_000; // limit: lists
 /// The maximum size of a page. Leaves room in a gRPC message for the other fields.
-pub(crate) const BYTES_MAX: usize = 3 * 1_024 * 1_024;
+pub(crate) const BYTES_MAX: usize = 3 * 1_024 * 1_024; // limit: lists
 /// The allowance for an item's size, excluding its long fields.
 const ITEM_OVERHEAD_BYTES: usize = 512;
 

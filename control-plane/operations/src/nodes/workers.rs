@@ -13,9 +13,11 @@ use super::NodeOperations;
 
 /// The maximum number of lookups in one call.
 const LOOKUPS_PER_CALL_MAX: usize = 64;
+/// How long a lookup may wait on a replica. Its clients then get 0x89.
+///
 /// Shorter than a broker node's timeout. Otherwise, in a long queue, every call would be cancelled just after
 /// it had started.
-const WAIT_MS_MAX: u64 = 3_000;
+const WAIT_MS_MAX: u64 = 3_000; // limit: lookups
 
 /// The state that the lookups of one call share.
 pub(super) struct LookupSnapshot<'a> {

@@ -16,7 +16,9 @@ use tokio::time::sleep;
 
 use super::{AuthorityId, StatusPublisher};
 
-const PUBLISHED_CRL_ENTRIES_MAX: usize = 1_000_000;
+/// The maximum number of entries in a CRL. Beyond it, requests get HTTP 503, and OCSP keeps working. A CRL
+/// above 4 MiB is served only by the listener, and not through gRPC or REST.
+const PUBLISHED_CRL_ENTRIES_MAX: usize = 1_000_000; // limit: publication
 /// How often a build is attempted while other replicas commit their editions first.
 const ATTEMPTS_MAX: usize = 5;
 

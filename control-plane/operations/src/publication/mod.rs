@@ -29,8 +29,10 @@ pub use crls::SignedCrl;
 
 /// How long a request waits for a quorum.
 const READ_TIMEOUT: Duration = Duration::from_secs(5);
-const CRL_CACHE_BYTES_MAX: usize = 64 << 20;
-const OCSP_CACHE_BYTES_MAX: usize = 4 << 20;
+/// The size of the cache of signed CRLs. The least recently used is signed again.
+const CRL_CACHE_BYTES_MAX: usize = 64 << 20; // limit: publication
+/// The size of the cache of signed OCSP responses.
+const OCSP_CACHE_BYTES_MAX: usize = 4 << 20; // limit: publication
 
 /// The tenant and name of an issuing authority.
 pub type AuthorityId = (TenantName, AuthorityName);

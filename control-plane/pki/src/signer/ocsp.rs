@@ -23,8 +23,8 @@ use super::SealedKeySigner;
 use super::asn1::{self, ca_certificate, encoding_error};
 use crate::error::Error;
 
-/// The maximum number of certificates in one request.
-pub const OCSP_CERTIFICATES_MAX: usize = 16;
+/// The maximum number of certificates in one OCSP request. One with more gets `malformedRequest`.
+pub const OCSP_CERTIFICATES_MAX: usize = 16; // limit: publication
 /// The size of an encoded nonce of 128 bytes, the longest that RFC 9654 allows.
 const NONCE_BYTES_MAX: usize = 131;
 /// The time from the thisUpdate of a response to its nextUpdate.

@@ -7,23 +7,28 @@ use revoq_archive::{ChainEnd, Segment, SegmentName};
 use revoq_credentials::Millis;
 
 /// A change waits this long for others to share its segment.
-const SEGMENT_DELAY: Duration = Duration::from_millis(500);
-/// The same while a caller waits. It limits how fast callers can lengthen the chain.
-const AWAITED_SEGMENT_DELAY: Duration = Duration::from_millis(50);
-const SURVEY_INTERVAL: Duration = Duration::from_secs(60);
+const SEGMENT_DELAY: Duration = Duration::from_millis(500); // limit: archive
+/// How long a change waits for others while a caller waits for the archive.
+///
+/// It limits how fast callers can lengthen the chain.
+const AWAITED_SEGMENT_DELAY: Duration = Duration::from_millis(50); // limit: archive
+/// How often the leader checks that no file has disappeared or changed its size. If one has, a base backup
+/// follows.
+const SURVEY_INTERVAL: Duration = Duration::from_secs(60); // limit: archive
 /// The same while a later epoch prevents confirmations, so that they resume soon after a repair.
 const SUPERSEDED_SURVEY_INTERVAL: Duration = Duration::from_secs(10);
 /// The pause after a survey is at least this multiple of its duration, so that long listings leave the link free.
 const SURVEY_PAUSE_FACTOR: u32 = 10;
-/// The pause after a failed job doubles from the first value to the second.
-const RETRY_MIN: Duration = Duration::from_millis(250);
-const RETRY_MAX: Duration = Duration::from_secs(16);
+/// The first pause after a failed job. It doubles with each failure.
+const RETRY_MIN: Duration = Duration::from_millis(250); // limit: archive
+/// The longest pause after a failed job.
+const RETRY_MAX: Duration = Duration::from_secs(16); // limit: archive
 /// The resolution of the schedule of base backups and surveys.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// A base backup follows this many segments, which bounds the time of a restore.
-const CHAIN_SEGMENTS_MAX: usize = 10_000;
+const CHAIN_SEGMENTS_MAX: usize = 10_000; // limit: archive
 /// A base backup also follows once the segments are larger than both this and the previous base backup.
-const CHAIN_BYTES_MIN: u64 = 256 * 1024 * 1024;
+const CHAIN_BYTES_MIN: u64 = 256 * 1024 * 1024; // limit: archive
 
 /// The kinds of work, in order of priority.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -27,14 +27,17 @@ use crate::error::{Error, STOPPED};
 use crate::outbound::{HttpClient, HttpError};
 use crate::tasks::Tasks;
 
-/// A CRL up to this size needs no permit, so it never waits for a large CRL or a slow server.
-const SMALL_BYTES_MAX: usize = 1 << 20;
-/// The number of larger CRLs that a replica holds in memory at once.
-const LARGE_CRLS_MAX: usize = 2;
-/// The number of API requests that load CRLs at once.
-const REQUESTS_MAX: usize = 32;
-const SMALL_TIMEOUT: Duration = Duration::from_secs(30);
-const LARGE_TIMEOUT: Duration = Duration::from_secs(300);
+/// A CRL up to this size is small, and never waits for a large CRL or a slow server.
+const SMALL_BYTES_MAX: usize = 1 << 20; // limit: crls
+/// The number of large CRLs that a replica holds in memory at once. Others wait, and are requested a second
+/// time when their turn comes.
+const LARGE_CRLS_MAX: usize = 2; // limit: crls
+/// The number of API requests that load CRLs at once on a replica. Others wait.
+const REQUESTS_MAX: usize = 32; // limit: crls
+/// The time limit for downloading a small CRL. The source is then `failing`.
+const SMALL_TIMEOUT: Duration = Duration::from_secs(30); // limit: crls
+/// The time limit for downloading a large CRL.
+const LARGE_TIMEOUT: Duration = Duration::from_secs(300); // limit: crls
 
 /// Loads CRLs. Clones share the limits.
 #[derive(Clone)]

@@ -6,9 +6,11 @@ use std::time::{Duration, Instant};
 use revoq_credentials::{Revision, TenantName};
 use revoq_state::revocation::crl::CrlSourceConfig;
 
-/// The limits on concurrent polls. The second keeps one tenant's slow servers from delaying other tenants.
-const POLLS_MAX: usize = 64;
-const POLLS_PER_TENANT_MAX: usize = 4;
+/// The maximum number of concurrent polls. Others wait.
+const POLLS_MAX: usize = 64; // limit: crls
+/// The maximum number of concurrent polls for one tenant, so that its slow servers do not delay other
+/// tenants.
+const POLLS_PER_TENANT_MAX: usize = 4; // limit: crls
 /// A failed poll is repeated after at most this long.
 pub(super) const RETRY_MS_MAX: u64 = 60_000;
 

@@ -26,16 +26,17 @@ use crate::message_log::MessageLogHost;
 
 const INTERVAL: Duration = Duration::from_secs(2);
 const KEYS_PER_QUERY: usize = 16_384;
-/// The most suspects that one round examines.
-const SUSPECTS_MAX: usize = 64;
-/// The most suspects that wait for a later round.
-const WAITING_MAX: usize = 4_096;
+/// The most clients that one round examines for findings. A round starts every 2 s.
+const SUSPECTS_MAX: usize = 64; // limit: diagnostics
+/// The most clients that wait for a later round. Others are examined when they change again, or within
+/// minutes if they are connected.
+const WAITING_MAX: usize = 4_096; // limit: diagnostics
 /// The evidence of a finding is updated at most this often, in milliseconds.
 const UPDATE_MS: u64 = 5_000;
 /// A finding that recurs after this long is a new one.
 const RECURRENCE_MS: u64 = 60 * 60 * 1_000;
-/// The most events that wait for the message log.
-const UNPUBLISHED_MAX: usize = 4_096;
+/// The most finding events that wait for the message log. Further findings get no event.
+const UNPUBLISHED_MAX: usize = 4_096; // limit: diagnostics
 
 struct Census {
     brokers: Arc<BrokerNodes>,

@@ -20,8 +20,10 @@ const POLL_INTERVAL: Duration = Duration::from_millis(250);
 const EVENTS_PER_UPDATE_MAX: usize = 256;
 /// The updates that wait for a slow reader. The events of further ones are skipped.
 const UPDATES_MAX: usize = 4;
-const TRACES_MAX: usize = 32;
-const TRACES_PER_TENANT_MAX: usize = 8;
+/// The maximum number of traces per replica. Further ones are rejected.
+const TRACES_MAX: usize = 32; // limit: diagnostics
+/// The maximum number of one tenant's traces per replica.
+const TRACES_PER_TENANT_MAX: usize = 8; // limit: diagnostics
 
 /// Counts towards the limits on traces until it is dropped.
 pub type TraceSlot = Arc<Option<TenantName>>;

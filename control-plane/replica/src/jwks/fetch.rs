@@ -19,8 +19,10 @@ use crate::counts::LimitKind;
 use crate::error::Error;
 use crate::outbound::{Authorization, HttpClient, HttpError};
 
-const JWKS_BYTES_MAX: usize = 256 * 1_024;
-const TIMEOUT: Duration = Duration::from_secs(10);
+/// The maximum size of a JWKS. With a larger one, the issuer is `failing`.
+const JWKS_BYTES_MAX: usize = 256 * 1_024; // limit: jwks
+/// The time limit for a fetch.
+const TIMEOUT: Duration = Duration::from_secs(10); // limit: jwks
 /// How often a refresh starts again because the issuer changed during the fetch.
 const RETRIES_MAX: usize = 2;
 

@@ -20,8 +20,8 @@ use crate::tasks::Tasks;
 use schedule::FetchSchedule;
 
 const DEFAULT_INTERVAL_MS: u64 = 5 * 60 * 1_000;
-/// The number of API requests that fetch at once.
-const REQUESTS_MAX: usize = 32;
+/// The number of API requests that fetch at once on a replica. Others wait.
+const REQUESTS_MAX: usize = 32; // limit: jwks
 
 type Condition = fn(&JwtIssuer) -> bool;
 

@@ -7,11 +7,14 @@ use revoq_credentials::{JwtIssuerName, TenantName};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
-/// The limits on concurrent fetches. The second keeps one tenant's slow servers from delaying other tenants.
-const FETCHES_MAX: usize = 64;
-const FETCHES_PER_TENANT_MAX: usize = 4;
-/// The minimum time between the requested fetches of one issuer.
-const REQUEST_INTERVAL: Duration = Duration::from_secs(10);
+/// The maximum number of concurrent fetches by the leader. Others wait.
+const FETCHES_MAX: usize = 64; // limit: jwks
+/// The maximum number of concurrent fetches for one tenant, so that its slow servers do not delay other
+/// tenants.
+const FETCHES_PER_TENANT_MAX: usize = 4; // limit: jwks
+/// The minimum time between two fetches that an unknown key requests for one issuer. A JWT that comes sooner
+/// is rejected, and one fetch follows later.
+const REQUEST_INTERVAL: Duration = Duration::from_secs(10); // limit: jwks
 /// A failed fetch is repeated after at most this long.
 const RETRY_INTERVAL: Duration = Duration::from_secs(30);
 

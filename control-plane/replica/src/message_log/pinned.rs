@@ -7,8 +7,11 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use tokio::time::{Instant, sleep_until};
 
-/// The maximum number of states that are kept. Each prevents RocksDB from discarding overwritten rows.
-const PINNED_MAX: usize = 64;
+/// The maximum number of past states that a replica keeps for subscriptions with several pages of retained
+/// messages. Beyond it, later pages are read from the current state.
+///
+/// Each prevents RocksDB from discarding overwritten rows.
+const PINNED_MAX: usize = 64; // limit: storage
 /// How long a state is kept after its last use.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long a state is kept at most.

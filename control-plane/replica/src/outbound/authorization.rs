@@ -5,8 +5,10 @@ use revoq_pki::Seal;
 
 use crate::error::Error;
 
+/// The maximum length of the `Authorization` header of a webhook or a JWKS URL.
+///
 /// Common servers reject longer headers.
-const HEADER_BYTES_MAX: usize = 8 * 1024;
+const HEADER_BYTES_MAX: usize = 8 * 1024; // limit: webhooks
 
 /// A decrypted header, or by default none.
 #[derive(Default)]

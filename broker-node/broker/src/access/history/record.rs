@@ -7,9 +7,12 @@ use revoq_proto::v1;
 
 use super::meter::{ClientMeter, Count};
 
+/// The maximum number of events of each kind that a broker node keeps for a client. The oldest is forgotten.
+///
 /// Each kind has its own limit, so that denials do not displace disconnects.
-const EVENTS_PER_KIND_MAX: usize = 8;
-const TEXT_BYTES_MAX: usize = 256;
+const EVENTS_PER_KIND_MAX: usize = 8; // limit: diagnostics
+/// The maximum length of a text in an event. A shortened text ends in `…`.
+const TEXT_BYTES_MAX: usize = 256; // limit: diagnostics
 /// The allowance for the allocator and the indexes, for each record, event and finding.
 const OVERHEAD_BYTES: usize = 96;
 

@@ -13,8 +13,9 @@ use super::ClientIdentity;
 use super::record::clip;
 
 const TRACES_MAX: usize = 160;
-/// The events that a trace holds between two polls. Further ones are only counted.
-const EVENTS_MAX: usize = 128;
+/// The events that a broker node holds for a trace between two polls. Further ones are skipped, and the trace
+/// says how many.
+const EVENTS_MAX: usize = 128; // limit: diagnostics
 /// This outlasts a poll that waits for an unresponsive node.
 const POLL_TIMEOUT_MS: u64 = 6_000;
 

@@ -14,9 +14,11 @@ use tokio::time::timeout;
 use super::calls::{CALL_TIMEOUT, call_alone};
 use super::{CACHE_TTL_MS, CredentialLookupClient, Found, LookupError};
 
-/// The maximum number of lookups that wait for an issuer's keys to be fetched. They have their own permits,
-/// so that a slow issuer delays no other lookup.
-pub(super) const KEY_REFRESHES_MAX: usize = 64;
+/// The maximum number of JWTs that wait for their issuer's keys to be fetched. Further ones are rejected with
+/// 0x89.
+///
+/// They have their own permits, so that a slow issuer delays no other lookup.
+pub(super) const KEY_REFRESHES_MAX: usize = 64; // limit: lookups
 
 /// The result of verifying a JWT.
 #[derive(Debug)]

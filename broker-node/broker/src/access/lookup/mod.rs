@@ -36,11 +36,12 @@ pub(crate) use passwords::{PasswordLookupResult, StoredPassword};
 use users::CachedUsername;
 pub(crate) use users::{StoredToken, UsernameLookupResult};
 
-/// How long a result is cached, in milliseconds. Events invalidate results earlier, so this duration only
-/// limits the staleness of changes that no event identifies.
-const CACHE_TTL_MS: u64 = 300_000;
-/// How long a negative result is cached at first, in milliseconds.
-const NEGATIVE_TTL_MS: u64 = 5_000;
+/// How long the result of a credential lookup is cached. A change to the credential takes effect immediately.
+///
+/// Events invalidate results, so this duration only limits the staleness of changes that no event identifies.
+const CACHE_TTL_MS: u64 = 300_000; // limit: lookups
+/// How long a negative result is cached at first. The time doubles with each repetition.
+const NEGATIVE_TTL_MS: u64 = 5_000; // limit: lookups
 /// The maximum number of intermediate certificates that principals can share. Principals hold their own
 /// copies of any further intermediates.
 const INTERMEDIATES_MAX: usize = 1_024;

@@ -28,8 +28,8 @@ use crate::transport::{
     ConnectionPermit, EstOptions, HandshakeIdentity, IncomingConnection, PeerInfo, TransportStream,
 };
 
-/// The maximum size of a request's line and headers.
-const HEAD_BYTES_MAX: usize = 16 * 1024;
+/// The maximum size of an EST request's line and headers. A larger request gets HTTP 431.
+const HEAD_BYTES_MAX: usize = 16 * 1024; // limit: renewal
 /// The bytes that fill a base64 line of 64 characters.
 const BYTES_PER_LINE: usize = 48;
 const NOT_FOUND: &str = "use /.well-known/est/[TENANT/]cacerts, simpleenroll or simplereenroll\n";

@@ -25,12 +25,14 @@ use tonic::{Code, Response, Status};
 use super::MqttServer;
 pub(super) use mqtt::REQUEST_TOPIC;
 
-/// The maximum number of requests that a node has in flight to the control plane.
-const IN_FLIGHT_MAX: usize = 16;
-/// The share of one tenant. Clients without a certificate count as one more tenant.
-const IN_FLIGHT_PER_TENANT_MAX: usize = 8;
-/// How long a request may wait for its turn.
-const QUEUE_TIMEOUT: Duration = Duration::from_secs(10);
+/// The maximum number of certificate requests that a node has in flight to the control plane. An MQTT
+/// connection can have one.
+const IN_FLIGHT_MAX: usize = 16; // limit: renewal
+/// The maximum number of requests in flight for one tenant. Clients without a certificate count as one more
+/// tenant.
+const IN_FLIGHT_PER_TENANT_MAX: usize = 8; // limit: renewal
+/// How long a request may wait for its turn. It is then `unavailable` (HTTP 503), which counts as `renewals`.
+const QUEUE_TIMEOUT: Duration = Duration::from_secs(10); // limit: renewal
 /// Requests are idempotent, so they are retried through an election.
 const RETRIES: Persistence = Persistence {
     repeatable: true,

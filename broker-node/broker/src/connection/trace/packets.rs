@@ -7,7 +7,8 @@ use revoq_session::CapturedPacket;
 
 use crate::access::ClientHistory;
 
-const PAYLOAD_BYTES_MAX: usize = 256;
+/// The part of a payload that a trace shows.
+const PAYLOAD_BYTES_MAX: usize = 256; // limit: diagnostics
 /// The most filters or reason codes that are shown for one packet.
 const ITEMS_MAX: usize = 4;
 

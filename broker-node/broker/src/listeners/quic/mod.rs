@@ -25,7 +25,7 @@ use runtime::QuicRuntime;
 pub(crate) use stateless_reset::StatelessResetSecret;
 
 /// The QUIC idle timeout, which applies regardless of the MQTT keep-alive.
-const IDLE_MAX: Duration = Duration::from_secs(60);
+const IDLE_MAX: Duration = Duration::from_secs(60); // limit: connections
 /// Well below the idle timeout, and below the 30 s after which many NATs drop a mapping.
 const KEEP_ALIVE: Duration = Duration::from_secs(25);
 /// The maximum bytes buffered for one connection that has not been accepted yet.

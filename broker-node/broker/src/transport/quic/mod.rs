@@ -14,8 +14,8 @@ pub(crate) use streams::{DataStream, DataStreams};
 /// The application error code for closing. MQTT over QUIC defines none.
 const CLOSE_CODE: VarInt = VarInt::from_u32(0);
 
-/// The receive window per stream and the largest send window per connection, in bytes.
-pub(crate) const WINDOW: u32 = 256 * 1024;
+/// QUIC's receive window per stream, and its largest send window per connection, in bytes.
+pub(crate) const WINDOW: u32 = 256 * 1024; // limit: connections
 
 /// The server side of a QUIC connection and its control stream, which carries CONNECT.
 pub(crate) struct QuicConnection {

@@ -11,8 +11,10 @@ use crate::config::TrustedProxies;
 use crate::transport::OpeningBytes;
 use crate::transport::tls::HandshakeFailureCause;
 
-/// The maximum request size in bytes, including headers. Browsers send their cookies.
-const REQUEST_MAX: usize = 64 * 1024;
+/// The maximum size in bytes of a WebSocket upgrade request, including headers.
+///
+/// Browsers send their cookies.
+const REQUEST_MAX: usize = 64 * 1024; // limit: connections
 /// The maximum number of bytes per read.
 const READ_SIZE: usize = 1024;
 const END: &[u8] = b"\r\n\r\n";

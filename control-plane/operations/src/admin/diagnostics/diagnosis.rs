@@ -17,8 +17,9 @@ use crate::admin::AdminOperations;
 use crate::admin::sessions::persistent::CredentialAndMessageState;
 
 /// The most connections, and the most persistent sessions, in a diagnosis.
-const SESSIONS_MAX: usize = 20;
-const EVENTS_MAX: usize = 200;
+const SESSIONS_MAX: usize = 20; // limit: diagnostics
+/// The most events in a diagnosis.
+const EVENTS_MAX: usize = 200; // limit: diagnostics
 /// The queued messages, and their bytes, that are counted for all sessions together.
 const BACKLOG_COUNTED_MAX: (usize, u64) = (10_000, 32 * 1024 * 1024);
 

@@ -21,9 +21,12 @@ use revoq_state::query;
 use super::command;
 use crate::admin::{AdminOperations, pages};
 
-/// Each node nominates this many top clients, whose counts are then summed over all nodes.
-const TOP_MAX: u32 = 100;
-const LIST_MAX: u32 = 1_000;
+/// The maximum number of top clients in a list.
+///
+/// Each node nominates this many, whose counts are then summed over all nodes.
+const TOP_MAX: u32 = 100; // limit: diagnostics
+/// The maximum number of subscribers or findings in a list. The list says if it is incomplete.
+const LIST_MAX: u32 = 1_000; // limit: diagnostics
 
 impl AdminOperations {
     pub(crate) async fn list_top_clients(

@@ -21,8 +21,10 @@ use revoq_state::query;
 
 use super::{AdminOperations, ensure_tenant_exists};
 
-/// The maximum payload size. The payload must fit in a single request to a broker node.
-const PAYLOAD_BYTES_MAX: usize = 256 * 1024;
+/// The maximum size of a payload that an administrator publishes.
+///
+/// The payload must fit in a single request to a broker node.
+const PAYLOAD_BYTES_MAX: usize = 256 * 1024; // limit: inspection
 /// The topic prefix under which only broker nodes may publish.
 const RESERVED_TOPIC_PREFIX: &str = "$SYS/";
 

@@ -19,12 +19,12 @@ use crate::admin::{AdminOperations, ensure_tenant_exists, pages};
 const MESSAGES_PER_READ: usize = 64;
 /// The maximum number of reads per response, so that a filter with few matches still returns promptly.
 const READS_MAX: usize = 256;
-/// A response also ends once its reads total this many bytes.
-const READ_BYTES_MAX: usize = 128 * 1024 * 1024;
+/// The size of the retained messages that one request examines.
+const READ_BYTES_MAX: usize = 128 * 1024 * 1024; // limit: lists
 /// A page ends with the message that brings it to this size.
 const PAGE_BYTES: usize = 2 * 1024 * 1024;
-/// The maximum number of messages that one call deletes.
-const DELETED_MAX: usize = 10_000;
+/// The maximum number of retained messages that one call deletes.
+const DELETED_MAX: usize = 10_000; // limit: lists
 /// A deletion stops once its topics total this many bytes.
 const TOPIC_BYTES_MAX: usize = 4 * 1024 * 1024;
 /// The maximum number of topics per log entry.

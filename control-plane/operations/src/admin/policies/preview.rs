@@ -21,7 +21,9 @@ use crate::admin::proposed_state::ProposedState;
 const DEVICES_PER_PAGE: usize = 1_000;
 /// A preview examines at most this many pages of devices.
 const PAGES_MAX: usize = 1_000;
-const DEVICES_LISTED_MAX: usize = 20;
+/// The maximum number of affected devices that the preview of a policy lists. It counts those among the
+/// tenant's first 1,000,000 devices.
+const DEVICES_LISTED_MAX: usize = 20; // limit: console
 
 impl AdminOperations {
     pub(crate) async fn preview_policies(

@@ -13,10 +13,10 @@ use tonic::Status;
 
 use crate::fence::{Fencing, may_serve};
 
-/// The maximum number of messages shown per second.
-const MESSAGES_MAX: usize = 100;
+/// The maximum number of messages shown to a follower per second. It is told how many were skipped.
+const MESSAGES_MAX: usize = 100; // limit: inspection
 /// The maximum payload bytes shown per second. The first message of each second is exempt.
-const BYTES_MAX: usize = 256 * 1024;
+const BYTES_MAX: usize = 256 * 1024; // limit: inspection
 /// The maximum number of queued updates.
 const UPDATES_MAX: usize = 256;
 const SECOND: Duration = Duration::from_secs(1);

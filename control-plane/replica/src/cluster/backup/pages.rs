@@ -7,7 +7,7 @@ use revoq_rows::{Entry, ReadError, Reader, Rows, Write};
 use revoq_state::query;
 
 /// A segment ends with the entry that reaches this size.
-pub(crate) const SEGMENT_BYTES: usize = 4 * 1024 * 1024;
+pub(crate) const SEGMENT_BYTES: usize = 4 * 1024 * 1024; // limit: archive
 
 /// The header for the page that follows the revision `after`.
 pub(crate) fn segment_header(

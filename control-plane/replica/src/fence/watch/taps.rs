@@ -10,8 +10,10 @@ use revoq_proto::v1::PeerTapped;
 use revoq_proto::v1::broker_message::Tapped;
 use tokio::sync::mpsc;
 
-/// The maximum number of open taps. Each tap exists on every replica, so the limit is cluster-wide.
-pub const FOLLOWERS_MAX: usize = 32;
+/// The maximum number of administrators that follow messages. Further ones are rejected.
+///
+/// Each tap exists on every replica, so the limit is cluster-wide.
+pub const FOLLOWERS_MAX: usize = 32; // limit: inspection
 /// The maximum number of batches queued for a follower. Further ones are dropped.
 const QUEUED_BATCHES_MAX: usize = 64;
 /// The maximum size of a batch, in bytes. The messages of a larger batch are dropped and counted.

@@ -14,8 +14,9 @@ use revoq_proto::v1::broker_message::Usage as Report;
 use tokio::sync::Notify;
 use tracing::warn;
 
-/// The maximum number of pending certificates. Further reports are dropped, counted and logged.
-const PENDING_MAX: usize = 100_000;
+/// The maximum number of reports of credential use that a replica holds for broker nodes. Further ones are
+/// dropped, logged and counted in `revoq_control_usage_dropped`.
+const PENDING_MAX: usize = 100_000; // limit: lookups
 
 /// The maximum number of certificates in one command.
 const COMMAND_MAX: usize = 256;

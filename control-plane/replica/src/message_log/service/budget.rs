@@ -37,8 +37,9 @@ const BYTES_PER_READ: usize = 8 * 1024 * 1024;
 const SHARES: usize = 4;
 /// The reserve is this many times smaller than the budget, and a small response than a node's share of the reserve.
 const RESERVE_DIVISOR: u32 = 16;
-/// How long a read waits for memory. The broker node then tries another replica.
-const WAIT_MAX: Duration = Duration::from_secs(2);
+/// How long a read waits while unsent responses fill their share of the replica's memory. The broker node
+/// then tries another replica.
+const WAIT_MAX: Duration = Duration::from_secs(2); // limit: storage
 
 /// Limits the total size of unsent responses.
 pub(super) struct ResponseBudget {

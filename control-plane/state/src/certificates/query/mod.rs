@@ -308,7 +308,9 @@ pub fn registration(
     row(reader, &keys::registration(certificate))
 }
 
-/// The maximum number of credentials that one command can select. Each credential adds about 60 bytes to the
-/// command's event, which must fit into one 4 MiB message on the watch stream. Tenants and authorities are
-/// not expanded into credentials, so the limit does not apply to them.
-pub const SELECTOR_MATCH_MAX: usize = count!(50_000, model: 3);
+/// The maximum number of credentials that one command can select. To change more, select their authority or
+/// tenant, which counts as one change, or revoke them from a file.
+///
+/// Each credential adds about 60 bytes to the command's event, which must fit into one 4 MiB message on the
+/// watch stream.
+pub const SELECTOR_MATCH_MAX: usize = count!(50_000, model: 3); // limit: cluster

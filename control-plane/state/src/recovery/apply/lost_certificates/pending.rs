@@ -18,8 +18,11 @@ use crate::recovery::{keys, query};
 use crate::transaction::CommandTransaction;
 use crate::{authorities, read, tenants};
 
-/// The number of a tenant's transitions by time beyond which only a new pair of authority and transition gets a row.
-pub const PENDING_BY_TIME_MAX: usize = 256;
+/// The number of a tenant's changes by `--issued-before` that are kept for lost certificates. A further one
+/// is merged instead of rejected.
+///
+/// Beyond this number, only a new pair of authority and transition gets a row.
+pub const PENDING_BY_TIME_MAX: usize = 256; // limit: cluster
 
 /// Which certificates of a device, of a label or of a whole tenant a transition selects.
 #[derive(Clone, Encode, Decode)]
