@@ -54,7 +54,7 @@ pub const ITERATIONS_MIN: u32 = 4_096;
 /// The default iteration count of a password hash.
 pub const ITERATIONS_DEFAULT: u32 = 10_000;
 /// The maximum iteration count of a password hash. The device computes the hash on every connect.
-pub const ITERATIONS_MAX: u32 = 1_000_000;
+pub const ITERATIONS_MAX: u32 = 1_000_000; // limit: cluster
 /// The maximum memory of an imported Argon2id hash, in KiB.
 pub const ARGON2_MEMORY_KIB_MAX: u32 = 131_072; // limit: cluster
 /// The maximum product of an imported Argon2id hash's memory and its number of passes.
@@ -81,9 +81,9 @@ pub const TOPIC_MAPS_PER_TENANT_MAX: usize = 10; // limit: cluster
 /// The maximum number of statements per policy.
 pub const STATEMENTS_PER_POLICY_MAX: usize = 100; // limit: cluster
 /// The maximum number of ranges in `limit addresses`, including exceptions.
-pub const ADDRESS_RANGES_PER_POLICY_MAX: usize = 100;
-/// The largest value of `limit connections`.
-pub const CONNECTION_LIMIT_MAX: u32 = 1_000;
+pub const ADDRESS_RANGES_PER_POLICY_MAX: usize = 100; // limit: cluster
+/// The largest value of a policy's `limit connections`.
+pub const CONNECTION_LIMIT_MAX: u32 = 1_000; // limit: cluster
 /// The maximum length of a topic filter in a policy, before variables are substituted.
 pub const PATTERN_BYTES_MAX: usize = 1_024;
 /// The maximum length of a template for device names or labels.

@@ -15,8 +15,9 @@ use super::{ClientEvent, ClientHistory, ClientIdentity, EventKind};
 /// The maximum number of rejected clients that a broker node remembers. Beyond that, the tenant with the most
 /// refusals loses its oldest, so no tenant can displace the refusals of another.
 const RECENT_MAX: usize = 1_000; // limit: lists
-/// The most refusals of one device, or of the unidentified clients with one address and cause.
-const PER_SOURCE_MAX: usize = 8;
+/// The most refusals that a broker node remembers of one device, or of the unidentified clients with one
+/// address and cause.
+const PER_SOURCE_MAX: usize = 8; // limit: lists
 /// Each cause is logged at most once per address in this interval, in milliseconds.
 const LOG_INTERVAL_MS: u64 = 60_000;
 /// The maximum number of refusals logged per interval. Further ones are only recorded.

@@ -15,10 +15,12 @@ use crate::clock;
 /// Draining ends after this long without input. A load balancer or another broker thread may still be
 /// forwarding data.
 const IDLE_TIMEOUT: Duration = Duration::from_millis(10);
-/// The time limit for draining, which the client's next connection has to wait for.
-const TIME_MAX: Duration = Duration::from_millis(250);
-/// The maximum number of bytes to drain.
-const BYTES_MAX: u32 = 1024 * 1024;
+/// How long the input of a connection that was taken over is still read. The client's next connection waits
+/// for this.
+const TIME_MAX: Duration = Duration::from_millis(250); // limit: takeover
+/// How much input of a connection that was taken over is still read. A DISCONNECT behind more is missed, so
+/// the will fires.
+const BYTES_MAX: u32 = 1024 * 1024; // limit: takeover
 
 impl MqttConnection {
     /// Processes what the client sent before a takeover or a write failure, and returns the event that then

@@ -17,8 +17,10 @@ use tracing::debug;
 use super::{JwksFetcher, is_polled};
 use crate::error::Error;
 
-/// Logins wait for a fetch until this long after its start. They occupy a broker node's lookups meanwhile.
-const WAIT_MAX: Duration = Duration::from_secs(2);
+/// How long after the start of a fetch a JWT with an unknown key waits for it.
+///
+/// Such logins occupy a broker node's lookups meanwhile.
+const WAIT_MAX: Duration = Duration::from_secs(2); // limit: jwks
 const FORWARD_TIMEOUT: Duration = Duration::from_secs(3);
 
 impl JwksFetcher {
