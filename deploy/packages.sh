@@ -33,6 +33,7 @@ nftables                        nftables              nftables              has_
 nginx                           nginx                 nginx                 has_commands nginx
 openssl                         openssl               openssl               has_commands openssl
 paho.mqtt.c-examples            paho-c                -                     has_commands paho_c_pub paho_cs_pub
+postgresql                      postgresql-server     postgresql            has_file /usr/lib/postgresql/*/bin/initdb /usr/bin/initdb
 prometheus                      prometheus            prometheus            has_commands prometheus promtool
 python3                         python3               python                has_commands python3
 python3-paho-mqtt               python3-paho-mqtt     python-paho-mqtt      has_python_module paho.mqtt
