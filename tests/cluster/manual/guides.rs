@@ -26,9 +26,10 @@ async fn revocation_works_after_every_guide() -> Result<()> {
 
 /// The arguments of each command that changes a cluster setting.
 fn settings(page: &str) -> impl Iterator<Item = Vec<&str>> {
-    let lines =
-        page.lines().filter(|line| line.starts_with("revoqctl setting set") && !line.contains("--tenant"));
-    lines.map(|line| line.split_whitespace().skip(1).take_while(|word| *word != "#").collect())
+    let lines = page.lines().filter(|line| line.starts_with("revoqctl setting "));
+    lines
+        .map(|line| line.split_whitespace().skip(1).take_while(|word| *word != "#").collect::<Vec<_>>())
+        .filter(|arguments| !arguments.contains(&"--tenant"))
 }
 
 fn token_listeners(page: &str) -> impl Iterator<Item = &str> {
