@@ -32,6 +32,21 @@ async function tabTo(page, name) {
   throw new Error(`the keyboard does not reach “${name}”`);
 }
 
+// Withholds the live updates, as a buffering proxy does, and returns the warning once the page has recovered.
+async function staleWarning(page) {
+  await page.clock.install();
+  let requests = 0;
+  await page.route("**/live/**", (route) => requests++ > 0 && route.continue());
+  await Promise.all([page.waitForRequest("**/live/**"), page.reload()]);
+  await page.clock.fastForward(15_000);
+  const warning = page.locator("#interrupted");
+  await warning.waitFor();
+  const shown = await warning.innerText();
+  await page.clock.fastForward(45_000);
+  await warning.waitFor({ state: "hidden" });
+  return shown;
+}
+
 const scenarios = {
   // A link works once.
   async link(browser) {
@@ -61,7 +76,7 @@ const scenarios = {
     const stopped = await text(page, ".why:has-text('Not connected')");
     await new Promise((done) => execFile(client[0], client.slice(1), done));
     await page.getByRole("cell", { name: "refused", exact: true }).first().waitFor();
-    return { before, effect, fence, stopped, cause: await text(page, ".why") };
+    return { before, effect, fence, stopped, cause: await text(page, ".why"), stale: await staleWarning(page) };
   },
 
   // Issues a certificate, and keeps what a browser would save.

@@ -109,6 +109,7 @@ async fn a_device_is_suspended_by_keyboard_and_its_next_attempt_is_shown() -> Re
     ensure!(text(&seen, "/fence/sentence")? == "Effective everywhere: 2 sessions cut.", "{seen:#}");
     ensure!(seen["fence"]["rows"].as_array().is_some_and(|rows| rows.len() == 2), "{seen:#}");
     ensure!(text(&seen, "/stopped")? == "Not connected: the device is suspended.", "{seen:#}");
+    ensure!(text(&seen, "/stale")?.ends_with("this page may be out of date."), "{seen:#}");
     lab.cluster.shutdown().await;
     Ok(())
 }

@@ -1,23 +1,25 @@
 //! Driver: serves the console and the REST API, with TLS if a certificate is configured.
 
 use std::io;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
 use axum::Router;
+use axum::http::uri::Authority;
 use axum::serve::ListenerExt as _;
 use revoq_api::Api;
+use revoq_credentials::x509;
 use revoq_proto::{input, pem};
 use revoq_replica::Error;
 use revoq_replica::expiry::NodeCertificateReports;
 use revoq_replica::plane::ControlPlane;
-use rustls::ServerConfig;
 use rustls::crypto::aws_lc_rs;
 use rustls::server::{ClientHello, ResolvesServerCert};
 use rustls::sign::CertifiedKey;
+use rustls::{InconsistentKeys, ServerConfig};
 use rustls_pki_types::pem::PemObject as _;
 use rustls_pki_types::{CertificateDer, PrivateKeyDer};
 use tokio::net::TcpListener;
@@ -72,6 +74,9 @@ impl WebServer {
     fn console_address(&self, address: SocketAddr) -> String {
         let (scheme, host) = &self.origin;
         let host = match host {
+            // Without a certificate the listener is on loopback, so another name belongs to a proxy. Browsers
+            // accept the session cookie from it only over HTTPS.
+            Some(host) if *scheme == "http" && !is_local(host) => return format!("https://{host}"),
             Some(host) if host.contains(':') => host.clone(),
             Some(host) => format!("{host}:{}", address.port()),
             None if address.ip().is_unspecified() => format!("localhost:{}", address.port()),
@@ -103,6 +108,15 @@ impl WebServer {
         let accepted = AcceptedConnections { connections: listener.incoming(shutdown.clone()), address };
         Ok((spawn(accepted, router, shutdown), address))
     }
+}
+
+/// Whether browsers take `host` or `host:port` for their own machine.
+fn is_local(host: &str) -> bool {
+    host.parse::<Authority>().is_ok_and(|authority| {
+        let name = authority.host().trim_matches(['[', ']']);
+        name.rsplit('.').next() == Some("localhost")
+            || name.parse::<IpAddr>().is_ok_and(|ip| ip.is_loopback())
+    })
 }
 
 fn tls(certificate: Arc<ReloadableCertificate>) -> Result<ServerConfig, Error> {
@@ -193,7 +207,7 @@ async fn reload_certificate(
 }
 
 impl ServerFiles {
-    fn read(&self) -> Result<CertifiedKey, Error> {
+    pub(crate) fn read(&self) -> Result<CertifiedKey, Error> {
         let text = |path: &PathBuf| {
             let content = input::read(path).map_err(Error::file(path))?;
             Ok::<_, Error>(input::loose_text(&content))
@@ -204,7 +218,17 @@ impl ServerFiles {
         let key = PrivateKeyDer::from_pem_slice(text(&self.key)?.as_bytes());
         let key = key.map_err(|error| wrong(&self.key, format!("no private key found: {error}")))?;
         let chain = chain.into_iter().map(CertificateDer::from).collect();
-        CertifiedKey::from_der(chain, key, &aws_lc_rs::default_provider())
-            .map_err(|error| wrong(&self.key, format!("the key does not match the certificate: {error}")))
+        let key = aws_lc_rs::default_provider().key_provider.load_private_key(key);
+        let certified = CertifiedKey::new(chain, key.map_err(|error| wrong(&self.key, error.to_string()))?);
+        let matches = match certified.cert.first().map(|leaf| x509::parse(leaf)) {
+            // rustls parses only version 3, and `openssl x509 -req` before OpenSSL 3.2 writes version 1.
+            Some(Ok(leaf)) if leaf.version < 3 => match certified.key.public_key() {
+                Some(key) if *key == *leaf.spki => Ok(()),
+                _ => Err(InconsistentKeys::KeyMismatch.into()),
+            },
+            _ => certified.keys_match(),
+        };
+        let mismatch = |error| wrong(&self.key, format!("the key does not match the certificate: {error}"));
+        matches.map(|()| certified).map_err(mismatch)
     }
 }

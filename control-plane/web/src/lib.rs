@@ -8,6 +8,8 @@ use std::sync::Arc;
 
 use axum::Router;
 use axum::extract::Request;
+use axum::http::{HeaderValue, header};
+use axum::response::Response;
 use revoq_api::{Api, UPLOADS_MAX};
 use tokio::sync::Semaphore;
 use tokio_util::sync::CancellationToken;
@@ -26,5 +28,14 @@ pub fn router(api: Api, hosts: Arc<[String]>, shutdown: CancellationToken) -> Ro
         let is_api = request.uri().path().starts_with("/api/");
         if is_api { rest.clone() } else { console.clone() }.oneshot(request)
     });
-    Router::new().fallback_service(choose)
+    Router::new().fallback_service(choose.map_response(disable_proxy_buffering))
+}
+
+/// By default, nginx holds events back until they fill a buffer.
+fn disable_proxy_buffering(mut response: Response) -> Response {
+    let headers = response.headers_mut();
+    if headers.get(header::CONTENT_TYPE).is_some_and(|kind| kind == "text/event-stream") {
+        headers.insert("x-accel-buffering", HeaderValue::from_static("no"));
+    }
+    response
 }

@@ -1,12 +1,13 @@
 //! `haproxy` and `nginx`, with the configurations of the manual.
 
 use std::net::{Ipv4Addr, SocketAddr};
+use std::path::Path;
 
 use anyhow::{Context, Result, ensure};
 use revoq_tests::mqtt::MqttTestClient;
 use revoq_tests::process::{OutputFollower, run_with};
 use revoq_tests::scram::set_password;
-use revoq_tests::until;
+use revoq_tests::{InProcessTestCluster, until};
 use rustls_pki_types::ServerName;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
@@ -27,6 +28,12 @@ async fn documented_broker(client_certificate: &str) -> Result<ConfiguredBroker>
         .await
 }
 
+/// Both broker nodes of the manual become `broker`.
+fn with_broker(config: &str, broker: &ConfiguredBroker) -> String {
+    let node = broker.address.to_string();
+    config.replace("10.0.0.11", &node).replace("10.0.0.12", &node)
+}
+
 /// A proxy process, which is killed on drop.
 struct Proxy {
     _process: OutputFollower,
@@ -35,12 +42,17 @@ struct Proxy {
 
 impl Proxy {
     async fn haproxy(broker: &ConfiguredBroker, config: &str) -> Result<Proxy> {
-        Proxy::start(broker, Command::new("haproxy").args(["-db", "-f"]), config, 8883).await
+        let config = with_broker(config, broker);
+        Proxy::start(&broker.files, Command::new("haproxy").args(["-db", "-f"]), &config, 8883).await
+    }
+
+    async fn nginx(broker: &ConfiguredBroker, config: &str, port: u16) -> Result<Proxy> {
+        Proxy::nginx_in(&broker.files, &with_broker(config, broker), port).await
     }
 
     /// Runs nginx as one process that writes only to the test's directory.
-    async fn nginx(broker: &ConfiguredBroker, config: &str, port: u16) -> Result<Proxy> {
-        let files = broker.files.display();
+    async fn nginx_in(directory: &Path, config: &str, port: u16) -> Result<Proxy> {
+        let files = directory.display();
         let paths = ["client_body", "proxy", "fastcgi", "uwsgi", "scgi"]
             .map(|name| format!("{name}_temp_path {files};"));
         let config = config.replace("http {", &format!("http {{ access_log off; {}", paths.join(" ")));
@@ -52,19 +64,12 @@ impl Proxy {
                 .replace("/etc/nginx/server.pem", &format!("{files}/chain.pem"))
                 .replace("/etc/nginx/server.key", &format!("{files}/key.pem"))
         );
-        Proxy::start(broker, Command::new("nginx").args(["-e", "stderr", "-c"]), &config, port).await
+        Proxy::start(directory, Command::new("nginx").args(["-e", "stderr", "-c"]), &config, port).await
     }
 
-    /// Both broker nodes of the manual become `broker`.
-    async fn start(
-        broker: &ConfiguredBroker,
-        command: &mut Command,
-        config: &str,
-        port: u16,
-    ) -> Result<Proxy> {
-        let (address, node) = (private_address(), broker.address.to_string());
-        let config = config.replace("10.0.0.11", &node).replace("10.0.0.12", &node);
-        let file = broker.files.join(format!("proxy-{address}.conf"));
+    async fn start(directory: &Path, command: &mut Command, config: &str, port: u16) -> Result<Proxy> {
+        let address = private_address();
+        let file = directory.join(format!("proxy-{address}.conf"));
         std::fs::write(&file, config.replace("0.0.0.0", &address.to_string()))?;
         let proxy = Proxy { _process: OutputFollower::start(command.arg(file))?, address };
         until("the proxy listens", TIMEOUT, || async { Ok(TcpStream::connect(proxy.at(port)).await.ok()) })
@@ -188,7 +193,7 @@ backend old
 ";
 
 /// Counts the servers of `backends` that have responded to a check, according to the proxy's statistics.
-async fn completed_checks(socket: &std::path::Path, backends: &str) -> Result<usize> {
+async fn completed_checks(socket: &Path, backends: &str) -> Result<usize> {
     let Ok(mut stream) = tokio::net::UnixStream::connect(socket).await else { return Ok(0) };
     let mut table = String::new();
     stream.write_all(b"show stat\n").await?;
@@ -235,5 +240,107 @@ async fn health_checks_are_not_reported() -> Result<()> {
         ensure!(!broker.refused().await?.contains("127."), "{}", broker.log());
         broker.stop().await?;
     }
+    Ok(())
+}
+
+const CONSOLE: &str = "https://revoq.example.com";
+
+/// The console behind nginx, with curl as a signed-in browser.
+struct ProxiedConsole {
+    lab: InProcessTestCluster,
+    nginx: Proxy,
+}
+
+impl ProxiedConsole {
+    async fn start() -> Result<ProxiedConsole> {
+        let hosts = block("console_hosts")?.lines().find(|line| line.starts_with("console_hosts"));
+        let lab =
+            InProcessTestCluster::open_with_control(tempfile::tempdir()?, 1, 1, hosts.context("no hosts")?)
+                .await?;
+        lab.create_authority("factory").await?;
+        let files = lab.write_pem(&lab.issue("pump").await?)?;
+        let server = block("listen 0.0.0.0:443")?.replace(":443", ":8443");
+        let server = server.replace("127.0.0.1:9442", &lab.rest(0)?.to_string());
+        let nginx = Proxy::nginx_in(&files, &format!("http {{ {server} }}"), 8443).await?;
+        let link = lab.revoqctl_ok(&["console"]).await?;
+        let secret =
+            link.trim().strip_prefix(&format!("{CONSOLE}:443/sign-in#")).with_context(|| link.clone())?;
+        let console = ProxiedConsole { lab, nginx };
+        let status = console.post("/sign-in", &format!("link={secret}"), CONSOLE, "same-origin").await?;
+        ensure!(status == "303", "signing in: {status}");
+        Ok(console)
+    }
+
+    /// Connects to nginx, whatever the host name resolves to.
+    fn curl(&self, path: &str) -> Command {
+        let (mut curl, jar) = (Command::new("curl"), self.lab.directory().join("cookies"));
+        curl.args([
+            "-sSN",
+            "--insecure",
+            "--noproxy",
+            "*",
+            "--connect-to",
+            &format!("::{}", self.nginx.at(8443)),
+        ]);
+        curl.arg("-b").arg(&jar).arg("-c").arg(&jar).arg(format!("{CONSOLE}{path}"));
+        curl
+    }
+
+    /// Returns the status. curl omits a header whose value is empty.
+    async fn post(&self, path: &str, form: &str, origin: &str, site: &str) -> Result<String> {
+        let mut curl = self.curl(path);
+        curl.args(["-H", &format!("origin:{origin}"), "-H", &format!("sec-fetch-site:{site}")]);
+        curl.args(["--data-urlencode", form, "-w", "%{http_code}", "-o"])
+            .arg(self.lab.directory().join("page"));
+        Ok(run_with(&mut curl).await?.out)
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_console_behind_nginx_accepts_only_its_own_forms() -> Result<()> {
+    let console = ProxiedConsole::start().await?;
+    for (origin, site, expected) in [
+        (CONSOLE, "same-origin", "303"),
+        (CONSOLE, "", "303"),
+        ("https://localhost:8443", "same-origin", "303"),
+        ("https://localhost:8443", "same-site", "403"),
+        ("https://localhost:8443", "", "403"),
+        ("https://revoq.example.com:8443", "same-site", "403"),
+        ("https://revoq.example.com:8443", "", "403"),
+        ("http://revoq.example.com", "", "403"),
+        ("https://other.example.com", "same-origin", "403"),
+        ("https://other.example.com", "", "403"),
+        (CONSOLE, "cross-site", "403"),
+        ("null", "same-origin", "403"),
+        ("", "", "403"),
+    ] {
+        let path = "/change?transition=suspend&kind=device&tenant=default&name=pump";
+        let status = console.post(path, "comment=test", origin, site).await?;
+        ensure!(status == expected, "from {origin:?} and {site:?}: {status}");
+    }
+    console.lab.cluster.shutdown().await;
+    Ok(())
+}
+
+/// The heartbeats and the REST API's events are too small to fill a buffer of nginx within the timeout.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn event_streams_pass_nginx_with_default_buffering() -> Result<()> {
+    let console = ProxiedConsole::start().await?;
+    let lab = &console.lab;
+    lab.set("message_access", "allow").await?;
+    let token = lab.revoqctl_ok(&["api-token", "create", "ci", "--role", "auditor"]).await?;
+    let mut rest = console.curl("/api/v1/events");
+    let mut events = OutputFollower::start(rest.args(["--include", "--oauth2-bearer", token.trim()]))?;
+    let mut chart = OutputFollower::start(&mut console.curl("/live/values/default/pump"))?;
+    let mut page = OutputFollower::start(&mut console.curl("/live/devices/default/pump"))?;
+    events.wait_for_line("text/event-stream", TIMEOUT).await?;
+    page.wait_for_line("event: part", TIMEOUT).await?;
+    page.wait_for_line("event: heartbeat", TIMEOUT).await?;
+    chart.wait_for_line("event: heartbeat", TIMEOUT).await?;
+    lab.revoqctl_ok(&["device", "suspend", "pump"]).await?;
+    page.wait_for_line("the device is suspended", TIMEOUT).await?;
+    events.wait_for_line("event: change", TIMEOUT).await?;
+    drop((events, chart, page));
+    console.lab.cluster.shutdown().await;
     Ok(())
 }

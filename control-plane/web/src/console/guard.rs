@@ -4,7 +4,7 @@ use std::net::IpAddr;
 
 use axum::extract::{Request, State};
 use axum::http::uri::Authority;
-use axum::http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode, header};
+use axum::http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode, Uri, header};
 use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
 
@@ -20,6 +20,8 @@ const HEADERS: [(HeaderName, &str); 4] = [
     (header::REFERRER_POLICY, "same-origin"),
     (HeaderName::from_static("cross-origin-opener-policy"), "same-origin"),
 ];
+
+const FETCH_SITE: HeaderName = HeaderName::from_static("sec-fetch-site");
 
 pub(super) async fn guard(State(console): State<WebConsoleState>, request: Request, next: Next) -> Response {
     let mut response = match check(&console.hosts, request.method(), request.headers()) {
@@ -37,7 +39,7 @@ pub(super) async fn guard(State(console): State<WebConsoleState>, request: Reque
 /// Rejects DNS rebinding and cross-site request forgery.
 ///
 /// Another site can make a browser send a request to any address, also by resolving its own name to ours, but
-/// it cannot forge `Origin` or `Host`.
+/// it cannot forge `Origin`, `Host` or `Sec-Fetch-Site`.
 fn check(hosts: &[String], method: &Method, headers: &HeaderMap) -> Result<(), Problem> {
     let text = |name| headers.get(name).and_then(|value| value.to_str().ok());
     let host = text(header::HOST).and_then(|host| host.parse::<Authority>().ok());
@@ -49,11 +51,27 @@ fn check(hosts: &[String], method: &Method, headers: &HeaderMap) -> Result<(), P
     if matches!(*method, Method::GET | Method::HEAD) {
         return Ok(());
     }
-    let from = text(header::ORIGIN).and_then(|origin| origin.split_once("://")).map(|(_, origin)| origin);
-    if from.is_some_and(|from| from.eq_ignore_ascii_case(host.as_str())) {
+    let origin = text(header::ORIGIN).and_then(|origin| origin.parse::<Uri>().ok());
+    if origin.is_some_and(|origin| is_own_origin(hosts, &host, &origin, text(FETCH_SITE))) {
         return Ok(());
     }
-    Err(Problem::new(StatusCode::FORBIDDEN, "Cross-site request rejected. Nothing was changed."))
+    let text = "Cross-site request rejected. Nothing was changed. If the console is behind a proxy, add the \
+                proxy's host name and port to `console_hosts` in the configuration of each replica.";
+    Err(Problem::new(StatusCode::FORBIDDEN, text))
+}
+
+/// Whether a page of the console made the request. A proxy may have replaced `Host` with the replica's address.
+fn is_own_origin(hosts: &[String], host: &Authority, origin: &Uri, fetch_site: Option<&str>) -> bool {
+    let (Some(scheme), Some(from)) = (origin.scheme_str(), origin.authority()) else { return false };
+    let port = from.port_u16().unwrap_or(if scheme == "https" { 443 } else { 80 });
+    let is_origin = |ours: Authority| ours.host() == from.host() && ours.port_u16().unwrap_or(443) == port;
+    match fetch_site {
+        // After DNS rebinding, another site is same-origin too.
+        Some("same-origin") => is_allowed_host(hosts, from.host()),
+        Some("same-site" | "cross-site") => false,
+        // Browsers from before 2023 may not send the header.
+        _ => from == host || hosts.iter().any(|ours| ours.parse().is_ok_and(is_origin)),
+    }
 }
 
 fn is_allowed_host(hosts: &[String], host: &str) -> bool {

@@ -10,17 +10,19 @@ use axum::response::{IntoResponse, Response};
 use futures_util::stream::{Stream, StreamExt as _, unfold};
 use maud::Markup;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
-use tokio::time::{interval, sleep, timeout};
+use tokio::time::{Instant, interval, sleep, timeout};
 
 use super::signed_in::ConsoleSession;
 use super::{Problem, WebConsoleState};
 
 /// The interval between renders.
 const RENDER_INTERVAL: Duration = Duration::from_millis(500);
+/// The interval between heartbeats while there is no other event. The script warns after three are missing.
+const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(5);
 /// The interval between checks that the browser is still signed in.
 const SIGN_IN_CHECK_INTERVAL: Duration = Duration::from_secs(10);
-/// The maximum number of concurrent live fragments.
-const LIVE_STREAMS_MAX: usize = 256;
+/// The maximum number of page fragments that one replica updates live.
+const LIVE_STREAMS_MAX: usize = 256; // limit: console
 
 /// The free slots for live fragments.
 #[derive(Clone)]
@@ -63,6 +65,7 @@ where
         let event = fragment.next().await?;
         Some((Ok::<_, Infallible>(event), fragment))
     });
+    // While a render is stuck, comments keep the connection open, but the missing heartbeats mark the page as stale.
     Sse::new(events).keep_alive(KeepAlive::default()).into_response()
 }
 
@@ -103,7 +106,14 @@ pub(super) fn forward_events(
         };
         Some((Ok::<_, Infallible>(event), passed))
     });
-    Sse::new(events).keep_alive(KeepAlive::default()).into_response()
+    Sse::new(events)
+        .keep_alive(KeepAlive::new().interval(HEARTBEAT_INTERVAL).event(heartbeat()))
+        .into_response()
+}
+
+/// Tells the page that it is up to date. Unlike a comment, an event reaches the script.
+fn heartbeat() -> Event {
+    Event::default().event("heartbeat").data("-")
 }
 
 fn too_many_streams() -> Response {
@@ -118,6 +128,7 @@ where
 {
     /// Returns the next event, or `None` when the stream ends.
     async fn next(&mut self) -> Option<Event> {
+        let started = Instant::now();
         while !self.is_finished {
             if self.sent.is_some() {
                 tokio::select! {
@@ -141,6 +152,9 @@ where
                     Event::default().event(if self.is_finished { "last" } else { "part" }).json_data(&part);
                 self.sent = Some(part);
                 return event.ok();
+            }
+            if started.elapsed() >= HEARTBEAT_INTERVAL {
+                return Some(heartbeat());
             }
         }
         None

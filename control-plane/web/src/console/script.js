@@ -40,6 +40,28 @@ function replace(part, markup) {
 }
 
 const RETRY_MS = 5_000;
+// The server sends an event at least every 5 seconds.
+const STALE_MS = 15_000;
+const REOPEN_MS = 60_000;
+
+const showStale = (isStale) => (document.getElementById("interrupted").hidden = !isStale);
+
+// Calls `action` if an open source delivers none of the named events, and no heartbeat, for `limit` milliseconds.
+// A proxy that buffers, or a connection that died unnoticed, causes no error event.
+function onSilence(source, names, limit, action) {
+  let timer;
+  const restart = () => {
+    clearTimeout(timer);
+    timer = setTimeout(() => source.readyState !== EventSource.CLOSED && action(), limit);
+  };
+  for (const name of [...names, "heartbeat"]) source.addEventListener(name, restart);
+  restart();
+}
+
+function warnWhenStale(source, names) {
+  onSilence(source, names, STALE_MS, () => showStale(true));
+  for (const name of [...names, "heartbeat"]) source.addEventListener(name, () => showStale(false));
+}
 
 // Streams only while the page is visible: all tabs share a small per-server connection limit. Each handler receives
 // the parsed data of its event.
@@ -65,9 +87,10 @@ function stream(address, handlers) {
       });
     }
     source.addEventListener("signed-out", () => location.reload());
-    source.addEventListener("open", () => (document.getElementById("interrupted").hidden = true));
+    warnWhenStale(source, Object.keys(handlers));
+    onSilence(source, Object.keys(handlers), REOPEN_MS, open);
     source.addEventListener("error", () => {
-      document.getElementById("interrupted").hidden = false;
+      showStale(true);
       // Browsers retry after a network error, but not after an error response.
       if (source.readyState === EventSource.CLOSED) retry = setTimeout(open, RETRY_MS);
     });
@@ -195,8 +218,10 @@ for (const part of document.querySelectorAll("[data-trace]")) {
   const [status, notes, stop] = ["traced", "trace-notes", "trace-stop"].map((id) => document.getElementById(id));
   const [body, heads] = [part.querySelector("tbody"), part.querySelectorAll("th")];
   const source = new EventSource(part.dataset.trace);
+  warnWhenStale(source, ["update"]);
   const end = (text) => {
     source.close();
+    showStale(false);
     status.textContent = text;
     status.classList.remove("on");
     stop.hidden = true;
