@@ -1,5 +1,6 @@
 "use strict";
 // Single sign-on in Chromium, through a load balancer that sends consecutive requests to different replicas.
+// Like nginx's `proxy_pass`, it replaces `Host`. The scenario `providers` needs no browser.
 // Usage: node console-sso.js SCENARIO REVOQCTL SECRET. SCREENSHOTS names a directory for screenshots.
 
 const assert = require("node:assert/strict");
@@ -11,9 +12,10 @@ const { join } = require("node:path");
 const { setTimeout: sleep } = require("node:timers/promises");
 const { promisify } = require("node:util");
 const { faults, launch } = require("./chromium.js");
-const { encode, resign, start } = require("./sso-provider.js");
+const { encode, resign, start, startModel } = require("./sso-provider.js");
 
 const TIMEOUT = 90_000;
+const GUIDE = readFileSync(join(__dirname, "../../docs/guides/single-sign-on.md"), "utf8");
 const FIELD = "/acme/Field service";
 // By default, the groups come from the userinfo endpoint, and the secret is sent in a header.
 const PROVIDER_OPTIONS = {
@@ -53,8 +55,9 @@ async function cluster(step) {
 
 function balance(request, response) {
   if (holdsCallbacks && request.url.startsWith("/sso/callback")) return response.end("held");
-  const { method, headers, url: path } = request;
-  const upstream = http.request({ host: "127.0.0.1", port: replicas[turn++ % replicas.length], method, headers, path, agent: false });
+  const [{ method, url: path }, port] = [request, replicas[turn++ % replicas.length]];
+  const headers = { ...request.headers, host: `127.0.0.1:${port}` };
+  const upstream = http.request({ host: "127.0.0.1", port, method, headers, path, agent: false });
   upstream.on("response", (answer) => answer.pipe(response.writeHead(answer.statusCode, answer.headers)));
   upstream.on("error", () => response.destroy());
   response.on("close", () => upstream.destroy());
@@ -68,8 +71,7 @@ function configure(changes) {
 
 // Runs the commands with which the guide begins.
 async function followGuide() {
-  const guide = readFileSync(join(__dirname, "../../docs/guides/single-sign-on.md"), "utf8");
-  let script = guide.split("```sh\n")[1].split("```")[0].replace(/\\\n +/g, "");
+  let script = GUIDE.split("```sh\n")[1].split("```")[0].replace(/\\\n +/g, "");
   const actual = { public: "127.0.0.1", "https://sso.example.com": `${provider.issuer} --ca provider.pem`, "https://revoq.example.com": origin };
   for (const [shown, used] of Object.entries(actual)) {
     assert(script.includes(shown), `the guide no longer has ${shown}`);
@@ -102,7 +104,8 @@ async function signIn(user) {
 const leave = (page) => page.goto("about:blank");
 
 // Sends a request with the cookies of a page.
-const send = (page, path, form) => page.request.fetch(new URL(path, origin).href, { form, method: form ? "POST" : "GET", headers: { origin } });
+const send = (page, path, form) =>
+  page.request.fetch(new URL(path, origin).href, { form, method: form ? "POST" : "GET", headers: { origin, "sec-fetch-site": "same-origin" } });
 const statuses = (...pages) => Promise.all(pages.map(async (page) => (await send(page, "/devices")).status()));
 
 async function inspect(page, name) {
@@ -284,16 +287,84 @@ async function restore() {
   assert(!(await output("sso show --output json")).includes(secret));
 }
 
+// Signs in at the model provider, and returns the page that the person then sees.
+async function signInWith(quirks) {
+  Object.assign(provider, { quirks, exchanges: 0 });
+  const get = (url, from) => fetch(url, { redirect: "manual", headers: from ? { cookie: from.headers.getSetCookie()[0].split(";")[0] } : {} });
+  const started = await get(`${origin}/sso/start`);
+  const finished = await get((await get(started.headers.get("location"))).headers.get("location"), started);
+  return (finished.status === 303 ? await get(origin, finished) : finished).text();
+}
+
+const expectPage = async (quirks, expected) => assert.match(await signInWith(quirks), expected);
+
+// Configures the claims of a provider's row in the guide.
+function followRecipe(name) {
+  const row = GUIDE.split("\n").find((line) => line.startsWith(`| ${name} `));
+  return configure({ ca: null, ...Object.fromEntries([...row.matchAll(/--(\w+-claim) (\w+)/g)].map((match) => match.slice(1))) });
+}
+
+async function providers() {
+  await eventually(() => ctl("setting add outbound_allow 127.0.0.1"));
+  await configure({ ca: null });
+  for (const group of ["platform", "ada@example.com"]) await ctl(`sso map ${group} --role administrator`);
+  const [address, signedIn] = [{ email: "ada@example.com", email_verified: true }, /Signed in as sso ada@example.com/];
+  const claims = { ...address, groups: ["platform"] };
+
+  // The client is registered for `client_secret_post`, although discovery lists both methods.
+  for (const needsPost of [[401, { error: "invalid_client" }], [400, { error: "invalid_request" }], [401]]) {
+    await expectPage({ claims, needsPost }, signedIn);
+  }
+  await expectPage({ claims, tokens: { expires_in: "3599", scope: ["openid"], token_type: undefined } }, signedIn);
+
+  const userinfo = (request) => [403, { error: "insufficient_scope", error_description: `Not for ${request.headers.authorization}` }];
+  await expectPage({ claims: { groups: ["platform"] }, userinfo }, /Signed in as sso subject id-ada/);
+  await expectPage({ claims: address, userinfo }, /No access.*has no claim <code>groups.*insufficient_scope<\/code> \(Not for Bearer \(hidden\)\)/);
+  await expectPage({ claims: { groups: ["platform"] }, userinfo: () => [503] }, /userinfo endpoint: it responded with status 503/);
+  await providerErrors();
+
+  // Entra ID sends up to 200 object IDs, and otherwise a reference to its directory.
+  const groups = [...Array.from({ length: 199 }, () => crypto.randomUUID()), "platform"];
+  await expectPage({ claims: { ...address, groups } }, signedIn);
+  const overage = { _claim_names: { groups: "src1" }, _claim_sources: { src1: { endpoint: `${provider.issuer}/directory` } } };
+  const entra = { claims: { ...overage, preferred_username: "ada@example.com", roles: ["platform"] } };
+  await expectPage(entra, /No access.*over 200 groups.*--groups-claim roles/);
+  await followRecipe("Microsoft Entra ID");
+  await expectPage(entra, /Signed in as sso subject id-ada \(ada@example.com\)/);
+
+  // Google sends no groups.
+  await configure({ ca: null });
+  await expectPage({ claims: address }, /No access.*sent no groups.*--groups-claim email/);
+  await followRecipe("Google");
+  await expectPage({ claims: address }, signedIn);
+  await expectPage({ claims: { ...address, email_verified: false } }, /No access.*email_verified/);
+}
+
+async function providerErrors() {
+  const error_description = "AADSTS50105: <b>not</b> `assigned`\r\nTrace ID: 1";
+  const plain = /<\/code> \(AADSTS50105: &lt;b&gt;not&lt;\/b&gt; 'assigned' Trace ID: 1\)/;
+  await expectPage({ callback: { error: "access_denied", error_description } }, plain);
+  await expectPage({ callback: { error: "access_denied", error_description: "ö".repeat(501) } }, /\(ö{500}…\)/);
+  for (const [status, error, exchanges] of [[401, "invalid_client", 2], [400, "invalid_grant", 1], [500, "server_error", 1], [200, "other", 1]]) {
+    await expectPage({ token: () => [status, { error, error_description }] }, plain);
+    assert.equal(provider.exchanges, exchanges, error);
+  }
+  const quote = (request, form) => request.headers.authorization ?? `${form.get("client_secret")} ${String(form).split("client_secret=")[1]}`;
+  const token = (request, form) => [401, { error: "invalid_client", error_description: quote(request, form) }];
+  await expectPage({ token }, /\(Basic \(hidden\)\); with the other.*\(\(hidden\) \(hidden\)\)/);
+}
+
 async function main() {
   const balancer = http.createServer({ keepAliveTimeout: 0 }, balance);
   await once(balancer.listen(0, "127.0.0.1"), "listening");
   // The provider has another host name, so its redirects are cross-site.
   origin = `http://localhost:${balancer.address().port}`;
   writeFileSync("secret", `${secret}\r\n`);
-  provider = await start(`${origin}/sso/callback`, secret, PROVIDER_OPTIONS[scenario]);
+  const isModel = scenario === "providers";
+  provider = await (isModel ? startModel(secret) : start(`${origin}/sso/callback`, secret, PROVIDER_OPTIONS[scenario]));
   await cluster("start");
-  browser = await launch();
-  await { roles, responses, outage, failover, restore }[scenario]().finally(() => browser.close());
+  if (!isModel) browser = await launch();
+  await { roles, responses, outage, failover, restore, providers }[scenario]().finally(() => browser?.close());
   console.log("step end");
 }
 

@@ -1,10 +1,11 @@
 "use strict";
-// An OpenID provider for people, on loopback. It writes its certificate for HTTPS, provider.pem, to the working directory.
+// OpenID providers for people, on loopback. `start` writes its certificate for HTTPS, provider.pem, to the working directory.
 
 const { execFileSync } = require("node:child_process");
-const { generateKeyPairSync, sign } = require("node:crypto");
+const { createPublicKey, generateKeyPairSync, sign } = require("node:crypto");
 const { once } = require("node:events");
 const { readFileSync } = require("node:fs");
+const { text } = require("node:stream/consumers");
 const { Provider } = require("oidc-provider");
 
 const GROUPS = { ada: ["platform"], bob: ["/acme/Field service"], cy: ["/acme/Field service", "audit"], eve: ["sales"], zed: undefined };
@@ -66,4 +67,45 @@ async function start(redirect, secret, { scheme = "http", ...options } = {}) {
   return control;
 }
 
-module.exports = { encode, resign, start };
+// A model of providers that `oidc-provider` cannot imitate. It signs a person in without asking. A test sets `quirks`:
+//   claims, tokens          further members of the ID token and of the token response
+//   needsPost               the response to a secret in the header, as [status, body]
+//   callback                the parameters of the callback, instead of a code
+//   token, userinfo         functions from the request to [status, body], instead of the endpoint
+async function startModel(secret) {
+  const server = require("node:http").createServer({ keepAliveTimeout: 0 });
+  await once(server.listen(0, "127.0.0.1"), "listening");
+  const issuer = `http://127.0.0.1:${server.address().port}`;
+  const model = { issuer, quirks: {}, exchanges: 0 };
+  const endpoints = { authorization_endpoint: `${issuer}/authorize`, token_endpoint: `${issuer}/token`, userinfo_endpoint: `${issuer}/userinfo` };
+  const token = (request, form) => {
+    const { claims, tokens, needsPost } = model.quirks;
+    const basic = request.headers.authorization && new URLSearchParams(`pair=${atob(request.headers.authorization.slice(6))}`).get("pair");
+    if (basic && needsPost) return needsPost;
+    if ((basic || `${form.get("client_id")}:${form.get("client_secret")}`) !== `revoq:${secret}`) return [401, { error: "invalid_client" }];
+    const iat = Math.floor(Date.now() / 1000);
+    const standard = { iss: issuer, aud: "revoq", sub: "id-ada", nonce: form.get("code"), iat, exp: iat + 600 };
+    return [200, { token_type: "Bearer", access_token: "opaque-value", id_token: resign(`${encode({ alg: "RS256" })}.${encode(standard)}`, claims), ...tokens }];
+  };
+  const routes = {
+    "/.well-known/openid-configuration": () => [
+      200,
+      { issuer, ...endpoints, jwks_uri: `${issuer}/jwks`, token_endpoint_auth_methods_supported: ["client_secret_basic", "client_secret_post"] },
+    ],
+    "/jwks": () => [200, { keys: [createPublicKey(key).export({ format: "jwk" })] }],
+    "/token": (request, form) => ((model.exchanges += 1), (model.quirks.token ?? token)(request, form)),
+    "/userinfo": (request) => model.quirks.userinfo?.(request) ?? [200, { sub: "id-ada" }],
+  };
+  server.on("request", async (request, response) => {
+    const { pathname, searchParams: query } = new URL(request.url, issuer);
+    if (pathname === "/authorize") {
+      const result = new URLSearchParams({ state: query.get("state"), ...(model.quirks.callback ?? { code: query.get("nonce") }) });
+      return response.writeHead(303, { location: `${query.get("redirect_uri")}?${result}` }).end();
+    }
+    const [status, body] = routes[pathname](request, new URLSearchParams(await text(request)));
+    response.writeHead(status, { "content-type": "application/json" }).end(JSON.stringify(body));
+  });
+  return model;
+}
+
+module.exports = { encode, resign, start, startModel };

@@ -69,3 +69,8 @@ async fn sign_ins_span_replicas_and_survive_the_leader() -> Result<()> {
 async fn a_restore_after_key_rotation_keeps_the_secret_but_no_session_or_removed_mapping() -> Result<()> {
     run("restore", 1, 1).await
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn unusual_providers_work_or_name_the_cause() -> Result<()> {
+    run("providers", 1, 0).await
+}

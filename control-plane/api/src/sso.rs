@@ -10,7 +10,7 @@ use zeroize::Zeroizing;
 use crate::error::ApiError;
 
 /// The time that a person has to sign in at the provider, in seconds.
-pub const SSO_ATTEMPT_TTL_S: u64 = 600;
+pub const SSO_ATTEMPT_TTL_S: u64 = 600; // limit: sso
 /// Selects a person's cluster-wide role instead of a tenant. No tenant can have this name.
 pub const SSO_WHOLE_CLUSTER: &str = "_all";
 
@@ -22,6 +22,7 @@ pub struct SsoCallback {
     pub state: String,
     pub code: String,
     pub error: Option<String>,
+    pub error_description: Option<String>,
     pub iss: Option<String>,
 }
 

@@ -41,7 +41,7 @@ fn find<'a>(claims: &'a Value, name: &str) -> Option<&'a Value> {
 }
 
 /// Returns the claim with which a provider vouches for one that people can enter themselves (section 5.1).
-pub fn verification_claim(name: &str) -> Option<&'static str> {
+fn verification_claim(name: &str) -> Option<&'static str> {
     match name.strip_prefix('/').unwrap_or(name) {
         "email" => Some("email_verified"),
         "phone_number" => Some("phone_number_verified"),
@@ -77,6 +77,33 @@ pub(super) fn person(
     let groups = documents.into_iter().find_map(|claims| find_verified(claims, &provider.groups_claim));
     let groups = groups.map(list).unwrap_or_default();
     Ok((SsoPerson { subject, name }, groups.iter().filter_map(Value::as_str).map(str::to_owned).collect()))
+}
+
+/// Says why [`person`] found no groups, and what to change. `refusal` is the error of the userinfo endpoint.
+pub(super) fn explain_missing_groups(token: &Value, provider: &SsoProvider, refusal: Option<&str>) -> String {
+    let claim = &provider.groups_claim;
+    // A distributed claim (section 5.6.2) is not fetched: Entra ID's needs permission to read the directory.
+    if token["_claim_names"].get(claim.trim_start_matches('/')).is_some() || token["hasgroups"] == true {
+        return format!(
+            "the identity provider left the claim `{claim}` out of the ID token, as Entra ID does for a person with \
+             over 200 groups. Let it send only the groups that are assigned to the application, or use app roles \
+             with `--groups-claim roles`"
+        );
+    }
+    match (refusal, verification_claim(claim)) {
+        (Some(refusal), None) => format!(
+            "the ID token has no claim `{claim}`, and the userinfo endpoint responded with {refusal}. Let the \
+             identity provider put the claim in the ID token"
+        ),
+        (Some(refusal), Some(flag)) => format!(
+            "the ID token has no `{claim}` with `{flag}` set to true, and the userinfo endpoint responded with {refusal}"
+        ),
+        (None, Some(flag)) => format!("the identity provider sent no `{claim}` with `{flag}` set to true"),
+        (None, None) => format!(
+            "the identity provider sent no groups in the claim `{claim}`. If it has no groups at all, like Google, \
+             map addresses with `--groups-claim email`"
+        ),
+    }
 }
 
 /// Only a verified address stands alone, because anyone may be able to enter a colleague's name or address. It has no

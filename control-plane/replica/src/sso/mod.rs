@@ -5,6 +5,7 @@
 mod claims;
 mod discovery;
 mod flow;
+mod requests;
 #[cfg(test)]
 mod tests;
 
@@ -21,12 +22,15 @@ use revoq_state::sso::SsoProvider;
 
 use crate::error::Error;
 use crate::outbound::HttpClient;
-pub use claims::{check_text, verification_claim};
+pub use claims::check_text;
 pub use discovery::console_origin;
-pub use flow::SignInAttempt;
+pub use flow::{AuthenticatedPerson, SignInAttempt};
+pub use requests::describe_error;
 
-const RESPONSE_BYTES_MAX: usize = 256 * 1_024;
-const TIMEOUT: Duration = Duration::from_secs(10);
+/// The maximum size of a response of the provider. A larger one fails the sign-in.
+const RESPONSE_BYTES_MAX: usize = 256 * 1_024; // limit: sso
+/// The time limit for a request to the provider.
+const TIMEOUT: Duration = Duration::from_secs(10); // limit: sso
 
 /// Talks to the identity provider, within the outbound allow list.
 pub struct RelyingParty {

@@ -4,8 +4,10 @@ use std::net::{IpAddr, Ipv6Addr};
 
 use parking_lot::Mutex;
 
-/// The number of sign-ins for which one replica waits for the provider at once.
-const SSO_EXCHANGES_MAX: usize = 32;
+/// The number of sign-ins for which one replica waits for the provider at once. Further ones get status 503.
+/// An IPv4 address or IPv6 /64 gets half of what the others leave. A proxy counts as one address, so limit
+/// `/sso/callback` per client there.
+const SSO_EXCHANGES_MAX: usize = 32; // limit: sso
 
 /// The source of each sign-in that is waiting.
 #[derive(Default)]

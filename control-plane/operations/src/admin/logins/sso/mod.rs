@@ -23,7 +23,8 @@ use crate::admin::cluster::warnings::format_truncated_list;
 use crate::admin::{AdminOperations, changed, ensure_tenant_exists};
 pub(crate) use exchanges::SsoExchanges;
 
-const SECRET_BYTES_MAX: usize = 4_096;
+/// The maximum length of the client secret.
+const SECRET_BYTES_MAX: usize = 4_096; // limit: sso
 
 impl AdminOperations {
     pub(crate) async fn configure_sso(

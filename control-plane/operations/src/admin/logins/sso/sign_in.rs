@@ -3,7 +3,6 @@
 //! An attempt exists only as the cookie `SECRET:EXPIRY:TENANT`. Changing any part of it changes the state, the nonce
 //! and the PKCE verifier. Nothing is proposed or audited until the provider has authenticated a person.
 
-use std::collections::BTreeSet;
 use std::net::IpAddr;
 
 use async_trait::async_trait;
@@ -16,8 +15,8 @@ use revoq_proto::convert::parse_optional;
 use revoq_replica::Error;
 use revoq_replica::cluster::backup::AWAITS_REPLAY;
 use revoq_replica::counts::LimitKind;
-use revoq_replica::sso::{RelyingParty, SignInAttempt, verification_claim};
-use revoq_state::sso::{SsoPerson, SsoProvider, SsoSession, SsoStep};
+use revoq_replica::sso::{AuthenticatedPerson, RelyingParty, SignInAttempt, describe_error};
+use revoq_state::sso::{SsoProvider, SsoSession, SsoStep};
 use revoq_state::{Operation, query};
 use zeroize::Zeroizing;
 
@@ -51,10 +50,9 @@ impl SsoBackend for AdminOperations {
     ) -> Result<SsoOutcome, ApiError> {
         let party = self.relying_party().await?;
         let authenticated = Box::pin(self.authenticate_person(&party, cookie, callback, source)).await;
-        let (person, groups) =
-            authenticated.inspect_err(|_| self.access.metrics.refusal("unauthenticated"))?;
+        let authenticated = authenticated.inspect_err(|_| self.access.metrics.refusal("unauthenticated"))?;
         let tenant = cookie.split(':').nth(2).unwrap_or_default();
-        Ok(Box::pin(self.start_sso_session(&party.provider, person, &groups, tenant)).await?)
+        Ok(Box::pin(self.start_sso_session(&party.provider, authenticated, tenant)).await?)
     }
 }
 
@@ -73,7 +71,7 @@ impl AdminOperations {
         cookie: &str,
         callback: SsoCallback,
         source: IpAddr,
-    ) -> Result<(SsoPerson, BTreeSet<String>), Error> {
+    ) -> Result<AuthenticatedPerson, Error> {
         let attempt = SignInAttempt::of(cookie, &party.provider, &self.key_encryption_key);
         let expiry: u64 = cookie.split(':').nth(1).and_then(|expiry| expiry.parse().ok()).unwrap_or(0);
         if !attempt.has_state(&callback.state) || expiry < self.now().0 {
@@ -84,10 +82,8 @@ impl AdminOperations {
             return Err(Error::Unauthenticated("the response is from another issuer".to_owned()));
         }
         if let Some(error) = callback.error {
-            return Err(Error::Unauthenticated(format!(
-                "the identity provider responded with `{}`",
-                shortened(&error)
-            )));
+            let text = describe_error(&error, callback.error_description.as_deref());
+            return Err(Error::Unauthenticated(format!("the identity provider responded with {text}")));
         }
         let Some(_permit) = self.sso_exchanges.try_acquire(source) else {
             self.state.counts.limit(LimitKind::SsoExchanges, 1);
@@ -101,21 +97,21 @@ impl AdminOperations {
     async fn start_sso_session(
         &self,
         provider: &SsoProvider,
-        person: SsoPerson,
-        groups: &BTreeSet<String>,
+        authenticated: AuthenticatedPerson,
         tenant: &str,
     ) -> Result<SsoOutcome, Error> {
-        let mut roles = query::sso_roles(&self.state.read().await?, groups)?;
+        let mut roles = query::sso_roles(&self.state.read().await?, &authenticated.groups)?;
         let chosen = roles
             .iter()
             .position(|one| one.tenant.as_ref().map_or(SSO_WHOLE_CLUSTER, TenantName::as_str) == tenant);
         let mapping = match (chosen, roles.len()) {
-            (_, 0) => return Err(self.refuse_unmapped(provider, &person, groups)),
+            (_, 0) => return Err(self.refuse_unmapped(authenticated)),
             (None, count) if count > 1 || !tenant.is_empty() => {
                 return Ok(SsoOutcome::Choice(roles.into_iter().map(|one| (one.tenant, one.role)).collect()));
             }
             _ => roles.swap_remove(chosen.unwrap_or(0)),
         };
+        let person = authenticated.person;
         let ((secret, cookie), used, actor) = (self.new_secret()?, self.now(), person_actor(&person.name));
         let session = SsoSession { cookie, person, mapping, used, not_after: used.plus(SIGN_IN_TTL_MS) };
         let step = SsoStep::SignIn(session.into(), provider.fingerprint());
@@ -128,23 +124,18 @@ impl AdminOperations {
 
     fn refuse_unmapped(
         &self,
-        provider: &SsoProvider,
-        person: &SsoPerson,
-        groups: &BTreeSet<String>,
+        AuthenticatedPerson { person, groups, why_no_groups }: AuthenticatedPerson,
     ) -> Error {
-        let claim = &provider.groups_claim;
-        let cause = match (groups.is_empty(), verification_claim(claim)) {
-            (true, Some(flag)) => {
-                format!("the identity provider sent no `{claim}` with `{flag}` set to true")
-            }
-            (true, None) => format!("the identity provider sent no groups in the claim `{claim}`"),
-            (false, _) => format!(
+        let cause = why_no_groups.unwrap_or_else(|| {
+            format!(
                 "none of these groups has a role in the cluster or an active tenant: {}",
                 format_truncated_list(groups.iter().map(String::as_str).map(shortened))
-            ),
-        };
-        let text =
-            format!("no access for {}, because {cause}; ask an administrator of the cluster", person.name);
+            )
+        });
+        let text = format!(
+            "no access for {}, because {cause}. Show this message to an administrator of the cluster",
+            person.name
+        );
         self.access.record_refusal(
             Some(person_actor(&person.name)),
             "console.sign-in",
