@@ -13,7 +13,7 @@ use super::{badge, link, parts};
 
 const ROWS: usize = 50;
 /// The maximum number of entries that the console verifies. `revoqctl audit verify` covers the whole log.
-const VERIFIED_MAX: u64 = 100_000;
+const VERIFIED_MAX: u64 = 100_000; // limit: console
 
 #[derive(Default, Deserialize)]
 #[serde(default)]

@@ -16,7 +16,7 @@ use super::{Problem, link, parts};
 const TITLE: &str = "Retained messages";
 const ROWS: u32 = 50;
 /// The maximum number of payload bytes on a message's page.
-const PAYLOAD_BYTES_MAX: u32 = 64 * 1024;
+const PAYLOAD_BYTES_MAX: u32 = 64 * 1024; // limit: console
 
 #[derive(Default, Deserialize)]
 #[serde(default)]

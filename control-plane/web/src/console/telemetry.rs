@@ -4,10 +4,10 @@ use std::collections::BTreeMap;
 
 use serde_json::value::RawValue;
 
-/// The maximum number of values per reading, and of readings per message.
-const VALUES_MAX: usize = 50;
-/// The maximum nesting depth that is searched.
-const DEPTH_MAX: usize = 5;
+/// The maximum number of values per reading in live data, and of readings per message.
+const VALUES_MAX: usize = 50; // limit: console
+/// The maximum nesting depth that is searched for live data.
+const DEPTH_MAX: usize = 5; // limit: console
 /// The fields that hold a reading's time, and not a measurement.
 const TIME_FIELDS: [&str; 2] = ["timestamp", "ts"];
 
