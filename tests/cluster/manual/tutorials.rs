@@ -79,7 +79,7 @@ fn script(steps: &[TutorialStep<'_>]) -> String {
     format!("set -ex\ntrap 'jobs -p | xargs -r kill' EXIT\n{}wait\n", steps.concat())
 }
 
-async fn start_cluster(commands: &str, directory: &Path) -> Result<OutputFollower> {
+pub(super) async fn start_cluster(commands: &str, directory: &Path) -> Result<OutputFollower> {
     let line = format!("exec {} --free-ports", commands.trim());
     let mut cluster = OutputFollower::start(command("bash", directory)?.args(["-c", &line]))?;
     cluster.wait_for_line("context ", START_TIMEOUT).await?;
