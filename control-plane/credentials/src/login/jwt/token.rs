@@ -40,6 +40,8 @@ pub enum InvalidJwt {
     Device(String, String),
     #[error("the JWT's claim `{0}` must be in Unicode NFC, without white space around it")]
     NotNormalized(String),
+    #[error("the JWT's claim `{0}` is not verified: its claim `{0}_verified` is false")]
+    Unverified(String),
     #[error("the JWT's audience is not accepted: see its claim `{0}`")]
     Audience(String),
     #[error("the JWT's optional claim `jti` must be a string of at most {JWT_TEXT_BYTES_MAX} bytes")]
@@ -131,6 +133,7 @@ impl<'a> UnverifiedJwt<'a> {
         }
         let not_after = self.time("exp")?.ok_or_else(|| invalid_claim("exp"))?.minus(1);
         let device = variant.device_format.device(&config.device_claim, self.claim(&config.device_claim))?;
+        self.check_verified(&config.device_claim)?;
         // A `jti` that no revocation could name must not be accepted.
         let id = self.id();
         if id.len() > JWT_TEXT_BYTES_MAX || self.claims.get("jti").is_some_and(|id| !id.is_string()) {
@@ -210,6 +213,18 @@ impl<'a> UnverifiedJwt<'a> {
         let found =
             accepted.find(|own| contains(named, own) && standard.is_none_or(|all| contains(all, own)));
         found.ok_or_else(|| InvalidJwt::Audience(at_fault.to_owned()))
+    }
+
+    /// Rejects an address or phone number that the issuer marks as unverified (OIDC Core 1.0 section 5.1), because
+    /// anyone may have entered it. A missing flag is accepted: issuers of service accounts often send none.
+    fn check_verified(&self, claim: &str) -> Result<(), InvalidJwt> {
+        if !claim.ends_with("email") && !claim.ends_with("phone_number") {
+            return Ok(());
+        }
+        // Some issuers send the flag as a string.
+        let flag = self.claim(&format!("{claim}_verified"));
+        let is_false = *flag == false || flag.as_str().is_some_and(|text| text.eq_ignore_ascii_case("false"));
+        if is_false { Err(InvalidJwt::Unverified(claim.to_owned())) } else { Ok(()) }
     }
 
     /// Looks up a claim by its name or a JSON Pointer. A missing claim is null.

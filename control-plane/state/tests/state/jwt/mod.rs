@@ -169,6 +169,25 @@ fn the_device_claim_may_be_nested_or_a_url() {
 }
 
 #[test]
+fn an_address_or_phone_number_that_is_marked_unverified_names_no_device() {
+    let mut plane = plane();
+    for claim in ["email", "/email", "phone_number", "https://a.example/email"] {
+        run(&mut plane, configure(JwtIssuerConfig { device_claim: claim.to_owned(), ..config() }))
+            .expect("sets");
+        let name = claim.trim_start_matches('/');
+        let with_flag = |flag: Value| token(&json!({name: "valve", format!("{name}_verified"): flag}));
+        for flag in [json!(true), json!("true"), Value::Null] {
+            assert_result(&plane, &with_flag(flag), "OK");
+        }
+        for flag in [json!(false), json!("false")] {
+            assert_result(&plane, &with_flag(flag), &format!("`{claim}_verified` is false"));
+        }
+    }
+    run(&mut plane, configure(config())).expect("sets");
+    assert_result(&plane, &token(&json!({"email": "valve", "email_verified": false})), "OK");
+}
+
+#[test]
 fn the_header_cannot_choose_how_a_key_is_used() {
     let mut plane = plane();
     for (header, expected) in [
