@@ -265,10 +265,11 @@ impl AuthorityHierarchy {
             let renewed = named(known.outline.subject).filter(|node| self.is_same_ca(node, known));
             renewed.for_each(|node| walk.add_authority(node));
         }
-        walk = walk.ascend(named, &mut Vec::new(), matching);
+        let candidates = |certificate: &PathCertificate| named(certificate.outline.issuer);
+        walk = walk.ascend(candidates, &mut Vec::new(), matching);
         while let Some(intermediate) = self.missing_intermediate(&walk.certificates, chain, matching) {
             walk.add_intermediate(intermediate);
-            walk = walk.ascend(named, &mut Vec::new(), matching);
+            walk = walk.ascend(candidates, &mut Vec::new(), matching);
         }
         walk
     }

@@ -108,18 +108,18 @@ impl<'a, 'node: 'a> CertificatePathSearch<'a, 'node> {
         self.authorities.iter().any(|known| std::ptr::eq(*known, node))
     }
 
-    /// Adds the issuers of every certificate until none is left. `named` returns the authorities with a
-    /// subject, and `offered` are unverified certificates that may fill gaps between them.
+    /// Adds the issuers of every certificate until none is left. `candidates` returns the authorities that
+    /// may have issued a certificate, and `offered` are unverified certificates that may fill gaps between them.
     pub(super) fn ascend<I: Iterator<Item = &'node AuthorityNode>>(
         mut self,
-        named: impl Fn(Fingerprint) -> I,
+        candidates: impl Fn(&'a PathCertificate) -> I,
         offered: &mut Vec<&'a PathCertificate>,
         matching: IssuerMatching,
     ) -> Self {
         let mut next = 0;
         while let Some(certificate) = self.certificates.get(next).copied() {
             next += 1;
-            for node in named(certificate.outline.issuer) {
+            for node in candidates(certificate) {
                 // Every signature of an issuing authority can be verified.
                 let is_certain = node.authority.signs && matching == IssuerMatching::Possible;
                 let matching = if is_certain { IssuerMatching::Verified } else { matching };

@@ -32,9 +32,10 @@ pub use name_id::name_id;
 pub use partition::{CrlPartition, CrlScope};
 pub use path::verify_path;
 pub(crate) use signature::has_common_signature;
-pub use signature::{SignatureCheck, check_signature, is_signed_by, may_be_signed_by};
+pub use signature::{SignatureCheck, check_signature, is_signed_by, may_be_signed_by, signature_checks};
 pub use spellings::{spellings, without_label};
 pub use summary::{CertificateSummary, key_id, signer_hint};
+pub(crate) use summary::{KeyIdentifier, authority_key_identifier, key_identifiers};
 pub use twin::twin;
 
 /// A parsed certificate.

@@ -1,5 +1,7 @@
 //! Identifies the signer of a certificate.
 
+use std::cell::Cell;
+
 use aws_lc_rs::signature::{self, ParsedPublicKey, UnparsedPublicKey, VerificationAlgorithm};
 use x509_parser::certificate::X509Certificate;
 use x509_parser::prelude::FromDer;
@@ -37,6 +39,15 @@ static ALGORITHMS: [&dyn VerificationAlgorithm; 23] = [
     &signature::ML_DSA_65,
     &signature::ML_DSA_87,
 ];
+
+thread_local! {
+    static CHECKS: Cell<u64> = const { Cell::new(0) };
+}
+
+/// How often this thread has called [`check_signature`]. Tests use it to bound the work of an operation.
+pub fn signature_checks() -> u64 {
+    CHECKS.get()
+}
 
 /// Whether a key made a signature.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -77,6 +88,7 @@ fn check_issuer(certificate: &[u8], signer: &[u8]) -> SignatureCheck {
 /// Checks the signature of a DER certificate with a public key, as in [`CertificateSummary`]. `apply` depends on
 /// the result, so supporting another algorithm needs a feature.
 pub fn check_signature(certificate: &[u8], key: &[u8]) -> SignatureCheck {
+    CHECKS.set(CHECKS.get() + 1);
     let Ok((_, certificate)) = X509Certificate::from_der(certificate) else {
         return SignatureCheck::Unverifiable;
     };

@@ -1,6 +1,8 @@
 //! The parts of a certificate that place it in a hierarchy.
 
+use aws_lc_rs::digest::{SHA1_FOR_LEGACY_USE_ONLY, SHA256, digest};
 use x509_parser::certificate::X509Certificate;
+use x509_parser::extensions::ParsedExtension;
 use x509_parser::oid_registry::OID_X509_EXT_AUTHORITY_KEY_IDENTIFIER;
 use x509_parser::prelude::FromDer;
 use x509_parser::public_key::PublicKey;
@@ -62,6 +64,25 @@ pub fn signer_hint(der: &[u8]) -> Option<Fingerprint> {
     let key = certificate.iter_extensions().find(|one| one.oid == OID_X509_EXT_AUTHORITY_KEY_IDENTIFIER);
     let algorithm = certificate.signature_algorithm.algorithm.as_bytes();
     Some(Fingerprint::of(&[algorithm, key.map_or(&[][..], |key| key.value)].concat()))
+}
+
+/// A key identifier of 160 bits.
+pub(crate) type KeyIdentifier = [u8; 20];
+
+/// The identifiers that CAs commonly derive from a public key: method 1 of RFC 5280 section 4.2.1.2, and method 1
+/// of RFC 7093 section 2.
+pub(crate) fn key_identifiers(public_key: &[u8]) -> impl Iterator<Item = KeyIdentifier> {
+    let algorithms = [&SHA1_FOR_LEGACY_USE_ONLY, &SHA256].into_iter();
+    algorithms.filter_map(move |algorithm| digest(algorithm, public_key).as_ref().first_chunk().copied())
+}
+
+/// The authority key identifier of a DER certificate, if it has one of 160 bits.
+pub(crate) fn authority_key_identifier(der: &[u8]) -> Option<KeyIdentifier> {
+    let (_, certificate) = X509Certificate::from_der(der).ok()?;
+    certificate.extensions().iter().find_map(|extension| match extension.parsed_extension() {
+        ParsedExtension::AuthorityKeyIdentifier(key) => key.key_identifier.as_ref()?.0.try_into().ok(),
+        _ => None,
+    })
 }
 
 /// Identifies the private key behind a DER certificate.

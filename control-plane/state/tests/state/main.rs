@@ -24,6 +24,7 @@ mod lineage;
 mod links;
 mod messages;
 mod model;
+mod namesakes;
 mod passwords;
 mod peers;
 mod policies;

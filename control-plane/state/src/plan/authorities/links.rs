@@ -13,6 +13,7 @@ use revoq_credentials::{
 };
 use revoq_rows::{ReadError, Reader};
 
+use super::descendants::descendants;
 use super::intermediates::add_announced;
 use super::{all_authorities, companions};
 use crate::certificates::query::IssuerSearchKind;
@@ -78,6 +79,16 @@ pub(crate) fn links_of(
     index: &AuthorityIndex,
     certificate: &Certificate,
 ) -> Result<Vec<MissingAuthorityLink>, ReadError> {
+    links_if(reader, index, certificate, |_| true)
+}
+
+/// Verifies no signature and returns no link, unless the leaf or one of its intermediates satisfies `is_relevant`.
+fn links_if(
+    reader: &dyn Reader,
+    index: &AuthorityIndex,
+    certificate: &Certificate,
+    is_relevant: impl Fn(&PathCertificate) -> bool,
+) -> Result<Vec<MissingAuthorityLink>, ReadError> {
     let registration = certificates::query::registration(reader, &certificate.id)?;
     let is_issued_here = registration.is_none() && certificate.authority.is_some();
     if is_issued_here || certificate.status.state == State::Deleted {
@@ -89,6 +100,9 @@ pub(crate) fn links_of(
     };
     let mut offered = companions(&registration.unwrap_or_default());
     add_announced(reader, index, &certificate.tenant, &leaf, &mut offered)?;
+    if !offered.iter().chain([&leaf]).any(is_relevant) {
+        return Ok(Vec::new());
+    }
     let own = index.above(&leaf, &offered, Some(&certificate.tenant)).authorities;
     let mut foreign = index.above(&leaf, &offered, None).authorities;
     foreign.retain(|node| node.authority.tenant != certificate.tenant);
@@ -128,6 +142,8 @@ pub struct MissingLinkScan {
     tenant: TenantName,
     authority: AuthorityName,
     index: AuthorityIndex,
+    /// The authority's certificate, and the known CA certificates below it.
+    cas: Vec<PathCertificate>,
     /// The issuer names still to be searched; the last one is in progress.
     searches: Vec<(Vec<u8>, IssuerSearchKind)>,
     token: Option<PageToken>,
@@ -143,17 +159,13 @@ impl MissingLinkScan {
         let mut searches = Vec::new();
         let announced = crls::announced(reader, &authority.tenant, None)?;
         let announced: Vec<_> = announced.iter().filter_map(|der| PathCertificate::new(der)).collect();
+        let top = PathCertificate::new(&authority.der);
+        let cas = top.iter().flat_map(|top| descendants(&index, &authority.tenant, top, &announced));
+        let cas: Vec<_> = cas.cloned().collect();
+        let is_deleted = authority.status.state == State::Deleted;
         for certificate in index.nodes().iter().flat_map(|node| &node.certificate).chain(&announced) {
-            let is_below = |tenant| {
-                index
-                    .above(certificate, &announced, tenant)
-                    .authorities
-                    .iter()
-                    .any(|above| is_it(&above.authority))
-            };
             if (certificate.der() == authority.der
-                || (!certificate.outline().is_self_issued()
-                    && (is_below(None) || is_below(Some(&authority.tenant)))))
+                || (!is_deleted && !certificate.outline().is_self_issued() && cas.contains(certificate)))
                 && let Ok(parsed) = x509::parse(certificate.der())
                 && !searches.iter().any(|(name, _)| *name == parsed.subject)
             {
@@ -167,6 +179,7 @@ impl MissingLinkScan {
             tenant: authority.tenant.clone(),
             authority: authority.name.clone(),
             index,
+            cas,
             searches,
             token: None,
         })
@@ -195,7 +208,12 @@ impl MissingLinkScan {
         let mut links = Vec::new();
         for certificate in page.items.iter().filter(|certificate| is_wanted(certificate)) {
             if !is_linked(reader, certificate, &self.tenant, &self.authority)? {
-                links.extend(links_of(reader, &self.index, certificate)?);
+                // The search is by name, so it also finds the certificates of other tenants' unrelated CAs.
+                let may_be_below = |one: &PathCertificate| {
+                    certificate.tenant == self.tenant
+                        || self.cas.iter().any(|ca| self.index.claims_issuer(one, ca))
+                };
+                links.extend(links_if(reader, &self.index, certificate, may_be_below)?);
             }
         }
         // A later scan skips certificates that are linked to this authority, so that link is written last.

@@ -1,6 +1,7 @@
 //! The reads that prepare commands about authorities.
 
 mod cas;
+mod descendants;
 mod gaps;
 pub(crate) mod intermediates;
 mod issuers;

@@ -6,6 +6,7 @@ use revoq_credentials::authority_path::AuthorityIndex;
 use revoq_credentials::{Authority, AuthorityView, DeviceName, PathCertificate, State, TenantName};
 use revoq_rows::{ReadError, Reader};
 
+use super::descendants::descendants;
 use super::links::MissingLinkScan;
 use crate::limits::PAGE_SIZE_MAX;
 use crate::{authorities, certificates, revocation};
@@ -77,9 +78,12 @@ fn is_related_to_foreign_authority(reader: &dyn Reader, authority: &Authority) -
     }
     let mut foreign =
         index.nodes().iter().filter(|node| is_foreign(&node.authority)).flat_map(|node| &node.certificate);
+    let possibly_below = descendants(&index, &authority.tenant, &new, &[]);
     Ok(foreign.any(|other| {
-        let is_below =
-            || index.above(other, &[], None).authorities.iter().any(|node| node.has_subject_of(&new));
+        let is_below = || {
+            possibly_below.contains(&other)
+                && index.above(other, &[], None).authorities.iter().any(|node| node.has_subject_of(&new))
+        };
         other.has_subject_of(&new) || (!other.outline().is_self_issued() && is_below())
     }))
 }
