@@ -74,8 +74,7 @@ impl Broker {
         let open_files_max = revoq_proto::open_files::raise_limit();
         let mut sockets = ListenerSockets::bind(&config)?;
         // Read the files before joining, so that a single-use token is not wasted if they are unusable.
-        let source =
-            sockets.needs_certificate().then(|| ServerCertificateSource::open(&config)).transpose()?;
+        let source = certificate_source(&config)?;
         let mut member = join(&config, sockets.http.as_ref()).await?;
         let tls = Tls::from(member.identity.clone().trusting_issuer());
         let channel = ControlChannel::new(&config.control_plane, &tls, Options::default())?;
@@ -130,6 +129,18 @@ impl Broker {
             "broker node started"
         );
         Ok(broker)
+    }
+
+    /// Checks a configuration and the files that it names. It binds, writes and contacts nothing, so it finds
+    /// neither a port that another process uses nor a token that the cluster refuses.
+    ///
+    /// # Errors
+    /// The error that [`Broker::start`] would return.
+    pub fn check(config: &Config) -> Result<(), Error> {
+        config.check()?;
+        ListenerSockets::check(config)?;
+        certificate_source(config)?;
+        identity::check(config)
     }
 
     /// Starts the tasks that report to the control plane and renew the certificates.
@@ -380,6 +391,12 @@ impl Drop for Broker {
         self.stop.cancel();
         self.node.access.drain();
     }
+}
+
+/// Opens the server certificates, if a listener needs them.
+fn certificate_source(config: &Config) -> Result<Option<ServerCertificateSource>, Error> {
+    let has_tls = config.all_listeners().iter().any(|listener| listener.kind.is_secure());
+    (has_tls || config.est_listen.is_some()).then(|| ServerCertificateSource::open(config)).transpose()
 }
 
 #[cfg(test)]

@@ -1,9 +1,10 @@
 //! `revoq-broker`: one broker node.
 
+use std::io::Write as _;
 use std::process::ExitCode;
 use std::thread::available_parallelism;
 
-use revoq_broker::{Broker, Config, Error};
+use revoq_broker::{Broker, CommandLine, Config, Error};
 use tokio::runtime::Builder;
 use tokio::signal::unix::{SignalKind, signal};
 
@@ -19,15 +20,16 @@ fn main() -> ExitCode {
         eprintln!("revoq-broker: {LOG}: {error}");
         return ExitCode::from(2);
     }
-    let config = match Config::from_command_line(std::env::args_os()) {
-        Ok(config) => config,
+    let command = match CommandLine::load(std::env::args_os()) {
+        Ok(command) => command,
         Err(Error::CommandLine(error)) => revoq_process::version::exit(&error, revoq_process::commit!()),
         Err(error) => {
             tracing::error!("{error}");
             return ExitCode::from(2);
         }
     };
-    match run(config) {
+    let ended = if command.check { check(&command.config) } else { run(command.config) };
+    match ended {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
             tracing::error!("{error:#}");
@@ -39,6 +41,11 @@ fn main() -> ExitCode {
             }
         }
     }
+}
+
+fn check(config: &Config) -> anyhow::Result<()> {
+    Broker::check(config)?;
+    Ok(writeln!(std::io::stdout(), "the configuration is valid")?)
 }
 
 fn run(config: Config) -> anyhow::Result<()> {

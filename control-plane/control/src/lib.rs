@@ -9,6 +9,7 @@
 
 mod archive_metrics;
 mod catch_up;
+mod check;
 mod config;
 mod discovery;
 mod expiry_metrics;

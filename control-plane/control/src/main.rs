@@ -53,6 +53,10 @@ async fn serve(args: &ExtendedArgs) -> Result<()> {
         return Ok(writeln!(std::io::stdout(), "{}", verified.context("the verification was interrupted")?)?);
     }
     let config = ExtendedConfig::load(args)?;
+    if args.check {
+        Replica::check(&config)?;
+        return Ok(writeln!(std::io::stdout(), "the configuration is valid")?);
+    }
     let broker_wait = config.timings.broker_wait;
     let replica = tokio::select! {
         started = Replica::start_extended(config) => started?,

@@ -42,7 +42,7 @@ use crate::http::{self, HttpState};
 use crate::listener::TlsListener;
 use crate::metrics::Metrics;
 use crate::web::WebServer;
-use crate::{revocation, tls};
+use crate::{check, revocation, tls};
 
 /// How long startup waits for the state of a newly joined cluster.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(30);
@@ -132,6 +132,12 @@ impl Replica {
             "replica started"
         );
         Ok(replica)
+    }
+
+    /// Checks a configuration, the files that it names and its data directory, which a running replica may be using.
+    /// It binds, writes and contacts nothing.
+    pub fn check(config: &ExtendedConfig) -> Result<(), Error> {
+        check::all(config)
     }
 
     async fn run(
@@ -511,7 +517,7 @@ async fn begin(
 ) -> Result<StartupState, Error> {
     let address = config.advertised().map_or_else(|| listen.to_string(), str::to_owned);
     if let Some(member) = data.member()? {
-        check(config, &member, &address)?;
+        check::member(config, &member, &address)?;
         if let Some(backup) = crate::restore::source(config).filter(|_| !data.is_forced_recovery_pending()) {
             info!(%backup, "`restore` is ignored, because the data directory already belongs to a cluster");
         }
@@ -519,13 +525,8 @@ async fn begin(
     }
     let (name, advertised) = (config.name.clone(), address.clone());
     let member = |node, cluster| ReplicaMetadata { cluster, node, name, listen, address: advertised };
+    check::join_token(config, data)?;
     match &config.join {
-        Some(join) if join.token.is_empty() => {
-            let remedy =
-                "required with join.endpoints at the first start; create one with `revoqctl cluster join`";
-            let (origin, key) = ("configuration".to_owned(), "join.token".to_owned());
-            Err(Error::Config { origin, key, value: String::new(), remedy: remedy.to_owned() })
-        }
         Some(join) => {
             let member = join::join(join, data, JoiningReplica::new(&config.name, &address)?, member).await?;
             Ok(StartupState { member, initialize: None, joined: true, is_restored: false })
@@ -546,12 +547,6 @@ async fn begin(
                     Ok(StartupState { member, initialize: None, joined: true, is_restored: false })
                 }
             }
-        }
-        None if data.is_joining() => {
-            let remedy = "required, because this data directory has an unfinished join; to bootstrap a new \
-                          cluster, use an empty directory";
-            let (origin, key) = ("configuration".to_owned(), "join.token".to_owned());
-            Err(Error::Config { origin, key, value: String::new(), remedy: remedy.to_owned() })
         }
         None => bootstrap_cluster(config, data, member, clock).await,
     }
@@ -640,24 +635,6 @@ fn discovery_service(
     let membership =
         MembershipState::Member { api: api.clone(), nodes: Box::new(nodes.clone()), data: data.clone() };
     Some(DiscoveryService { name: config.name.clone(), roster, secret, membership })
-}
-
-/// Checks that the configured name and address match the stored ones, by which the cluster knows this
-/// replica.
-fn check(config: &Config, member: &ReplicaMetadata, address: &str) -> Result<(), Error> {
-    let wrong = |key: &str, value: &str, stored: &str| {
-        let remedy = format!(
-            "the cluster knows this replica as {stored}; restore that value, or remove the replica and rejoin"
-        );
-        Err(Error::Config { origin: "configuration".into(), key: key.into(), value: value.into(), remedy })
-    };
-    if config.name != member.name {
-        return wrong("name", &config.name, &member.name);
-    }
-    if address != member.address {
-        return wrong("advertise", address, &member.address);
-    }
-    Ok(())
 }
 
 fn group(config: &ExtendedConfig, member: &ReplicaMetadata) -> revoq_consensus::Config {

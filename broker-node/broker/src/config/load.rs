@@ -4,7 +4,7 @@ use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 
 use clap::parser::ValueSource;
-use clap::{Arg, ArgMatches, Command, value_parser};
+use clap::{Arg, ArgAction, ArgMatches, Command, value_parser};
 use revoq_credentials::NodeName;
 use revoq_process::config;
 
@@ -12,19 +12,46 @@ use super::keys::LOADER;
 use super::{Config, Limits, memory, tables};
 use crate::error::Error;
 
+/// What the command line of `revoq-broker` asks for.
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct CommandLine {
+    /// The configuration from all sources.
+    pub config: Config,
+    /// Whether to [check](crate::Broker::check) the configuration instead of starting.
+    pub check: bool,
+}
+
+impl CommandLine {
+    /// Like [`Config::from_command_line`], but also accepts `--check`.
+    ///
+    /// # Errors
+    /// As for [`Config::from_command_line`].
+    pub fn load(arguments: impl IntoIterator<Item = OsString>) -> Result<CommandLine, Error> {
+        let check = Arg::new("check").long("check").action(ArgAction::SetTrue).display_order(0).help(
+            "Check the configuration and the files that it names, and exit. Binds no port and contacts no replica",
+        );
+        let matches = command().arg(check).try_get_matches_from(arguments)?;
+        Ok(CommandLine { config: from_matches(&matches)?, check: matches.get_flag("check") })
+    }
+}
+
 pub(super) fn load<I, T>(arguments: I) -> Result<Config, Error>
 where
     I: IntoIterator<Item = T>,
     T: Into<OsString> + Clone,
 {
-    let matches = command().try_get_matches_from(arguments)?;
-    let mut config = apply_sources(&matches, Limits::default())?;
+    from_matches(&command().try_get_matches_from(arguments)?)
+}
+
+fn from_matches(matches: &ArgMatches) -> Result<Config, Error> {
+    let mut config = apply_sources(matches, Limits::default())?;
     LOADER.warn_of_unknown_variables();
     if config.limits_by_memory
         && let Some(memory) = revoq_proto::memory::available()
     {
         // Load again, so that explicit settings override the scaled defaults.
-        config = apply_sources(&matches, memory::limits(memory))?;
+        config = apply_sources(matches, memory::limits(memory))?;
         memory::log_limits(memory, &config.limits);
     }
     if config.name.is_empty() {

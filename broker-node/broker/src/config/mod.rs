@@ -23,6 +23,7 @@ use revoq_routing::SharedSubscriptionStrategy;
 
 use crate::error::Error;
 pub use listeners::{Listener, ListenerKind, LoginMode};
+pub use load::CommandLine;
 pub use passphrase::Passphrase;
 pub use topic_token::TopicToken;
 pub(crate) use topic_token::TopicTokenRestriction;

@@ -11,7 +11,7 @@ use std::time::Duration;
 use rcgen::{CertificateParams, DnType, KeyPair, PKCS_ECDSA_P256_SHA256};
 use revoq_credentials::x509::{Field, Fields};
 use revoq_credentials::{NodeId, features};
-use revoq_proto::client::{ControlChannel, Identity, Options, Persistence, Tls};
+use revoq_proto::client::{ControlChannel, Identity, Options, Persistence, Tls, endpoint};
 use revoq_proto::secret::{Secret, Sharers};
 use revoq_proto::token::JoinToken;
 use revoq_proto::v1::joining_client::JoiningClient;
@@ -55,6 +55,21 @@ pub(crate) async fn obtain(config: &Config) -> Result<ClusterMembership, Error> 
             Err(Error::Incomplete("neither a join token nor a node certificate is set".to_owned()))
         }
     }
+}
+
+/// Does what [`obtain`] does before it contacts a replica, but writes nothing.
+pub(crate) fn check(config: &Config) -> Result<(), Error> {
+    config.runtime_directory.as_deref().map(RuntimeDirectory::check).transpose()?;
+    let tls = match (&config.identity, &config.join_token, &config.join_secret) {
+        (Some(files), ..) => Tls::from(from_files(config, files)?.identity.trusting_issuer()),
+        (None, Some(token), _) => Tls::anonymous(&token.parse::<JoinToken>()?.authority_der),
+        (None, None, Some(secret)) => secret.tls(Sharers::Brokers)?,
+        (None, None, None) => return config.check(),
+    };
+    for address in &config.control_plane {
+        endpoint(address, &tls, Options::default())?;
+    }
+    Ok(())
 }
 
 /// Requests a join token from replicas that share the secret.

@@ -85,6 +85,14 @@ impl RuntimeDirectory {
         }))
     }
 
+    /// Fails if something other than a directory is in the way. A service manager may create the directory later.
+    pub(super) fn check(path: &Path) -> Result<(), Error> {
+        match fs::read_dir(path) {
+            Err(error) if error.kind() != io::ErrorKind::NotFound => Err(unusable(path, error)),
+            _ => Ok(()),
+        }
+    }
+
     /// Writes the proof of this process's exit, and locks it until the process exits.
     pub(super) fn write_proof(&mut self, proof: &ExitProof) -> Result<(), Error> {
         let (path, file) = self.write_locked(proof).map_err(|source| unusable(&self.path, source))?;

@@ -65,6 +65,29 @@ impl ListenerSockets {
         })
     }
 
+    /// Finds two listeners whose addresses conflict, without binding them.
+    pub(crate) fn check(config: &Config) -> Result<(), Error> {
+        let others = [
+            ("EST", config.est_listen),
+            ("health and metrics", config.http_listen),
+            ("other broker nodes", config.mesh_listen),
+        ];
+        let mqtt = config.all_listeners().into_iter();
+        let all: Vec<_> = mqtt
+            .map(|one| (one.kind.description(), one.address, one.kind == ListenerKind::Quic))
+            .chain(others.into_iter().filter_map(|(what, address)| Some((what, address?, false))))
+            .collect();
+        for (position, &(what, address, is_udp)) in all.iter().enumerate() {
+            let mut earlier = all[..position].iter().filter(|other| other.2 == is_udp);
+            if let Some((other, ..)) = earlier.find(|other| overlap(address, other.1)) {
+                let source =
+                    io::Error::new(io::ErrorKind::AddrInUse, format!("the port is also set for {other}"));
+                return Err(Error::Listen { what, address, source });
+            }
+        }
+        Ok(())
+    }
+
     /// Returns the bound addresses, with the ephemeral port in place of port 0.
     pub(crate) fn addresses(&self) -> Vec<(ListenerKind, SocketAddr)> {
         self.bound().map(|(listener, address)| (listener.kind, address)).collect()
@@ -78,10 +101,13 @@ impl ListenerSockets {
         };
         self.mqtt.iter().filter_map(move |(listener, socket)| Some((listener, address(socket)?)))
     }
+}
 
-    pub(crate) fn needs_certificate(&self) -> bool {
-        self.est.is_some() || self.mqtt.iter().any(|(listener, _)| listener.kind.is_secure())
-    }
+/// Returns whether two addresses of one family cannot both be bound.
+fn overlap(one: SocketAddr, other: SocketAddr) -> bool {
+    let is_wildcard = one.ip().is_unspecified() || other.ip().is_unspecified();
+    one.port() != 0
+        && (one == other || (is_wildcard && one.port() == other.port() && one.is_ipv4() == other.is_ipv4()))
 }
 
 /// Returns whether an IPv4 socket uses the same port as this IPv6 address. If so, each serves its own address

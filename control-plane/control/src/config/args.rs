@@ -18,16 +18,17 @@ pub struct Args {
     /// Configuration file (TOML).
     #[arg(long, value_name = "FILE", env = "REVOQ_CONTROL_CONFIG")]
     pub config: Option<PathBuf>,
-    /// Name of this replica: permanent, and unique in the cluster.
+    /// Name of this replica: 1 to 64 letters, digits and . _ : @ -. Required, permanent, and unique in the cluster.
     #[arg(long)]
     pub name: Option<String>,
-    /// Data directory.
+    /// Data directory, which is created with mode 0700. Required.
     #[arg(long, value_name = "DIRECTORY")]
     pub data: Option<String>,
     /// Address to listen on for gRPC [default: port 9440 on all interfaces, which needs --advertise].
     #[arg(long, value_name = "IP:PORT")]
     pub listen: Option<String>,
-    /// Address at which broker nodes and other replicas reach this replica.
+    /// Permanent address at which broker nodes and other replicas reach this replica [default: its address in
+    /// --replicas, or else --listen].
     #[arg(long, value_name = "HOST:PORT")]
     pub advertise: Option<String>,
     /// Address for health, metrics and root certificates over HTTP.
@@ -48,7 +49,7 @@ pub struct Args {
     /// Host names of the console, besides `localhost` and the listen address; sign-in links use the first.
     #[arg(long, value_name = "HOST[:PORT],…")]
     pub console_hosts: Option<String>,
-    /// Name of a new cluster.
+    /// Name of a new cluster: 1 to 32 letters, digits and . _ -. The default is `revoq`.
     #[arg(long, value_name = "NAME")]
     pub cluster: Option<String>,
     /// All replicas of the cluster, identical on each; needs `secret` in the file or the environment.
@@ -58,13 +59,14 @@ pub struct Args {
     /// `@REVISION` or `@TIME` to stop early; needs the `secret` of the lost cluster.
     #[arg(long, value_name = "LOCATION")]
     pub restore: Option<String>,
-    /// Join token, from `revoqctl cluster join`.
+    /// Join token, from `revoqctl cluster join --kind replica`; read only if the data directory is empty.
     #[arg(long, value_name = "TOKEN")]
     pub join_token: Option<String>,
-    /// Replicas of the cluster to join, separated by commas.
+    /// Replicas of the cluster to join, separated by commas; required with a join token.
     #[arg(long, value_name = "HOST:PORT,…")]
     pub join_endpoints: Option<String>,
-    /// Log filter, for example `info` or `revoq_control=debug,info`.
+    /// Log filter, for example `info` or `revoq_control=debug,info`. The Raft library logs only if the filter
+    /// names it, as in `info,openraft=warn`.
     #[arg(long, value_name = "FILTER")]
     pub log: Option<String>,
 }
@@ -74,6 +76,7 @@ pub struct Args {
 #[command(name = "revoq-control", version)]
 #[command(about = <Args as clap::CommandFactory>::command().get_about().cloned().unwrap_or_default())]
 #[command(long_about = <Args as clap::CommandFactory>::command().get_long_about().cloned().unwrap_or_default())]
+#[command(after_long_help = super::layers::help_without_flags())]
 #[non_exhaustive]
 pub struct ExtendedArgs {
     /// The flags of release 0.3.0.
@@ -86,6 +89,10 @@ pub struct ExtendedArgs {
     /// Restore a backup or archive into a temporary directory, check its digests, and exit; needs only `secret`.
     #[arg(long, value_name = "LOCATION")]
     pub verify_archive: Option<PathBuf>,
+    /// Check the configuration, the files that it names and the data directory, and exit. Binds no port, writes
+    /// nothing, and contacts neither replicas nor S3.
+    #[arg(long, conflicts_with = "verify_archive")]
+    pub check: bool,
     /// With --restore: make the cluster a drill, which never writes an archive or uses a bridge or webhook.
     #[arg(long)]
     pub drill: bool,

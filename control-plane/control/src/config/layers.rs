@@ -29,38 +29,118 @@ const KEYS: &[Key<ExtendedConfig>] = &[
     key("console_hosts", |c, text| hosts(text).map(|hosts| c.console_hosts = hosts)),
     key("cluster", |c, text| cluster(text).map(|()| c.cluster = Some(text.to_owned()))),
     key("replicas", |c, text| Roster::parse(text).map(|replicas| c.replicas = Some(replicas))),
-    secret("secret", |c, text| Secret::parse(text).map(|secret| c.secret = Some(secret))),
-    secret("broker_secret", |c, text| Secret::parse(text).map(|secret| c.broker_secret = Some(secret))),
-    secret("previous_secret", |c, text| temporary(text).map(|secret| c.previous_secret = secret)),
-    secret("previous_broker_secret", |c, text| {
-        temporary(text).map(|secret| c.previous_broker_secret = secret)
-    }),
-    secret("restore_secret", |c, text| temporary(text).map(|secret| c.restore_secret = secret)),
+    without_flag(
+        secret("secret", |c, text| Secret::parse(text).map(|secret| c.secret = Some(secret))),
+        "At least 32 random characters, the same on all replicas. Required with `replicas`",
+    ),
+    without_flag(
+        secret("broker_secret", |c, text| Secret::parse(text).map(|secret| c.broker_secret = Some(secret))),
+        "At least 32 random characters, the same on all replicas. Broker nodes that have it as \
+         `join_secret` join without a token",
+    ),
+    without_flag(
+        secret("previous_secret", |c, text| temporary(text).map(|secret| c.previous_secret = secret)),
+        "The old `secret`, which is still accepted during a rotation",
+    ),
+    without_flag(
+        secret("previous_broker_secret", |c, text| {
+            temporary(text).map(|secret| c.previous_broker_secret = secret)
+        }),
+        "The old `broker_secret`, which is still accepted during a rotation",
+    ),
+    without_flag(
+        secret("restore_secret", |c, text| temporary(text).map(|secret| c.restore_secret = secret)),
+        "A further secret, which opens an older backup",
+    ),
     key("restore", |c, text| file(text).map(|path| c.restore = Some(path))),
     key("drill", |c, text| boolean(text).map(|is_set| c.drill = is_set)),
     key("drop_later_denials", |c, text| boolean(text).map(|is_set| c.drop_later_denials = is_set)),
     // An invalid URL may contain a password.
     secret("archive", |c, text| archive(text).map(|location| c.archive = location)),
-    key("archive_keep", |c, text| count(text).map(|n| c.archive_keep = n)),
-    key("archive_every", |c, text| interval(text).map(|time| c.archive_every = time)),
+    without_flag(
+        key("archive_keep", |c, text| count(text).map(|n| c.archive_keep = n)),
+        "Minimum number of base backups to retain with their segments. More are retained if needed to span \
+         `archive_keep` - 1 times `archive_every` [default: 7]",
+    ),
+    without_flag(
+        key("archive_every", |c, text| interval(text).map(|time| c.archive_every = time)),
+        "Interval between base backups, from 1s to 365d [default: 24h]",
+    ),
     secret("join.token", |c, text| token(text).map(|()| c.join_mut().token = text.trim().to_owned())),
     key("join.endpoints", |c, text| endpoints(text).map(|list| c.join_mut().endpoints = list)),
-    key("timings.heartbeat", |c, text| time(text).map(|time| c.timings.heartbeat = time)),
-    key("timings.election_min", |c, text| time(text).map(|time| c.timings.election_min = time)),
-    key("timings.election_max", |c, text| time(text).map(|time| c.timings.election_max = time)),
-    key("timings.compare", |c, text| time(text).map(|time| c.timings.compare = time)),
-    key("timings.handshake_timeout", |c, text| time(text).map(|time| c.timings.handshake_timeout = time)),
-    key("timings.drain", |c, text| time(text).map(|time| c.timings.drain = time)),
-    key("timings.broker_wait", |c, text| time(text).map(|time| c.timings.broker_wait = Some(time))),
-    key("limits.connections", |c, text| count(text).map(|n| c.limits.connections = n)),
-    key("limits.handshakes", |c, text| count(text).map(|n| c.limits.handshakes = n)),
-    key("limits.revocation_requests", |c, text| count(text).map(|n| c.limits.revocation_requests = n)),
-    key("limits.memory", |c, text| size(text, 128).map(|n| c.limits.memory = Some(n))),
-    key("limits.log_bytes", |c, text| size(text, 1).map(|n| c.limits.log_bytes = Some(n as u64))),
-    key("limits.journal_bytes", |c, text| size(text, 1).map(|n| c.journal_bytes = Some(n as u64))),
-    key("limits.snapshot_logs", |c, text| count(text).map(|n| c.limits.snapshot_logs = n as u64)),
-    key("limits.changes_kept", |c, text| count(text).map(|n| c.limits.changes_kept = n as u64)),
-    key("limits.changes_in_memory", |c, text| count(text).map(|n| c.limits.changes_in_memory = n)),
+    without_flag(
+        key("timings.heartbeat", |c, text| time(text).map(|time| c.timings.heartbeat = time)),
+        "Interval between the leader's heartbeats. It may be shorter than the round trip [default: 100ms]",
+    ),
+    without_flag(
+        key("timings.election_min", |c, text| time(text).map(|time| c.timings.election_min = time)),
+        "Lower end of the election timeout: at least twice `timings.heartbeat`, and less than \
+         `timings.election_max`. Each failed election doubles the delay, up to 16 times [default: 300ms]",
+    ),
+    without_flag(
+        key("timings.election_max", |c, text| time(text).map(|time| c.timings.election_max = time)),
+        "Upper end of the election timeout. A replica has twice this time, and at least 3s, to respond to a \
+         heartbeat or a vote request [default: 600ms]",
+    ),
+    without_flag(
+        key("timings.compare", |c, text| time(text).map(|time| c.timings.compare = time)),
+        "How often replicas compare their states [default: 1s]",
+    ),
+    without_flag(
+        key("timings.handshake_timeout", |c, text| time(text).map(|time| c.timings.handshake_timeout = time)),
+        "Time limit for a TLS handshake [default: 5s]",
+    ),
+    without_flag(
+        key("timings.drain", |c, text| time(text).map(|time| c.timings.drain = time)),
+        "How long open calls may take to finish at shutdown [default: 500ms]",
+    ),
+    without_flag(
+        key("timings.broker_wait", |c, text| time(text).map(|time| c.timings.broker_wait = Some(time))),
+        "Longest time to keep serving after SIGTERM, so that broker nodes that stop too can leave the \
+         cluster. Set it to more than their shutdown takes [default: none]",
+    ),
+    without_flag(
+        key("limits.connections", |c, text| count(text).map(|n| c.limits.connections = n)),
+        "Maximum gRPC connections. Further ones wait in the listen backlog [default: 8192]",
+    ),
+    without_flag(
+        key("limits.handshakes", |c, text| count(text).map(|n| c.limits.handshakes = n)),
+        "Maximum concurrent TLS handshakes. Further connections are closed [default: 512]",
+    ),
+    without_flag(
+        key("limits.revocation_requests", |c, text| count(text).map(|n| c.limits.revocation_requests = n)),
+        "Maximum CRL and OCSP requests per second. Further ones get `tryLater` or status 503 [default: 500]",
+    ),
+    without_flag(
+        key("limits.memory", |c, text| size(text, 128).map(|n| c.limits.memory = Some(n))),
+        "Memory to which caches and buffers are sized, at least 128MiB. The message log gets a quarter, the \
+         credential store an eighth, and responses to broker nodes a sixteenth [default: the cgroup's \
+         limit, or the machine's memory]",
+    ),
+    without_flag(
+        key("limits.log_bytes", |c, text| size(text, 1).map(|n| c.limits.log_bytes = Some(n as u64))),
+        "Size at which each Raft log is compacted, at least 1MiB. The leader retains more for a lagging \
+         replica [default: 2MiB to 64MiB, by disk size]",
+    ),
+    without_flag(
+        key("limits.journal_bytes", |c, text| size(text, 1).map(|n| c.journal_bytes = Some(n as u64))),
+        "Size of the journal of recent changes, at least 1MiB. If changes are dropped from it before they \
+         are archived, a base backup follows [default: 2MiB to 128MiB, by disk size]",
+    ),
+    without_flag(
+        key("limits.snapshot_logs", |c, text| count(text).map(|n| c.limits.snapshot_logs = n as u64)),
+        "Like `limits.log_bytes`, but in log entries. The limit that is reached first applies \
+         [default: 20000]",
+    ),
+    without_flag(
+        key("limits.changes_kept", |c, text| count(text).map(|n| c.limits.changes_kept = n as u64)),
+        "How many revisions a broker node can lag before it needs a full snapshot [default: 100000]",
+    ),
+    without_flag(
+        key("limits.changes_in_memory", |c, text| count(text).map(|n| c.limits.changes_in_memory = n)),
+        "How many recent changes are cached, within 32MiB or 1/32 of `limits.memory`. Older ones are read \
+         from disk for each broker node [default: 16384]",
+    ),
 ];
 
 /// This key is read only from the environment. After a rollback, the previous release ignores an unknown
@@ -87,6 +167,18 @@ const fn key(name: &'static str, set: Setter<ExtendedConfig>) -> Key<ExtendedCon
 
 const fn secret(name: &'static str, set: Setter<ExtendedConfig>) -> Key<ExtendedConfig> {
     Key { secret: true, ..key(name, set) }
+}
+
+/// A key without a flag has its own help text.
+const fn without_flag(key: Key<ExtendedConfig>, help: &'static str) -> Key<ExtendedConfig> {
+    Key { help, ..key }
+}
+
+/// Returns the section of `--help` on the keys that have no flag.
+pub(super) fn help_without_flags() -> String {
+    let keys = KEYS.iter().filter(|key| !key.help.is_empty());
+    let entries: Vec<_> = keys.map(|key| format!("  {}\n          {}\n", key.name, key.help)).collect();
+    format!("Keys without a flag, for the file or the environment:\n{}", entries.join("\n"))
 }
 
 /// Applies the file, environment and flags to the defaults, and validates the result.

@@ -289,7 +289,7 @@ impl Config {
 }
 
 /// Returns the error for a value that conflicts with others.
-fn wrong(key: &str, value: &str, remedy: &str) -> Result<(), Error> {
+pub(crate) fn wrong(key: &str, value: &str, remedy: &str) -> Result<(), Error> {
     let (origin, key) = ("configuration".to_owned(), key.to_owned());
     Err(Error::Config { origin, key, value: value.to_owned(), remedy: remedy.to_owned() })
 }

@@ -100,8 +100,21 @@ impl DataDirectory {
         Ok(directory)
     }
 
-    /// Discards an interrupted bootstrap, which has acknowledged nothing and can start over. Rejects a member
-    /// that has lost its state, because it must remember its votes and the entries it acknowledged.
+    /// Like [`DataDirectory::open`], but changes nothing. The directory need not exist.
+    pub fn inspect(path: &Path) -> Result<DataDirectory, Error> {
+        match fs::read_dir(path) {
+            Err(error) if error.kind() != ErrorKind::NotFound => return Err(Error::file(path)(error)),
+            _ => {}
+        }
+        let directory = DataDirectory { path: path.to_owned() };
+        let starts_over = path.join(BOOTSTRAP_MARKER).exists() && !path.join(NODE).exists();
+        if !directory.is_removed() && !starts_over {
+            directory.check_stores()?;
+        }
+        Ok(directory)
+    }
+
+    /// Discards an interrupted bootstrap, which has acknowledged nothing and can start over.
     fn clear_unfinished(&self) -> Result<(), Error> {
         if self.is_removed() {
             return Ok(());
@@ -116,6 +129,12 @@ impl DataDirectory {
             }
             self.remove(BOOTSTRAP_MARKER)?;
         }
+        self.check_stores()
+    }
+
+    /// Rejects a member that has lost its state, because it must remember its votes and the entries it acknowledged.
+    fn check_stores(&self) -> Result<(), Error> {
+        let complete = self.path.join(NODE).exists();
         if !complete && self.state().exists() {
             let what = format!("the data directory {}", self.path.display());
             let detail = "it has state/ but no node.toml; restore that file, or use an empty directory";

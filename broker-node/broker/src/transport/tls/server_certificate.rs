@@ -6,9 +6,10 @@ use std::sync::Arc;
 
 use arc_swap::ArcSwapOption;
 use rcgen::{CertificateParams, KeyPair, PKCS_ECDSA_P256_SHA256, SanType};
-use revoq_credentials::Millis;
 use revoq_credentials::expiry::Validity;
+use revoq_credentials::{Millis, x509};
 use revoq_proto::v1;
+use rustls::InconsistentKeys;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, PrivatePkcs8KeyDer};
 use rustls::server::{ClientHello, ResolvesServerCert};
 use rustls::sign::CertifiedKey;
@@ -129,6 +130,24 @@ pub(super) fn certified(
     key: PrivateKeyDer<'static>,
     what: &str,
 ) -> Result<CertifiedKey, Error> {
-    CertifiedKey::from_der(chain, key, &provider())
-        .map_err(|error| Error::Certificate { what: what.to_owned(), problem: error.to_string() })
+    let to_error =
+        |error: rustls::Error| Error::Certificate { what: what.to_owned(), problem: error.to_string() };
+    let certified =
+        CertifiedKey::new(chain, provider().key_provider.load_private_key(key).map_err(to_error)?);
+    let matches = match certified.cert.first().map(|leaf| x509::parse(leaf)) {
+        // rustls parses only version 3, and `openssl x509 -req` before OpenSSL 3.2 writes version 1.
+        Some(Ok(leaf)) if leaf.version < 3 => match certified.key.public_key() {
+            Some(key) if *key == *leaf.spki => Ok(()),
+            _ => Err(InconsistentKeys::KeyMismatch.into()),
+        },
+        _ => certified.keys_match(),
+    };
+    match matches {
+        Ok(()) => Ok(certified),
+        Err(rustls::Error::InconsistentKeys(_)) => Err(Error::Certificate {
+            what: what.to_owned(),
+            problem: "the key does not match the certificate, which must be the first in its file".to_owned(),
+        }),
+        Err(error) => Err(to_error(error)),
+    }
 }

@@ -65,6 +65,16 @@ impl RestoreSource {
         self.until.is_some() || self.time.is_some()
     }
 
+    /// Checks that the location is valid and, unless it is in S3, that it can be opened.
+    pub fn check_readable(&self) -> Result<(), Error> {
+        match self.location().map_err(|reason| self.unusable(reason))? {
+            Location::Directory(path) => {
+                std::fs::File::open(path).map(drop).map_err(|error| self.unusable(error.to_string()))
+            }
+            remote => Ok(Archive::open(&remote).map(drop)?),
+        }
+    }
+
     /// Returns this source with the revision of its time, if it names one.
     pub(super) async fn resolve(&self) -> Result<RestoreSource, Error> {
         let mut source = self.clone();
