@@ -48,6 +48,12 @@ impl AllowList {
             || self.networks.iter().any(|network| network.contains(&address))
     }
 
+    /// Whether each entry of `other` is also an entry of this list.
+    pub fn has_entries_of(&self, other: &AllowList) -> bool {
+        (self.allows_public || !other.allows_public)
+            && other.networks.iter().all(|network| self.networks.contains(network))
+    }
+
     pub fn is_empty(&self) -> bool {
         *self == AllowList::default()
     }

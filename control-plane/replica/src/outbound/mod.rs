@@ -26,9 +26,10 @@ use tokio::time::timeout;
 
 pub use allow_list::AllowList;
 pub use authorization::Authorization;
-pub use post::{HttpEndpoint, PostResponse};
+pub use post::{HttpEndpoint, PostFailure, PostResponse};
 
-const REDIRECTS_MAX: usize = 5;
+/// The maximum number of redirects in a download of a JWKS or a CRL.
+const REDIRECTS_MAX: usize = 5; // limit: jwks
 /// The limit for connecting, and for each wait for data.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -38,8 +39,8 @@ pub enum HttpError {
     #[error("{0}")]
     Url(String),
     #[error(
-        "requests to {0} are not allowed; a cluster administrator must add its address to the setting \
-         `outbound_allow`"
+        "requests to {0} are not allowed; a cluster administrator must allow its address with \
+         `revoqctl setting add outbound_allow ADDRESS`"
     )]
     NotAllowed(String),
     #[error("the server responded with {0}")]

@@ -1,8 +1,12 @@
 //! `revoqctl setting`: replicated settings that can change at run time.
+use std::net::IpAddr;
+
 use clap::{Args, Subcommand};
+use revoq_credentials::settings::control::OUTBOUND_ALLOW;
 use revoq_credentials::settings::is_per_tenant;
 use revoq_proto::v1;
 use revoq_proto::v1::settings_client::SettingsClient;
+use tonic::Code;
 
 use crate::api::rpc;
 use crate::app::CommandContext;
@@ -10,6 +14,9 @@ use crate::commands::{changed, sessions};
 use crate::error::Error;
 use crate::fence::WaitArgs;
 use crate::view::{CommittedChange, List, SessionList, Setting, plural};
+
+/// How often `add` and `remove` read the list again because someone else has changed it.
+const ATTEMPTS_MAX: usize = 20;
 
 /// Show and change settings, which take effect on every node at run time
 #[derive(Debug, Subcommand)]
@@ -22,8 +29,12 @@ pub enum SettingCommand {
     /// Change a setting
     ///
     /// With --tenant, `events`, `presence_address`, `publisher_identity` or a `quota_` setting changes for that
-    /// tenant only.
+    /// tenant only. This replaces the whole of a list; `add` and `remove` change single entries.
     Set(SetSettingArgs),
+    /// Add entries to a setting that is a list, and keep the others
+    Add(ListEntryArgs),
+    /// Remove entries from a setting that is a list, and name what that cuts off
+    Remove(ListEntryArgs),
 }
 
 impl SettingCommand {
@@ -35,8 +46,23 @@ impl SettingCommand {
             SettingCommand::Get { key: Some(key) } | SettingCommand::Set(SetSettingArgs { key, .. }) => {
                 is_per_tenant(key)
             }
+            SettingCommand::Add(_) | SettingCommand::Remove(_) => false,
         }
     }
+}
+
+/// The arguments of `setting add` and `setting remove`.
+#[derive(Debug, Args)]
+pub struct ListEntryArgs {
+    /// The setting's key
+    #[arg(value_parser = [OUTBOUND_ALLOW.key])]
+    pub key: String,
+    /// IP addresses, networks such as 10.1.0.0/16, or `public`
+    #[arg(required = true, value_name = "VALUE")]
+    pub values: Vec<String>,
+    /// Whether to wait for the fence.
+    #[command(flatten)]
+    pub wait: WaitArgs,
 }
 
 /// The arguments of `setting set`.
@@ -66,6 +92,8 @@ pub async fn run(app: &mut CommandContext<'_>, command: SettingCommand) -> Resul
     match command {
         SettingCommand::Get { key } => get(app, key).await,
         SettingCommand::Set(arguments) => set(app, arguments).await,
+        SettingCommand::Add(arguments) => edit(app, arguments, ListEdit::Add).await,
+        SettingCommand::Remove(arguments) => edit(app, arguments, ListEdit::Remove).await,
     }
 }
 
@@ -85,10 +113,13 @@ async fn set(app: &mut CommandContext<'_>, arguments: SetSettingArgs) -> Result<
         return Err(Error::value("value", "", "give a value, or --default to reset the setting"));
     }
     if arguments.dry_run {
-        let request = v1::RehearseSettingRequest { key: arguments.key, value, limit: 0 };
+        let request = v1::RehearseSettingRequest { key: arguments.key.clone(), value, limit: 0 };
         let cut = SessionList::from(api.read(request, rpc!(SettingsClient::rehearse)).await?);
         sessions::show(app, &cut)?;
         app.note(&format!("{} would be cut; nothing was changed", plural(cut.total, "session")));
+        if arguments.key == OUTBOUND_ALLOW.key {
+            app.note("a dry run does not check outbound connections; the change itself names those that it cuts off");
+        }
         return Ok(());
     }
     let tenant = if is_per_tenant(&arguments.key) { app.scope().await? } else { None };
@@ -98,4 +129,83 @@ async fn set(app: &mut CommandContext<'_>, arguments: SetSettingArgs) -> Result<
     let value = if arguments.default { "its default" } else { value.as_str() };
     let text = format!("{} is set to {value}{within}; revision {}\n", arguments.key, change.revision);
     changed::show(app, &api, change, arguments.wait, text).await
+}
+
+/// Changes a list only if it still has the value that was read, so that no concurrent change is lost.
+async fn edit(
+    app: &mut CommandContext<'_>,
+    ListEntryArgs { key, values, wait }: ListEntryArgs,
+    edit: ListEdit,
+) -> Result<(), Error> {
+    let (api, given) = (app.api()?, entries(&values.join(",")));
+    if given.is_empty() {
+        return Err(Error::value("value", &values.join(" "), "give an IP address, a network or `public`"));
+    }
+    let mut attempts = 0;
+    let (value, response) = loop {
+        let settings = api.read(v1::ListSettingsRequest {}, rpc!(SettingsClient::list)).await?.settings;
+        let remedy = "only an administrator of the whole cluster can see and change it";
+        let missing = || Error::NotFound { what: "setting", value: key.clone(), remedy };
+        let before = settings.into_iter().find(|setting| setting.key == key).ok_or_else(missing)?.value;
+        let mut list = entries(&before);
+        edit.apply(&mut list, &given)?;
+        let value = if list.is_empty() { OUTBOUND_ALLOW.default.to_owned() } else { list.join(",") };
+        let request = v1::SetSettingRequest { key: key.clone(), value: value.clone(), before: Some(before) };
+        attempts += 1;
+        match api.change(request, rpc!(SettingsClient::set)).await {
+            Err(Error::Status(status))
+                if status.code() == Code::FailedPrecondition && attempts < ATTEMPTS_MAX => {}
+            response => break (value, response?),
+        }
+    };
+    let change = CommittedChange::from(response);
+    let text = format!("{key} is set to {value}; revision {}\n", change.revision);
+    changed::show(app, &api, change, wait, text).await
+}
+
+#[derive(Clone, Copy)]
+enum ListEdit {
+    Add,
+    Remove,
+}
+
+impl ListEdit {
+    fn apply(self, list: &mut Vec<String>, given: &[String]) -> Result<(), Error> {
+        let absent: Vec<String> = given.iter().filter(|entry| !list.contains(entry)).cloned().collect();
+        match (self, absent.first()) {
+            (ListEdit::Add, _) => list.extend(absent),
+            (ListEdit::Remove, None) => list.retain(|entry| !given.contains(entry)),
+            (ListEdit::Remove, Some(entry)) => {
+                let current = if list.is_empty() { "empty".to_owned() } else { list.join(",") };
+                return Err(Error::value(
+                    "value",
+                    entry,
+                    format!("not an entry of the list, which is {current}"),
+                ));
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Returns the distinct entries of an allow list in the form that replicas store. Replicas reject invalid ones.
+fn entries(text: &str) -> Vec<String> {
+    let mut found = Vec::new();
+    for item in text.split(',').flat_map(str::split_whitespace).filter(|item| *item != OUTBOUND_ALLOW.default)
+    {
+        let (address, prefix) =
+            item.split_once('/').map_or((item, None), |(address, bits)| (address, Some(bits)));
+        let entry = match (address.parse::<IpAddr>(), prefix) {
+            (Ok(address), Some(bits)) => format!("{address}/{bits}"),
+            (Ok(address), None) if address.to_canonical().is_ipv4() => {
+                format!("{}/32", address.to_canonical())
+            }
+            (Ok(address), None) => format!("{address}/128"),
+            (Err(_), _) => item.to_owned(),
+        };
+        if !found.contains(&entry) {
+            found.push(entry);
+        }
+    }
+    found
 }

@@ -9,6 +9,7 @@ mod keys;
 mod nodes;
 pub(super) mod open;
 mod opening;
+mod outbound;
 mod overload;
 mod resize;
 mod restore;

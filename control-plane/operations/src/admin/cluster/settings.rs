@@ -13,6 +13,7 @@ use revoq_replica::brokers::sessions::SessionFilter;
 use revoq_state::cluster::{EventSettingChange, SwitchChange};
 use revoq_state::{AppliedCommand, Operation, query};
 
+use super::outbound::{NarrowedAllowList, allow_list};
 use super::{control_settings, warnings};
 use crate::access::AccessTarget;
 use crate::admin::AdminOperations;
@@ -178,12 +179,20 @@ impl AdminOperations {
         let value = value.map(|value| control_settings::canonical(&key, value)).transpose()?;
         let (reach, operation) = change_of(caller, &key, value.clone(), before);
         let permit = self.access.permit_on(caller, AdminAction::SetSetting, reach)?;
+        let allowed_before = match key == control::OUTBOUND_ALLOW.key {
+            true => Some(allow_list(&self.read(permit).await?)?),
+            false => None,
+        };
         let changed = self.change(permit, operation).await;
         let revision =
             changed.map_err(|error| with_all_valid_values(error, &key, value.as_deref()))?.revision;
         let reader = self.read(permit).await?;
         let settings = query::settings(&reader)?;
         let mut warnings = warnings::of_settings(&settings);
+        let narrowed = allowed_before.map(|before| NarrowedAllowList::since(&reader, before)).transpose()?;
+        if let Some(narrowed) = narrowed.flatten() {
+            warnings.extend(narrowed.warnings().await);
+        }
         if settings.sessions == SessionStorageMode::Node {
             let is_paused =
                 key == "sessions" && query::event_settings(&reader)?.values().any(Option::is_some);
