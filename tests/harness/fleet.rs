@@ -561,7 +561,8 @@ impl BrokerProcess {
         daemon.add_flag("--control-plane", control.join(","));
         daemon.add_flag("--tls-listen", tls.listen.to_string());
         daemon.add_flag("--http-listen", http.listen.to_string());
-        daemon.add_flag("--tls-names", "localhost");
+        // A variable, so that `broker_environment` can override it.
+        daemon.add_variable("REVOQ_BROKER_TLS_NAMES", "localhost");
         if config.has_relays || config.is_on_loopback {
             let mesh = hosts.listener(host, MESH_PORT).await?;
             daemon.add_flag("--mesh-listen", mesh.listen.to_string());
