@@ -13,8 +13,8 @@ use revoq_routing::SharedSubscriptionStrategy;
 
 use super::limits::LIMITS;
 use super::values::{
-    addresses, advertised, boolean, duration, list, listen, one_address, origins, parse, path, paths, pause,
-    url_path, within,
+    addresses, advertised, boolean, bytes_within, duration, list, listen, one_address, origins, parse, path,
+    paths, pause, url_path, within,
 };
 use super::{Config, IdentityFiles, Passphrase, tables};
 
@@ -64,11 +64,15 @@ macro_rules! identity {
 }
 
 const KEYS: &[ConfigKey] = &[
-    key!(name, node_name, "Name of the node [default: the host name]"),
-    key!(control_plane, addresses, "Replica addresses (host:port), separated by commas"),
+    key!(name, node_name, "Name of the node: 1 to 64 letters, digits and . _ : @ - [default: the host name]"),
+    key!(
+        control_plane,
+        addresses,
+        "Addresses of one or more replicas (host:port), separated by commas. Required"
+    ),
     ConfigKey {
         name: "join_token",
-        help: "Token from `revoqctl cluster join` (prefer the environment or a file)",
+        help: "Token from `revoqctl cluster join --kind broker` (prefer the environment or a file)",
         secret: true,
         set: |config, text| {
             config.join_token = Some(token(text)?);
@@ -90,21 +94,27 @@ const KEYS: &[ConfigKey] = &[
     },
     ConfigKey {
         name: "join_secret",
-        help: "The replicas' `broker_secret`, to join without a token (prefer the environment)",
+        help: "The replicas' `broker_secret`, to join without a token (prefer the environment). It does not \
+               expire, and works for any number of nodes",
         secret: true,
         set: |config, text| {
             config.join_secret = Some(Secret::parse(text)?);
             Ok(())
         },
     },
-    identity!(identity_node => node, parse, "Node id, to use a node certificate instead of a token"),
+    identity!(
+        identity_node => node,
+        parse,
+        "Node id, to use a node certificate instead of a token. Set all four identity keys"
+    ),
     identity!(identity_certificate => certificate, path, "Node certificate file (PEM)"),
     identity!(identity_key => key, path, "Private key file of the node certificate (PEM)"),
     identity!(identity_authority => authority, path, "The cluster's CA certificate file (PEM)"),
     key!(
         runtime_directory,
         directory,
-        "Local directory that lets the next process prove that this one has exited [default: none]"
+        "Local directory, such as on tmpfs, that lets the next process prove that this one has exited, so \
+         that `--wait` does not wait for it [default: none]"
     ),
     key!(
         tls_listen,
@@ -129,10 +139,20 @@ const KEYS: &[ConfigKey] = &[
     key!(
         limits_by_memory,
         boolean,
-        "Scale the default limits to the available memory: true or false [default: false]"
+        "Scale the default limits to the machine's memory, or to a lower cgroup limit. Explicit values are \
+         not scaled [default: false]"
     ),
-    key!(ws_path, url_path, "URL path for WebSocket connections [default: /mqtt]"),
-    key!(ws_origins, origins, "Allowed WebSocket Origin headers, separated by commas [default: all]"),
+    key!(
+        ws_path,
+        url_path,
+        "URL path for WebSocket connections, or * for any. Other paths get status 404 [default: /mqtt]"
+    ),
+    key!(
+        ws_origins,
+        origins,
+        "Allowed WebSocket Origin headers, separated by commas. Other origins get status 403, but clients \
+         without the header are allowed [default: any origin]"
+    ),
     key!(
         trusted_proxies,
         parse,
@@ -156,17 +176,21 @@ const KEYS: &[ConfigKey] = &[
     key!(
         mesh_listen,
         one_address,
-        "Address for links from other broker nodes (IP:port), or off [default: [::], ephemeral port]"
+        "Address for links from other broker nodes (IP:port). With off, messages stay on this node \
+         [default: [::], ephemeral port]"
     ),
     key!(
         advertise,
         advertised,
-        "Host or host:port at which other broker nodes reach this node [default: the IP address of mesh_listen, or the local address used to reach the control plane]"
+        "Host or host:port at which other broker nodes reach this node. Set it behind NAT, or in a \
+         container with published ports [default: the IP address of mesh_listen, or the local address used \
+         to reach the control plane]"
     ),
     key!(
         tls_certificate,
         paths,
-        "Server certificate files (PEM or PKCS#12), separated by commas and selected by SNI [default: issued by the control plane]"
+        "Server certificate files (PEM with the leaf first, or PKCS#12), separated by commas and selected \
+         by SNI. The first is used if none matches [default: issued by the control plane]"
     ),
     key!(tls_key, paths, "Key files for tls_certificate, in the same order [default: in those files]"),
     ConfigKey {
@@ -193,7 +217,8 @@ const KEYS: &[ConfigKey] = &[
     key!(
         tls_names,
         names,
-        "DNS names and IP addresses of the issued server certificate, separated by commas"
+        "1 to 64 DNS names and IP addresses of the issued server certificate, separated by commas. It is \
+         valid for 90 days, and renewed after 60 [default: the node's name]"
     ),
     key!(
         tls_record_size_max,
@@ -202,9 +227,19 @@ const KEYS: &[ConfigKey] = &[
     ),
     key!(sys_interval, interval, "Interval at which the $SYS topics are published, or off [default: 10s]"),
     key!(shared_strategy, strategy, "How a shared subscription selects a member [default: round_robin]"),
-    key!(drain_delay => drain.delay, pause, "On shutdown, how long to keep accepting new clients [default: 0s]"),
+    key!(
+        drain_delay => drain.delay,
+        pause,
+        "On shutdown, how long to keep accepting new clients after reporting not ready, so that load \
+         balancers can react [default: 0s]"
+    ),
     key!(drain_duration => drain.duration, pause, "After drain_delay, disconnect clients evenly over this period [default: 0s]"),
-    key!(worker_threads, worker_threads, "Threads that serve connections, 1 to 1024 [default: CPU count]"),
+    key!(
+        worker_threads,
+        worker_threads,
+        "Threads that serve connections, 1 to 1024. Fewer use less CPU time per message, so lower it on a \
+         shared machine [default: CPU count]"
+    ),
 ];
 
 fn directory(text: &str) -> Result<Option<PathBuf>, String> {
@@ -219,7 +254,7 @@ fn record_size(text: &str) -> Result<Option<usize>, String> {
     if text.trim() == "off" {
         return Ok(None);
     }
-    let size = within(text, 512, 16_384).map_err(|_| "expected 512 to 16384 bytes, or off".to_owned())?;
+    let size = bytes_within(text, 512, 16_384).map_err(|_| "expected 512 to 16384 bytes (16KiB), or off")?;
     usize::try_from(size).map(Some).map_err(|error| error.to_string())
 }
 

@@ -6,24 +6,40 @@ use std::path::PathBuf;
 use std::str::FromStr;
 use std::time::Duration;
 
+use revoq_credentials::settings::size;
 use revoq_proto::client::check_address;
 
 const PAUSE_MAX: Duration = Duration::from_secs(3600);
+const SIZE_SYNTAX: &str = "as a whole number with an optional unit: kB, MB, GB, TB, KiB, MiB, GiB or TiB";
 
 pub(super) fn parse<T: FromStr<Err: Display>>(text: &str) -> Result<T, String> {
     text.trim().parse().map_err(|error: T::Err| error.to_string())
 }
 
 pub(super) fn within(text: &str, min: u32, max: u32) -> Result<u32, String> {
-    let value = parse(text)?;
-    if (min..=max).contains(&value) { Ok(value) } else { Err(format!("expected {min} to {max}")) }
+    let value = parse(text).ok().filter(|value| (min..=max).contains(value));
+    value.ok_or_else(|| format!("expected a whole number from {min} to {max}"))
+}
+
+pub(super) fn count(text: &str) -> Result<usize, String> {
+    parse(text).map_err(|_| "expected a whole number".to_owned())
 }
 
 pub(super) fn positive(text: &str) -> Result<usize, String> {
-    match parse(text)? {
-        0 => Err("expected at least 1".to_owned()),
-        value => Ok(value),
-    }
+    let value = parse(text).ok().filter(|value| *value > 0);
+    value.ok_or_else(|| "expected a whole number of at least 1".to_owned())
+}
+
+/// Parses a size of at least one byte.
+pub(super) fn bytes(text: &str) -> Result<usize, String> {
+    let value = size::parse(text.trim()).and_then(|value| usize::try_from(value).ok());
+    value.filter(|value| *value > 0).ok_or_else(|| format!("expected at least 1 byte, {SIZE_SYNTAX}"))
+}
+
+pub(super) fn bytes_within(text: &str, min: u32, max: u32) -> Result<u32, String> {
+    let value = size::parse(text.trim()).and_then(|value| u32::try_from(value).ok());
+    let value = value.filter(|value| (min..=max).contains(value));
+    value.ok_or_else(|| format!("expected {min} to {max} bytes, {SIZE_SYNTAX}"))
 }
 
 /// Parses one or more addresses, or `off` for none.

@@ -91,12 +91,10 @@ pub(super) fn archive(value: &str) -> Result<Option<String>, String> {
 
 /// Parses a size of at least `mebibytes_min` MiB.
 pub(super) fn size(value: &str, mebibytes_min: usize) -> Result<usize, String> {
-    let units = [("KiB", 1 << 10), ("MiB", 1 << 20), ("GiB", 1 << 30)];
-    let unit = units.into_iter().find_map(|(unit, bytes)| Some((value.strip_suffix(unit)?, bytes)));
-    let (number, unit): (&str, usize) = unit.unwrap_or((value, 1));
-    let bytes = number.trim().parse::<usize>().ok().and_then(|number| number.checked_mul(unit));
+    let bytes =
+        revoq_credentials::settings::size::parse(value.trim()).and_then(|bytes| bytes.try_into().ok());
     let expected = || format!("expected a size of at least {mebibytes_min}MiB, in bytes, KiB, MiB or GiB");
-    bytes.filter(|bytes| *bytes >= mebibytes_min << 20).ok_or_else(expected)
+    bytes.filter(|bytes: &usize| *bytes >= mebibytes_min << 20).ok_or_else(expected)
 }
 
 pub(super) fn boolean(value: &str) -> Result<bool, String> {

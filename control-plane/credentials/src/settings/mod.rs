@@ -5,6 +5,7 @@ pub mod duration;
 pub mod events;
 mod kind;
 pub mod quota;
+pub mod size;
 mod switch;
 mod values;
 
@@ -249,7 +250,8 @@ static DEFINITIONS: [SettingDefinition; 11] = [
         feature: Some(Feature::Access),
         description: "Administrators' access to messages. allow: operators may follow and publish them. \
                       refuse: nobody may, but retained payloads can be read. withhold: no payload can be \
-                      read. The audit log never contains a payload.",
+                      read. The audit log never contains a payload. refuse and withhold also pause bridges \
+                      and webhooks.",
         kind: ValueKind::keywords::<MessageAccess>,
         set: |settings, text| values::word(text, &mut settings.message_access),
         show: |settings| settings.message_access.to_string(),
@@ -261,7 +263,7 @@ static DEFINITIONS: [SettingDefinition; 11] = [
         feature: Some(Feature::Messages),
         description: "Where sessions and retained messages are stored. replicated: in the message log, so \
                       that they survive the loss of any broker node. node: in the memory of one broker \
-                      node.",
+                      node. A change applies to later connections, and migrates no data.",
         kind: ValueKind::keywords::<SessionStorageMode>,
         set: |settings, text| values::word(text, &mut settings.sessions),
         show: |settings| settings.sessions.to_string(),
@@ -292,7 +294,8 @@ static DEFINITIONS: [SettingDefinition; 11] = [
         default: "6h",
         unset: "6h",
         feature: None,
-        description: "How often TLS session ticket keys are rotated: 1s to 7d.",
+        description: "How often TLS session ticket keys are rotated: 1s to 7d. A ticket is accepted for two \
+                      to three times as long, but never bypasses a suspension or revocation.",
         kind: || ValueKind::duration(&[]),
         set: |settings, text| range(text, 1_000..=604_800_000, &mut settings.ticket_rotation),
         show: |settings| format_duration(settings.ticket_rotation),
@@ -302,7 +305,8 @@ static DEFINITIONS: [SettingDefinition; 11] = [
         default: "true",
         unset: "true",
         feature: None,
-        description: "Whether the will of a cut session is published: true or false.",
+        description: "Whether a will is published if its session is cut, or if its credential is no longer \
+                      accepted when it fires: true or false.",
         kind: ValueKind::boolean,
         set: |settings, text| boolean(text, &mut settings.will_on_cut),
         show: |settings| settings.will_on_cut.to_string(),

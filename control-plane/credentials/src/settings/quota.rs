@@ -5,6 +5,7 @@
 
 use minicbor::{Decode, Encode};
 
+use super::size::UNITS;
 use super::values::{KeywordSetting as _, keywords};
 use super::{SettingError, ValueKind};
 use crate::names::TenantName;
@@ -18,16 +19,6 @@ pub const RETAINED_MESSAGES_DEFAULT: u64 = 1_000_000;
 pub const SESSIONS_DEFAULT: u64 = 10_000_000;
 
 const TOTAL_BYTES: &str = "quota_total_bytes";
-const UNITS: [(&str, u64); 8] = [
-    ("TiB", 1 << 40),
-    ("GiB", 1 << 30),
-    ("MiB", 1 << 20),
-    ("KiB", 1 << 10),
-    ("TB", 1_000_000_000_000),
-    ("GB", 1_000_000_000),
-    ("MB", 1_000_000),
-    ("kB", 1_000),
-];
 
 /// The policy for a message that matches a full queue.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Encode, Decode)]
@@ -109,14 +100,17 @@ pub static DEFINITIONS: [QuotaDefinition; 7] = [
     QuotaDefinition {
         key: "quota_queue_messages",
         default: "unlimited",
-        description: "The maximum number of messages in one queue, or unlimited.",
+        description: "The maximum number of messages in one queue, or unlimited. Depending on \
+                      `quota_overflow`, the oldest eighth of a full queue is evicted, or the publish is \
+                      rejected.",
         field: QuotaField::Count(|settings| &mut settings.queue_messages),
     },
     QuotaDefinition {
         key: "quota_retained_bytes",
         default: "auto",
-        description: "The size limit for a tenant's retained messages: a size such as 1GiB, or auto for \
-                      a quarter of `quota_total_bytes`.",
+        description: "The size limit for a tenant's retained messages: a size such as 1GiB, or auto for a \
+                      quarter of `quota_total_bytes`. Beyond it, an MQTT 5.0 message with QoS 1 or 2 is \
+                      refused, and any other is delivered but not retained.",
         field: QuotaField::Bytes(|settings| &mut settings.retained_bytes),
     },
     QuotaDefinition {
@@ -129,7 +123,7 @@ pub static DEFINITIONS: [QuotaDefinition; 7] = [
         key: "quota_sessions",
         default: "10000000",
         description: "The maximum number of a tenant's sessions, including those of connected clients, or \
-                      unlimited.",
+                      unlimited. Further clients are rejected.",
         field: QuotaField::Count(|settings| &mut settings.sessions),
     },
     QuotaDefinition {
@@ -233,14 +227,8 @@ fn count(text: &str) -> Option<u64> {
     if text == "unlimited" { Some(u64::MAX) } else { text.parse().ok().filter(|count| *count > 0) }
 }
 
-/// `apply` calls this, so the accepted syntax can only change with a feature.
 fn size(text: &str) -> Option<u64> {
-    let number = text.trim_end_matches(|c: char| c.is_ascii_alphabetic());
-    let factor = match &text[number.len()..] {
-        "" | "B" => 1,
-        unit => UNITS.iter().find(|(known, _)| known.eq_ignore_ascii_case(unit))?.1,
-    };
-    number.trim_end().parse::<u64>().ok()?.checked_mul(factor).filter(|bytes| *bytes >= 1024)
+    super::size::parse(text).filter(|bytes| *bytes >= 1024)
 }
 
 /// Formats a size in the largest unit that needs no fraction.
