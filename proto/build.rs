@@ -32,6 +32,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         "webhooks",
         "publishers",
         "bridges",
+        "forwarding",
         "archiving",
         "diagnostics",
         "inquiries",

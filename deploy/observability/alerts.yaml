@@ -263,7 +263,7 @@ groups:
         expr: sum(increase(revoq_control_webhook_skipped_total[10m])) > 0
         labels: {severity: warning}
         annotations:
-          summary: "The receiver of a webhook rejects messages, which are not sent again."
+          summary: "The receiver of a webhook rejects messages, which are set aside."
           description: "`revoqctl webhook list` shows a tenant's webhooks and their skipped messages."
           runbook: docs/operations/monitoring.md#revoqwebhookskipsmessages
 
@@ -280,7 +280,7 @@ groups:
         expr: sum(increase(revoq_control_bridge_skipped_total[10m])) > 0
         labels: {severity: warning}
         annotations:
-          summary: "A bridge discards messages that it cannot forward."
+          summary: "A bridge sets aside or discards messages that it cannot forward."
           description: "`revoqctl bridge list` shows a tenant's bridges and their errors."
           runbook: docs/operations/monitoring.md#revoqbridgeskipsmessages
 

@@ -4,7 +4,8 @@ Usage: webhook.py HOST:PORT [CERTIFICATE_AND_KEY]
 
 It reads its secret from webhook.secret, and appends each request to webhook.jsonl. While the file webhook.refuse exists,
 it responds with the status and Retry-After in that file. It rejects batches that contain the payload "poison", and all
-messages while the file webhook.broken exists. The payload "crash" causes a 500.
+messages while the file webhook.broken exists. The payload "crash" causes a 500, and "close" a closed connection. These
+three payloads are ordinary while the file webhook.fixed exists.
 
 While the file webhook.authorization exists, requests need its content as their Authorization header. GET returns the file
 jwks.json, and the path /moved redirects to /target.
@@ -40,7 +41,10 @@ class Handler(BaseHTTPRequestHandler):
         except WebhookVerificationError:
             status = "400"
         except FileNotFoundError:
-            payloads = [message["payload"] for message in messages]
+            payloads = [] if Path("webhook.fixed").exists() else [message["payload"] for message in messages]
+            if "close" in payloads:
+                self.close_connection = True
+                return
             is_rejected = "poison" in payloads or (payloads and Path("webhook.broken").exists())
             status = "500" if "crash" in payloads else "422" if is_rejected else "200"
         self.respond(status, messages, retry_after)

@@ -369,6 +369,22 @@ macro_rules! for_each_operation {
                 rpc Delete as DeleteBridge(DeleteBridgeRequest) -> ChangeResponse
                     [Administrator, Tenant(tenant), DELETE "/bridges/{name}"];
             }
+            Forwarding {
+                rpc Show as DescribeForwarding(DescribeForwardingRequest) -> ForwardingDetails
+                    [Auditor, Tenant(tenant), GET "/bridges"];
+                rpc CreateBridge as CreateBridgeWithOptions(BridgeWithOptions) -> ChangeResponse
+                    [Administrator, Tenant(bridge), POST "/bridges"];
+                rpc UpdateBridge as UpdateBridgeWithOptions(BridgeWithOptions) -> ChangeResponse
+                    [Administrator, Tenant(bridge), POST "/bridges/{name}"];
+            }
+            SetAside {
+                rpc List as ListSetAside(ListSetAsideRequest) -> SetAsideMessages
+                    [Administrator, Tenant(tenant), GET "/set-aside"];
+                rpc Resend as ResendSetAside(SetAsideSelection) -> SetAsideChange
+                    [Administrator, Tenant(tenant), POST "/set-aside/resend"];
+                rpc Discard as DiscardSetAside(SetAsideSelection) -> SetAsideChange
+                    [Administrator, Tenant(tenant), DELETE "/set-aside"];
+            }
             BridgeBacklogs {
                 rpc List as ListBridgeBacklog(BridgeName) -> WebhookBacklog
                     [Administrator, Tenant(tenant), GET "/bridges/{name}/backlog"];

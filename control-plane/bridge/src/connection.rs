@@ -13,7 +13,8 @@ use crate::progress::describe_topic;
 const KEEPALIVE_S: u16 = 60;
 const PING_INTERVAL_MS: u64 = 5_000;
 const CONNACK_TIMEOUT_MS: u64 = 10_000;
-const SILENCE_TIMEOUT_MS: u64 = 25_000;
+/// A bridge reconnects after this time without any packet, plus 1 s for each 8 kB of its oldest message.
+const SILENCE_TIMEOUT_MS: u64 = 25_000; // limit: bridges
 /// No PUBLISH is added to this much unwritten output. Acknowledgements may add as much again.
 const OUTPUT_BYTES_MAX: usize = 256 * 1024;
 /// Enough for the topic and the packet identifier of any PUBLISH.
@@ -68,6 +69,7 @@ pub(crate) struct Connection {
     next_id: PacketId,
     heard_at: u64,
     pinged_at: u64,
+    unanswered_pings: u64,
 }
 
 impl Connection {
@@ -83,6 +85,7 @@ impl Connection {
             next_id: PacketId::FIRST,
             heard_at: now,
             pinged_at: now,
+            unanswered_pings: 0,
         }
     }
 
@@ -138,7 +141,12 @@ impl Connection {
                 self.limits = Some(connack.properties);
                 Ok(Some(Incoming::Accepted { session_present: connack.session_present }))
             }
-            Ok(packet) => Ok(Some(Incoming::Packet(packet))),
+            Ok(packet) => {
+                if matches!(packet, Packet::PingResp) {
+                    self.unanswered_pings = self.unanswered_pings.saturating_sub(1);
+                }
+                Ok(Some(Incoming::Packet(packet)))
+            }
             Err(error) => unusable(&frame, len, &error.to_string()).map(Some).ok_or_else(|| invalid(error)),
         }
     }
@@ -219,10 +227,22 @@ impl Connection {
         let Some(limits) = &self.limits else { return Ok(()) };
         let keepalive_s = limits.server_keepalive_s.filter(|seconds| *seconds > 0).unwrap_or(KEEPALIVE_S);
         if now.abs_diff(self.pinged_at) >= PING_INTERVAL_MS.min(u64::from(keepalive_s) * 500) {
-            self.pinged_at = now;
-            self.send(&Packet::PingReq);
+            self.ping(now);
         }
         Ok(())
+    }
+
+    /// Whether the server has answered a PINGREQ that was sent at `due` or later. Sends one if that is due.
+    pub(crate) fn has_responded_since(&mut self, now: u64, due: u64) -> bool {
+        if self.pinged_at < due && now >= due {
+            self.ping(now);
+        }
+        self.pinged_at >= due && self.unanswered_pings == 0
+    }
+
+    fn ping(&mut self, now: u64) {
+        (self.pinged_at, self.unanswered_pings) = (now, self.unanswered_pings + 1);
+        self.send(&Packet::PingReq);
     }
 }
 

@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use revoq_message_log::bridge::digest;
 use revoq_mqtt::Publish;
 
-/// Further topics are published here again, with the same payload.
-const TOPICS_MAX: usize = 1_000_000;
+/// The retained topics whose echo a bridge with MQTT 3.1.1 recognizes. Others are published here again.
+const ECHOED_TOPICS_MAX: usize = 1_000_000; // limit: bridges
 
 /// The digest of each payload, by that of its topic at the peer.
 #[derive(Default)]
@@ -16,7 +16,7 @@ impl Echoes {
     pub(crate) fn record(&mut self, sent: &Publish) {
         if sent.retain {
             self.0.remove(&hash(sent.topic.as_bytes()));
-            if !sent.payload.is_empty() && self.0.len() < TOPICS_MAX {
+            if !sent.payload.is_empty() && self.0.len() < ECHOED_TOPICS_MAX {
                 self.0.insert(hash(sent.topic.as_bytes()), hash(&sent.payload));
             }
         }
@@ -57,11 +57,11 @@ mod tests {
     #[test]
     fn topics_beyond_the_limit_are_not_recognized() {
         let mut echoes = Echoes::default();
-        for number in 0..=TOPICS_MAX {
+        for number in 0..=ECHOED_TOPICS_MAX {
             echoes.record(&retained(number));
         }
-        assert_eq!(echoes.0.len(), TOPICS_MAX);
-        assert!(echoes.take(&retained(TOPICS_MAX - 1)));
-        assert!(!echoes.take(&retained(TOPICS_MAX)));
+        assert_eq!(echoes.0.len(), ECHOED_TOPICS_MAX);
+        assert!(echoes.take(&retained(ECHOED_TOPICS_MAX - 1)));
+        assert!(!echoes.take(&retained(ECHOED_TOPICS_MAX)));
     }
 }

@@ -2,14 +2,17 @@
 
 use std::fmt;
 
+use revoq_message_log::bridge::LossCause;
 use revoq_mqtt::{Ack, Packet, Publish, QoS, ReasonCode};
 
 use crate::connection::{Connection, Incoming, Receipt, Side};
 use crate::mapping::Mapping;
 use crate::progress::ProgressTracker;
-use crate::window::{Mapped, Outcome, Window, describe};
+use crate::window::{Mapped, Outcome, Window};
 
-pub(crate) const RECEIVE_MAX: u16 = 8192;
+/// The inbound messages in memory, which may have 4 MiB. While the oldest is refused, further ones with QoS 0 are
+/// skipped.
+pub(crate) const RECEIVE_MAX: u16 = 8192; // limit: bridges
 /// The messages and bytes at which the bridge stops reading. Receive Maximum is not enough: it does not cover
 /// QoS 0, sizes or MQTT 3.1.1, and mosquitto exceeds it.
 const WINDOW_MAX: (usize, usize) = (RECEIVE_MAX as usize + 1, 4 * 1024 * 1024);
@@ -71,8 +74,11 @@ impl Inbound {
         let mapped = match self.tunnel {
             _ if is_echo => Err(Outcome::Passed),
             Some(_) => self.mapping.map(publish),
-            None => Err(Outcome::Skipped(format!("{}: the bridge has no inbound rule", describe(&publish)))),
+            None => Err(Outcome::skipped(&publish, "the bridge has no inbound rule")),
         };
+        if mapped.as_ref().is_ok_and(|(publish, _)| publish.qos == QoS::AtMostOnce) {
+            progress.record_possible_loss(now, LossCause::InboundQos0);
+        }
         self.push(now, receipt, mapped, progress);
     }
 
@@ -102,7 +108,7 @@ impl Inbound {
             && let Some(incoming) = tunnel.receive(now, 0)?
         {
             match incoming {
-                Incoming::Packet(Packet::PubAck(ack)) => self.window.handle_ack(Side::Local, &ack),
+                Incoming::Packet(Packet::PubAck(ack)) => _ = self.window.handle_ack(Side::Local, &ack),
                 Incoming::Packet(Packet::PingResp)
                 | Incoming::Accepted { .. }
                 | Incoming::Unusable { .. } => {}
@@ -121,7 +127,7 @@ impl Inbound {
             self.finish(now, peer, progress);
         }
         if let Some(tunnel) = &mut self.tunnel {
-            self.window.transmit(now, tunnel);
+            self.window.transmit(now, tunnel, u64::MAX);
             tunnel.keep_alive(now, self.window.transfer_ms())?;
         }
         self.finish(now, peer, progress);

@@ -14,11 +14,14 @@ mod inbound;
 mod link;
 mod mapping;
 mod outbound;
+mod pacer;
+mod page;
 mod progress;
+mod refusals;
 mod subscriptions;
 mod window;
 
 pub use connection::Side;
 pub use link::{Link, LinkConfig};
-pub use outbound::{Page, PageRequest};
-pub use progress::ProgressTracker;
+pub use page::{Page, PageRequest};
+pub use progress::{ProgressTracker, Report};

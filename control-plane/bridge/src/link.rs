@@ -2,15 +2,21 @@
 
 use std::num::NonZeroU16;
 
+use bytes::Bytes;
+use revoq_credentials::bridge::BridgeOptions;
 use revoq_message_log::Position;
-use revoq_message_log::webhook::{WebhookProgress, WebhookSubscription};
-use revoq_mqtt::{Ack, ClientId, Connect, Disconnect, Packet, ReasonCode, SubAck, UnsubAck, Version};
+use revoq_message_log::webhook::WebhookSubscription;
+use revoq_mqtt::{
+    Ack, ClientId, Connect, Disconnect, Packet, PacketId, Publish, PublishProperties, QoS, ReasonCode,
+    SubAck, UnsubAck, Version, Will,
+};
 
-use crate::connection::{Connection, Incoming, Side};
+use crate::connection::{Connection, Incoming, Side, describe_reason};
 use crate::inbound::{Inbound, RECEIVE_MAX};
 use crate::mapping::Mapping;
-use crate::outbound::{Outbound, Page, PageRequest};
-use crate::progress::{BridgeFlag, ProgressTracker};
+use crate::outbound::Outbound;
+use crate::page::{Page, PageRequest};
+use crate::progress::{BridgeFlag, ProgressTracker, Report};
 use crate::subscriptions::Subscriptions;
 use crate::window::Outcome;
 
@@ -23,6 +29,14 @@ const DRAIN_QUIET_MS: u64 = 5_000;
 const DRAIN_MAX_MS: u64 = 600_000;
 const ECHOES: &str = "the peer does not support the bridge flag of MQTT 3.1.1, so it returns the bridge's own \
                       messages and hides changes to retained ones; use MQTT 5";
+/// The reasons for DISCONNECT that are not the fault of the message in flight.
+const GENERAL_REASONS: [ReasonCode; 5] = [
+    ReasonCode::ServerBusy,
+    ReasonCode::ServerShuttingDown,
+    ReasonCode::SessionTakenOver,
+    ReasonCode::MessageRateTooHigh,
+    ReasonCode::QuotaExceeded,
+];
 
 /// The configuration of a [`Link`].
 #[derive(Debug)]
@@ -37,6 +51,10 @@ pub struct LinkConfig<'a> {
     pub connect: Connect,
     /// The client ID in the tunnel, if the bridge has one.
     pub tunnel: Option<ClientId>,
+    /// The options.
+    pub options: &'a BridgeOptions,
+    /// The end of the message log when the connection was opened.
+    pub connected_at: Position,
 }
 
 /// Forwards messages in both directions, until either of its connections fails.
@@ -53,6 +71,11 @@ pub struct Link<'a> {
     inbound: Inbound,
     subscriptions: Subscriptions,
     wants_flag: bool,
+    is_clean: bool,
+    /// The will on the state topic, if there is one.
+    will: Option<Will>,
+    /// The packet that has reported the bridge as connected, until it is acknowledged.
+    state_id: Option<PacketId>,
     healthy_from: u64,
     /// Identifies the rules.
     rules_since: Option<Position>,
@@ -68,7 +91,15 @@ impl<'a> Link<'a> {
         config: LinkConfig<'_>,
         progress: &'a mut ProgressTracker,
     ) -> Result<Link<'a>, String> {
-        let LinkConfig { subscription, address, epoch, mut connect, tunnel: tunnel_id } = config;
+        let LinkConfig {
+            subscription,
+            address,
+            epoch,
+            mut connect,
+            tunnel: tunnel_id,
+            options,
+            connected_at,
+        } = config;
         let session = format!("{address} {}", connect.client_id);
         let [outbound, inbound] =
             [Side::Peer, Side::Local].map(|to| Mapping::new(subscription, to, &session));
@@ -76,8 +107,10 @@ impl<'a> Link<'a> {
         let epoch = if connect.version.is_v5() { 0 } else { epoch };
         let wants_flag = tunnel_id.is_some() && !connect.version.is_v5();
         let (mut peer, mut tunnel) = (Connection::new(Side::Peer, connect.version, now), None);
-        connect.clean_start = false;
-        connect.properties.session_expiry_s = Some(u32::MAX);
+        let will = state_will(options)?;
+        connect.will.clone_from(&will);
+        connect.clean_start = options.clean_session;
+        connect.properties.session_expiry_s = (!options.clean_session).then_some(u32::MAX);
         // Maximum Packet Size is not announced, because the peer would drop larger messages without a trace.
         connect.properties.receive_max = NonZeroU16::new(RECEIVE_MAX);
         peer.connect(connect, wants_flag && matches!(progress.flag, BridgeFlag::Send | BridgeFlag::Confirm))?;
@@ -90,10 +123,13 @@ impl<'a> Link<'a> {
             healthy_from: if progress.bridge.problem.is_some() { now + PROBATION_MS } else { 0 },
             progress,
             peer,
-            outbound: Outbound::new(outbound),
+            outbound: Outbound::new(outbound, options, connected_at),
             subscriptions: Subscriptions::new(&inbound.routes, epoch),
             inbound: Inbound::new(inbound, tunnel),
             wants_flag,
+            is_clean: options.clean_session,
+            will,
+            state_id: None,
             rules_since: subscription.rules.as_ref().map(|rules| rules.since),
         })
     }
@@ -141,6 +177,11 @@ impl<'a> Link<'a> {
         }
     }
 
+    /// Handles the end of the connection to the peer, which the message in flight may have caused.
+    pub fn handle_peer_closed(&mut self, now: u64) {
+        self.outbound.handle_disconnect(now, "the peer closed the connection", self.progress);
+    }
+
     /// Handles new messages in the queue.
     pub fn handle_queued(&mut self) {
         self.outbound.handle_queued();
@@ -153,18 +194,19 @@ impl<'a> Link<'a> {
 
     /// Handles the result of a read.
     pub fn handle_page(&mut self, now: u64, page: Page) {
-        self.outbound.handle_page(now, page);
+        self.outbound.handle_page(now, page, self.progress);
     }
 
     /// See [`ProgressTracker::poll_report`].
-    pub fn poll_report(&mut self) -> Option<WebhookProgress> {
+    pub fn poll_report(&mut self) -> Option<Report> {
         self.progress.poll_report()
     }
 
     /// When [`Link::advance`] is due without any other event.
     #[must_use]
     pub fn next_timeout(&self, now: u64) -> u64 {
-        let retries = [self.outbound.window.retry_at(), self.inbound.window.retry_at()];
+        let paced = self.outbound.pacer.next_timeout(now);
+        let retries = [self.outbound.window.retry_at(), self.inbound.window.retry_at(), paced];
         retries.into_iter().flatten().fold((now + 1).next_multiple_of(TICK_MS), u64::min)
     }
 
@@ -185,7 +227,10 @@ impl<'a> Link<'a> {
         if self.peer.limits.is_none() {
             return Ok(());
         }
-        self.outbound.advance(now, &mut self.peer, self.progress)?;
+        if let Err(stall) = self.outbound.advance(now, &mut self.peer, self.progress) {
+            self.outbound.handle_disconnect(now, &stall, self.progress);
+            return Err(stall);
+        }
         if self.outbound.is_caught_up() {
             self.subscriptions.advance((now, self.inbound.busy_at), &mut self.peer, self.progress);
         }
@@ -214,11 +259,14 @@ impl<'a> Link<'a> {
             if ends_session {
                 self.subscriptions.unsubscribe_all(&mut self.peer);
             }
+            let reason = match self.will {
+                None => ReasonCode::Success,
+                Some(_) if self.peer.version.is_v5() => ReasonCode::DisconnectWithWill,
+                // DISCONNECT would discard the will.
+                Some(_) => return,
+            };
             let session_expiry_s = ends_session.then_some(0);
-            self.peer.send(&Packet::Disconnect(Disconnect {
-                session_expiry_s,
-                ..Disconnect::new(ReasonCode::Success)
-            }));
+            self.peer.send(&Packet::Disconnect(Disconnect { session_expiry_s, ..Disconnect::new(reason) }));
         }
     }
 
@@ -264,7 +312,12 @@ impl<'a> Link<'a> {
         if !session_present {
             self.progress.bridge.copied.clear();
         }
-        self.subscriptions.start(now, (session_present, self.peer.version.is_v5()), self.progress);
+        self.subscriptions.start(
+            now,
+            (session_present, self.is_clean, self.peer.version.is_v5()),
+            self.progress,
+        );
+        self.publish_state();
         self.outbound.seek(self.progress);
         if self.subscriptions.has_new(self.progress) {
             self.outbound.start_catch_up(now, self.peer.version.is_v5());
@@ -279,15 +332,34 @@ impl<'a> Link<'a> {
         Ok(())
     }
 
+    fn publish_state(&mut self) {
+        let (Some(Will { topic, retain, .. }), Some(limits)) = (self.will.clone(), &self.peer.limits) else {
+            return;
+        };
+        // The window starts with one message in flight, and does not count this one.
+        let has_room = limits.receive_max.is_none_or(|max| max.get() > 1);
+        let qos = if has_room { QoS::AtLeastOnce } else { QoS::AtMostOnce };
+        self.state_id = has_room.then(|| self.peer.next_id());
+        let (packet_id, properties, payload) =
+            (self.state_id, PublishProperties::default(), Bytes::from("1"));
+        self.peer.publish(Publish { dup: false, qos, retain, topic, packet_id, properties, payload });
+    }
+
     fn handle_packet(&mut self, now: u64, packet: Packet) -> Result<(), String> {
         match packet {
             Packet::Publish(publish) if publish.properties.topic_alias.is_none() => {
                 let is_echo = self.outbound.echoes.as_mut().is_some_and(|echoes| echoes.take(&publish));
                 self.inbound.handle_publish(now, publish, is_echo, self.progress);
             }
+            Packet::PubAck(ack) if self.state_id == Some(ack.packet_id) => {
+                self.state_id = None;
+                if ack.reason.is_error() {
+                    let reason = describe_reason(ack.reason, None);
+                    self.progress.set_error(now, &format!("the peer refused the state topic: {reason}"));
+                }
+            }
             Packet::PubAck(ack) => {
-                self.outbound.window.handle_ack(Side::Peer, &ack);
-                self.outbound.finish(now, self.progress);
+                self.outbound.handle_ack(now, (&ack, self.peer.version.is_v5()), self.progress);
             }
             Packet::PubRel(ack) => {
                 self.peer.send(&Packet::PubComp(Ack::new(ack.packet_id, ReasonCode::Success)));
@@ -297,8 +369,26 @@ impl<'a> Link<'a> {
                 self.subscriptions.handle_ack(now, (packet_id, &reasons), self.progress);
             }
             Packet::PingResp => {}
-            packet => return Err(self.peer.describe_end(&packet)),
+            packet => {
+                let cause = self.peer.describe_end(&packet);
+                if matches!(&packet, Packet::Disconnect(end) if !GENERAL_REASONS.contains(&end.reason)) {
+                    self.outbound.handle_disconnect(now, &cause, self.progress);
+                }
+                return Err(cause);
+            }
         }
         Ok(())
     }
+}
+
+fn state_will(options: &BridgeOptions) -> Result<Option<Will>, String> {
+    let Some(topic) = &options.state_topic else { return Ok(None) };
+    Ok(Some(Will {
+        qos: QoS::AtLeastOnce,
+        retain: !options.omits_retain,
+        topic: topic.parse().map_err(|_| "the state topic is invalid")?,
+        payload: Bytes::from("0"),
+        delay_s: 0,
+        properties: PublishProperties::default(),
+    }))
 }

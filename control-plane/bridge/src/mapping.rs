@@ -7,7 +7,7 @@ use revoq_message_log::webhook::WebhookSubscription;
 use revoq_mqtt::{Publish, PublishProperties, QoS, Topic, TopicFilter, matches};
 
 use crate::connection::Side;
-use crate::window::{Mapped, OnDenial, Outcome, describe};
+use crate::window::{Mapped, OnDenial, Outcome};
 
 /// One direction of a rule.
 pub(crate) struct Route {
@@ -79,7 +79,7 @@ impl Mapping {
         if mark.is_on(forwarded, &publish.payload) {
             return Err(Outcome::Passed);
         }
-        let skipped = |cause: &str| Outcome::Skipped(format!("{}: {cause}", describe(&publish)));
+        let skipped = |cause: &str| Outcome::skipped(&publish, cause);
         let route = self.route(&publish.topic).ok_or_else(|| skipped("it matches no rule"))?;
         let topic =
             route.rename(&publish.topic).filter(|topic| self.to == Side::Peer || !topic.is_reserved_for(b""));

@@ -1,10 +1,17 @@
 //! The totals and the health of a bridge, which outlive its connections.
 
-use revoq_message_log::bridge::BridgeProgress;
+use std::fmt::Display;
+
+use revoq_message_log::bridge::{BridgeProgress, LossCause};
+use revoq_message_log::set_aside::{Refusal, RefusalSource};
 use revoq_message_log::webhook::WebhookProgress;
+
+use crate::refusals::RefusalSearch;
 
 const BACKOFF_FIRST_MS: u64 = 100;
 const BACKOFF_MAX_MS: u64 = 5_000;
+/// The maximum after a connection that a message may have ended, because finding that message takes several.
+const SEARCH_BACKOFF_MAX_MS: u64 = 1_000;
 /// A connection that lasts this long resets the backoff.
 const STABLE_MS: u64 = 10_000;
 /// The maximum length of a stored error, which may quote the peer.
@@ -34,12 +41,19 @@ impl BridgeFlag {
     }
 }
 
+/// The progress, and the messages to set aside before it is committed.
+pub type Report = (WebhookProgress, Vec<Refusal>);
+
 /// Collects the progress of a bridge, for the driver to commit to the message log.
 #[derive(Debug)]
 pub struct ProgressTracker {
     pub(crate) queue: WebhookProgress,
     pub(crate) bridge: BridgeProgress,
     pub(crate) flag: BridgeFlag,
+    pub(crate) search: RefusalSearch,
+    /// Whether a message may have ended the last connection.
+    pub(crate) suspects_message: bool,
+    refusals: Vec<Refusal>,
     /// The values of the last report.
     reported: (WebhookProgress, BridgeProgress),
     failures: u32,
@@ -51,7 +65,16 @@ impl ProgressTracker {
     pub fn new(mut queue: WebhookProgress) -> ProgressTracker {
         let bridge = queue.bridge.take().unwrap_or_default();
         let reported = (queue.clone(), bridge.clone());
-        ProgressTracker { queue, bridge, flag: BridgeFlag::Send, reported, failures: 0 }
+        ProgressTracker {
+            queue,
+            bridge,
+            flag: BridgeFlag::Send,
+            search: RefusalSearch::default(),
+            suspects_message: false,
+            refusals: Vec::new(),
+            reported,
+            failures: 0,
+        }
     }
 
     /// Starts without a connection or a delay, with the configuration of this revision.
@@ -60,7 +83,7 @@ impl ProgressTracker {
             self.bridge.problem = None;
         }
         (self.bridge.connected_since, self.queue.retry_at) = (None, None);
-        (self.failures, self.flag) = (0, BridgeFlag::Send);
+        (self.failures, self.flag, self.search) = (0, BridgeFlag::Send, RefusalSearch::default());
     }
 
     /// Records a failed connection, and returns the delay before the next. `jitter` is a random number.
@@ -70,20 +93,40 @@ impl ProgressTracker {
         }
         self.bridge.problem = None;
         self.set_problem(now, error);
-        let backoff = BACKOFF_MAX_MS.min(BACKOFF_FIRST_MS << self.failures.min(16));
+        let limit =
+            if std::mem::take(&mut self.suspects_message) { SEARCH_BACKOFF_MAX_MS } else { BACKOFF_MAX_MS };
+        let backoff = limit.min(BACKOFF_FIRST_MS << self.failures.min(16));
         let delay = backoff - jitter % (backoff / 2);
         (self.failures, self.queue.retry_at) = (self.failures.saturating_add(1), Some(now + delay));
         delay
     }
 
     /// Returns the progress, if it has changed since the last call.
-    pub fn poll_report(&mut self) -> Option<WebhookProgress> {
+    pub fn poll_report(&mut self) -> Option<Report> {
         if self.queue == self.reported.0 && self.bridge == self.reported.1 {
             return None;
         }
         self.queue.requests += 1;
         self.reported = (self.queue.clone(), self.bridge.clone());
-        Some(WebhookProgress { bridge: Some(self.bridge.clone()), ..self.queue.clone() })
+        let progress = WebhookProgress { bridge: Some(self.bridge.clone()), ..self.queue.clone() };
+        Some((progress, std::mem::take(&mut self.refusals)))
+    }
+
+    pub(crate) fn reset_backoff(&mut self) {
+        self.failures = 0;
+    }
+
+    /// Records an outbound message that cannot be delivered.
+    pub(crate) fn set_aside(&mut self, now: u64, (name, source): (&dyn Display, RefusalSource), cause: &str) {
+        self.queue.skipped += 1;
+        let action = if self.search.is_enabled { "set aside" } else { "skipped" };
+        self.set_error(now, &format!("{action} {name} {cause}"));
+        self.refusals.push(Refusal { source, reason: printable(cause, ERROR_CHARACTERS_MAX) });
+    }
+
+    pub(crate) fn record_possible_loss(&mut self, now: u64, cause: LossCause) {
+        let (count, last) = self.bridge.possible_losses.get_or_insert_default().entry(cause).or_default();
+        (*count, *last) = (*count + 1, now);
     }
 
     /// Records a cause that stops messages.

@@ -1,6 +1,6 @@
 //! Keeps the subscriptions of the bridge's session at the peer in step with the inbound rules.
 
-use revoq_message_log::bridge::digest;
+use revoq_message_log::bridge::{LossCause, digest};
 use revoq_mqtt::{
     Level, Packet, PacketId, QoS, ReasonCode, RetainHandling, Subscribe, SubscribeOptions, Subscription,
     TopicFilter, Unsubscribe, UserProperties,
@@ -61,12 +61,17 @@ impl Subscriptions {
     pub(crate) fn start(
         &mut self,
         now: u64,
-        (session_present, is_v5): (bool, bool),
+        (session_present, is_clean, is_v5): (bool, bool, bool),
         progress: &mut ProgressTracker,
     ) {
         let confirmed = &mut progress.bridge.subscribed;
         confirmed.retain(|id| self.0.iter().any(|request| request.id == *id));
-        if !session_present && !std::mem::take(confirmed).is_empty() {
+        let was_subscribed = !confirmed.is_empty();
+        confirmed.retain(|_| session_present);
+        if was_subscribed && (session_present || is_clean) {
+            progress.record_possible_loss(now, LossCause::Outage);
+        } else if was_subscribed {
+            progress.record_possible_loss(now, LossCause::SessionLost);
             progress.set_error(
                 now,
                 "the peer has lost the bridge's session, and any messages that it had queued",
@@ -132,6 +137,7 @@ impl Subscriptions {
             return;
         }
         if reason == ReasonCode::Success && request.qos == Some(QoS::AtLeastOnce) {
+            progress.record_possible_loss(now, LossCause::Downgraded);
             progress.set_error(
                 now,
                 &format!("the peer granted only QoS 0 for {filter}, so messages can be lost"),

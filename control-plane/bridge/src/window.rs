@@ -9,11 +9,12 @@ use revoq_mqtt::{Ack, Forwarded, ForwardedProperty, PacketId, Publish, QoS, Reas
 use crate::connection::{Connection, Side, describe_reason};
 use crate::progress::describe_topic;
 
-const IN_FLIGHT_MAX: usize = 1024;
+/// The messages in flight in each direction, unless the receiver's Receive Maximum is lower.
+const IN_FLIGHT_MAX: usize = 1024; // limit: bridges
 const RETRY_FIRST_MS: u64 = 10;
 const RETRY_MAX_MS: u64 = 1_000;
 /// A bridge is failing once its oldest message is unacknowledged for this long, and reconnects after twice that.
-const STALL_MS: u64 = 10_000;
+const STALL_MS: u64 = 10_000; // limit: bridges
 /// The slowest connection that timeouts allow for: 64 kbit/s.
 const BYTES_PER_MS_MIN: u64 = 8;
 
@@ -39,6 +40,12 @@ pub(crate) enum Outcome {
     Passed,
 }
 
+impl Outcome {
+    pub(crate) fn skipped(publish: &Publish, cause: &str) -> Outcome {
+        Outcome::Skipped(format!("{}: {cause}", describe(publish)))
+    }
+}
+
 /// A message to send, or the reason why there is none.
 pub(crate) type Mapped = Result<(Publish, OnDenial), Outcome>;
 
@@ -47,7 +54,7 @@ enum State {
     Queued,
     /// Includes the outcome if the message is accepted.
     InFlight(PacketId, Outcome),
-    /// Not authorized, under [`OnDenial::AwaitSuccess`].
+    /// Refused for a reason that may not apply to other messages.
     Denied(String),
     Refused(String),
     Finished(Outcome),
@@ -72,8 +79,9 @@ impl<T: Display> Entry<T> {
     }
 
     fn skip(&mut self, cause: &str) {
-        let about = self.message.as_ref().map(|(publish, _)| describe(publish));
-        self.state = State::Finished(Outcome::Skipped(format!("{}: {cause}", about.unwrap_or_default())));
+        if let Some((publish, _)) = &self.message {
+            self.state = State::Finished(Outcome::skipped(publish, cause));
+        }
     }
 
     fn send(&mut self, to: &mut Connection) {
@@ -113,7 +121,9 @@ pub(crate) struct Window<T> {
     sent: usize,
     in_flight: usize,
     in_flight_max: usize,
-    /// Whether an entry is [`State::Refused`].
+    /// Whether messages are sent one by one, out of turn.
+    pub(crate) is_probing: bool,
+    /// Whether an entry needs a rewind before any other is sent.
     is_halted: bool,
     retry_at: Option<u64>,
     retry_delay_ms: u64,
@@ -131,6 +141,7 @@ impl<T: Display> Window<T> {
             sent: 0,
             in_flight: 0,
             in_flight_max: 1,
+            is_probing: false,
             is_halted: false,
             retry_at: None,
             retry_delay_ms: RETRY_FIRST_MS,
@@ -141,6 +152,14 @@ impl<T: Display> Window<T> {
 
     pub(crate) fn is_empty(&self) -> bool {
         self.entries.is_empty()
+    }
+
+    pub(crate) fn len(&self) -> usize {
+        self.entries.len()
+    }
+
+    pub(crate) fn is_halted(&self) -> bool {
+        self.is_halted
     }
 
     pub(crate) fn is_below(&self, (messages, bytes): (usize, usize)) -> bool {
@@ -169,25 +188,32 @@ impl<T: Display> Window<T> {
         self.entries.push_back(entry);
     }
 
-    pub(crate) fn transmit(&mut self, now: u64, to: &mut Connection) {
+    /// Sends at most `allowance` messages, and returns their number.
+    pub(crate) fn transmit(&mut self, now: u64, to: &mut Connection, allowance: u64) -> u64 {
         self.retry_at.take_if(|at| now >= *at || *at > now + RETRY_MAX_MS);
-        let Some(limits) = to.limits.as_ref().filter(|_| self.retry_at.is_none()) else { return };
+        let Some(limits) = to.limits.as_ref().filter(|_| self.retry_at.is_none()) else { return 0 };
         let limit = self.in_flight_max.min(limits.receive_max.map_or(usize::MAX, |max| max.get().into()));
+        let (limit, mut count) = (if self.is_probing { 1 } else { limit }, 0);
         while !self.is_halted
             && self.in_flight < limit
+            && count < allowance
             && to.has_room()
             && let Some(entry) = self.entries.get_mut(self.sent)
         {
             self.sent += 1;
             if entry.state == State::Queued {
                 entry.send(to);
+                count += 1;
+                self.waiting_since.take_if(|_| self.sent == 1);
                 self.in_flight += usize::from(matches!(entry.state, State::InFlight(..)));
                 self.is_halted = matches!(entry.state, State::Refused(_));
             }
         }
+        count
     }
 
-    pub(crate) fn handle_ack(&mut self, from: Side, ack: &Ack) {
+    /// Returns whether the message was in flight.
+    pub(crate) fn handle_ack(&mut self, from: Side, ack: &Ack) -> bool {
         let found =
             self.entries.iter().enumerate().find_map(|(at, entry)| match (&entry.state, &entry.message) {
                 (State::InFlight(id, outcome), Some((_, handling))) if *id == ack.packet_id => {
@@ -195,18 +221,28 @@ impl<T: Display> Window<T> {
                 }
                 _ => None,
             });
-        let Some((at, outcome, handling)) = found else { return };
+        let Some((at, outcome, handling)) = found else { return false };
         (self.in_flight, self.in_flight_max) =
             (self.in_flight - 1, IN_FLIGHT_MAX.min(self.in_flight_max + 1));
         let (entry, detail) = (&mut self.entries[at], ack.properties.reason_string.as_ref());
         let cause = || format!("{from} refused it: {}", describe_reason(ack.reason, detail));
-        let is_denial = matches!(ack.reason, ReasonCode::NotAuthorized | ReasonCode::TopicNameInvalid);
+        let is_denial = matches!(
+            ack.reason,
+            ReasonCode::NotAuthorized
+                | ReasonCode::TopicNameInvalid
+                | ReasonCode::ImplementationSpecificError
+        );
         match (ack.reason, handling) {
             (ReasonCode::PacketTooLarge | ReasonCode::PayloadFormatInvalid, _) => entry.skip(&cause()),
             // The message is too large for the message log.
             (ReasonCode::ImplementationSpecificError, _) if from == Side::Local => entry.skip(&cause()),
             (_, OnDenial::Skip | OnDenial::Recheck(_)) if is_denial => entry.skip(&cause()),
-            (_, OnDenial::AwaitSuccess(_)) if is_denial => entry.state = State::Denied(cause()),
+            (_, OnDenial::AwaitSuccess(_)) if is_denial => {
+                (entry.state, self.waiting_since) = (State::Denied(cause()), None);
+            }
+            (_, OnDenial::Retry) if is_denial => {
+                (entry.state, self.is_halted) = (State::Denied(cause()), true);
+            }
             (reason, _) if reason.is_error() => {
                 (entry.state, self.is_halted) = (State::Refused(cause()), true);
             }
@@ -220,6 +256,7 @@ impl<T: Display> Window<T> {
             }
             (_, OnDenial::Retry | OnDenial::Skip) => entry.state = State::Finished(outcome),
         }
+        true
     }
 
     /// Queues the denied messages of a route again, up to the entry at `end`.
@@ -232,6 +269,32 @@ impl<T: Display> Window<T> {
                 self.sent = self.sent.min(at);
             }
         }
+    }
+
+    /// The oldest message, if it is denied.
+    pub(crate) fn denied(&self) -> Option<&T> {
+        self.entries
+            .front()
+            .filter(|oldest| matches!(oldest.state, State::Denied(_)))
+            .map(|oldest| &oldest.origin)
+    }
+
+    /// The oldest message, if it is in flight and no other has been sent.
+    pub(crate) fn alone_in_flight(&self) -> Option<&T> {
+        self.entries.front().filter(|_| (self.sent, self.in_flight) == (1, 1)).map(|oldest| &oldest.origin)
+    }
+
+    /// Since when the oldest message has been in flight, if later ones have been sent too.
+    pub(crate) fn pipelined_since(&self) -> Option<u64> {
+        self.waiting_since.filter(|_| self.sent > 1 && self.in_flight > 0)
+    }
+
+    /// Treats the messages in flight as refused, and repeats them after the longest delay.
+    pub(crate) fn abandon_in_flight(&mut self, cause: &str) {
+        for entry in self.entries.iter_mut().filter(|entry| matches!(entry.state, State::InFlight(..))) {
+            entry.state = State::Refused(cause.to_owned());
+        }
+        (self.in_flight, self.is_halted, self.retry_delay_ms) = (0, true, RETRY_MAX_MS);
     }
 
     /// Skips the only message in flight, because it has ended the connection.
@@ -286,9 +349,9 @@ impl<T: Display> Window<T> {
         Some(removed)
     }
 
-    /// Forgets the messages after a rewind, because they will be read again.
+    /// Forgets the messages, because they will be read again. None may be in flight.
     pub(crate) fn clear(&mut self) {
-        (self.entries, self.bytes) = (VecDeque::new(), 0);
+        (self.entries, self.bytes, self.sent) = (VecDeque::new(), 0, 0);
     }
 
     /// The time that the oldest message may need to reach its destination.
@@ -322,7 +385,7 @@ fn without_publisher(mut publish: Publish) -> Publish {
     publish
 }
 
-pub(crate) fn describe(publish: &Publish) -> String {
+fn describe(publish: &Publish) -> String {
     let (topic, retained) =
         (describe_topic(publish.topic.as_str()), if publish.retain { ", retained" } else { "" });
     format!("{topic} ({} bytes, QoS {}{retained})", publish.payload.len(), publish.qos)

@@ -1,4 +1,4 @@
-//! The rules that select and rename the topics of a bridge.
+//! The rules that select and rename the topics of a bridge, and its options.
 
 use std::fmt;
 use std::str::FromStr;
@@ -12,6 +12,65 @@ use crate::limits::BRIDGE_RULE_BYTES_MAX;
 const SYNTAX: &str = "write FILTER [in|out|both [QOS [LOCAL_PREFIX [REMOTE_PREFIX]]]], with double quotes around \
                       a value that is empty or has spaces";
 const QOS_RANGE: &str = "the QoS must be 0, 1 or 2";
+
+/// The options with which a bridge adapts to its peer. Any but the defaults need the feature `format-5`.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Encode, Decode)]
+pub struct BridgeOptions {
+    /// Whether each connection starts a new session at the peer.
+    #[n(0)]
+    pub clean_session: bool,
+    /// Whether outbound messages lose their RETAIN flag.
+    #[n(1)]
+    pub omits_retain: bool,
+    /// The maximum number of outbound messages per second.
+    #[n(2)]
+    pub rate: Option<u32>,
+    /// The protocol to request in the TLS handshake (RFC 7301).
+    #[n(3)]
+    pub alpn: Option<String>,
+    /// The topic at the peer that has `1` while the bridge is connected, and otherwise `0`.
+    #[n(4)]
+    pub state_topic: Option<String>,
+    /// The outbound messages that wait for the next connection.
+    #[n(5)]
+    pub offline_queue: OfflineQueue,
+}
+
+/// The outbound messages that wait for the next connection. The current retained message of a topic always does.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Encode, Decode)]
+#[cbor(index_only)]
+pub enum OfflineQueue {
+    /// Every message.
+    #[default]
+    #[n(0)]
+    All,
+    /// Those that are forwarded with QoS 1, as in mosquitto.
+    #[n(1)]
+    Qos1,
+    /// No other message, as in mosquitto with `cleansession true`.
+    #[n(2)]
+    None,
+}
+
+impl FromStr for OfflineQueue {
+    type Err = NameError;
+
+    fn from_str(text: &str) -> Result<OfflineQueue, NameError> {
+        let mut all = [OfflineQueue::All, OfflineQueue::Qos1, OfflineQueue::None].into_iter();
+        all.find(|one| one.to_string() == text)
+            .ok_or_else(|| NameError::new("offline_queue", text, "give all, qos1 or none"))
+    }
+}
+
+impl fmt::Display for OfflineQueue {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.pad(match self {
+            OfflineQueue::All => "all",
+            OfflineQueue::Qos1 => "qos1",
+            OfflineQueue::None => "none",
+        })
+    }
+}
 
 /// The direction in which a rule forwards messages.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]

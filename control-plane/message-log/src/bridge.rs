@@ -16,7 +16,8 @@ use crate::Position;
 pub(crate) const SHARE_PREFIX: &str = "$share/bridge-";
 /// The filter of the queue. No rule has it, and no client can publish to it.
 pub(crate) const QUEUE_FILTER: &str = "$SYS/queue";
-pub(crate) const REMOVED_RULES_MAX: usize = 64;
+/// The number of removed rules that still map queued messages. Messages that match no rule are skipped.
+pub(crate) const REMOVED_RULES_MAX: usize = 64; // limit: bridges
 
 /// The bytes that a [`LoopMark`] can add to a packet, including longer length fields.
 pub const MARK_BYTES_MAX: u32 = 36;
@@ -77,6 +78,33 @@ pub struct BridgeProgress {
     /// The [`BridgeRules::since`] at which the peer had no more messages queued for removed rules.
     #[n(11)]
     pub drained: Option<Position>,
+    /// How often, and when last, messages may have been lost. Needs the feature `format-5`.
+    #[n(12)]
+    pub possible_losses: Option<BTreeMap<LossCause, (u64, u64)>>,
+}
+
+/// A way in which a bridge can lose messages without being told.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Encode, Decode)]
+#[cbor(index_only)]
+pub enum LossCause {
+    /// A message was sent to the peer with QoS 0.
+    #[n(0)]
+    OutboundQos0,
+    /// A peer with MQTT 3.1.1 acknowledged a message, which it also does for one that it drops.
+    #[n(1)]
+    Mqtt3,
+    /// A message of the peer was published in this cluster with QoS 0.
+    #[n(2)]
+    InboundQos0,
+    /// The bridge was disconnected, so the peer had to queue its messages.
+    #[n(3)]
+    Outage,
+    /// The peer had no session for the bridge when it reconnected.
+    #[n(4)]
+    SessionLost,
+    /// The peer granted only QoS 0 for a subscription.
+    #[n(5)]
+    Downgraded,
 }
 
 /// The user property that stops a message from crossing a bridge twice.

@@ -20,6 +20,8 @@
 //! | `T` | session, filter | [`crate::records::QueueRow`] of the retained messages read for a subscription |
 //! | `Q` | filter number, position | preceding messages and bytes, and the time: see [`crate::backlog`] |
 //! | `M` | position | [`MessageRow`](crate::records::MessageRow) |
+//! | `J` | filter number, position | [`crate::set_aside::SetAsideRow`] |
+//! | `N` | filter number | [`SetAsideTotals`](crate::set_aside::SetAsideTotals) |
 //! | `G` | filter number | empty; the filter has no subscribers left, and its queue must be emptied |
 //! | `R` | topic, with zero bytes for slashes | [`crate::records::RetainedRow`] |
 //! | `X` | | [`FilterShapesRow`](crate::records::FilterShapesRow) |
@@ -260,6 +262,14 @@ pub(crate) fn of_queue(tenant: &str, id: &[u8]) -> Option<Vec<u8>> {
 
 pub(crate) fn message(tenant: &str, position: Position) -> Vec<u8> {
     of_tenant(tenant, b'M', &[&number(position)])
+}
+
+pub(crate) fn set_aside(tenant: &str, queue: Position, message: Position) -> Vec<u8> {
+    of_tenant(tenant, b'J', &[&number(queue), &number(message)])
+}
+
+pub(crate) fn set_aside_totals(tenant: &str, queue: Position) -> Vec<u8> {
+    of_tenant(tenant, b'N', &[&number(queue)])
 }
 
 pub(crate) fn abandoned(tenant: &str, filter: Position) -> Vec<u8> {

@@ -34,6 +34,7 @@ pub mod query;
 pub mod quota;
 mod records;
 mod resumption;
+pub mod set_aside;
 mod topics;
 mod transaction;
 pub mod webhook;

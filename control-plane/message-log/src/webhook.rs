@@ -11,6 +11,7 @@ use revoq_credentials::bridge::BridgeRule;
 
 use crate::Position;
 use crate::bridge::{self, BridgeProgress, BridgeRules};
+use crate::set_aside::{Refusal, SetAsideRemoval};
 
 /// Identifies a webhook or a bridge.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Encode, Decode)]
@@ -68,6 +69,13 @@ pub enum WebhookCommand {
     /// Subscribes a bridge, or replaces its rules. The number in the first command becomes its loop mark.
     #[n(4)]
     SubscribeBridge(#[n(0)] WebhookId, #[n(1)] u32, #[n(2)] Vec<BridgeRule>),
+    /// From any replica: copies refused messages. Needs [`may_set_aside`](crate::query::webhooks::may_set_aside), as
+    /// does the next command.
+    #[n(5)]
+    SetAside(#[n(0)] WebhookId, #[n(1)] Vec<Refusal>),
+    /// From any replica: resends or discards messages that are set aside.
+    #[n(6)]
+    RemoveSetAside(#[n(0)] WebhookId, #[n(1)] SetAsideRemoval),
 }
 
 impl WebhookCommand {

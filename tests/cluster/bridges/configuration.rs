@@ -56,6 +56,8 @@ async fn invalid_input_is_named_and_changes_nothing() -> Result<()> {
         ("--certificate one.pem --key two.key", "does not match"),
         ("--certificate one.key --key one.pem", "one.key"),
         ("--ca lines", "lines"),
+        ("--state-topic a/#", "without wildcards"),
+        ("--offline-queue some", "all, qos1 or none"),
     ] {
         fails(&lab, &format!("{create} {arguments}"), cause).await?;
     }

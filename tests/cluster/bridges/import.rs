@@ -5,10 +5,10 @@ use revoq_mqtt::Version;
 use revoq_tests::{ProcessFleet, mqtt};
 use serde_json::Value;
 
-use super::clients::{Endpoint, Subscriber};
+use super::clients::{Endpoint, Subscriber, numbered};
 use super::mosquitto::{Mosquitto, PASSWORD};
-use super::peer::{Login, Peer, PeerKind};
-use super::{fleet_config, succeed, wait_for_status, wait_until_drained};
+use super::peer::{Login, Peer, PeerKind, Server};
+use super::{fleet_config, permit_bridges, succeed, wait_for_error, wait_for_status, wait_until_drained};
 
 const BRIDGE: &str = "mosquitto-head_office";
 /// It gives the bridge no rights.
@@ -110,7 +110,7 @@ async fn carry_over(peer: &Peer) -> Result<()> {
 async fn expect_left_out(fleet: &ProcessFleet) -> Result<()> {
     for (cause, setting) in [
         ("set message_access", "message_access allow"),
-        ("set outbound_allow", "outbound_allow 127.0.0.2"),
+        ("add outbound_allow", "outbound_allow 127.0.0.2"),
         ("the bridge is not imported", "outbound_allow 127.0.0.1"),
     ] {
         let warnings = import(fleet, "").await?;
@@ -120,5 +120,67 @@ async fn expect_left_out(fleet: &ProcessFleet) -> Result<()> {
     import(fleet, " --dry-run").await?;
     ensure!(import(fleet, " --no-bridges").await? == "[]");
     ensure!(!succeed(fleet, "bridge list").await?.out.contains(BRIDGE));
+    Ok(())
+}
+
+/// Imports a block with these lines, and waits until its bridge is active.
+async fn import_block(fleet: &ProcessFleet, peer: &Peer, lines: &str) -> Result<()> {
+    let directory = fleet.directory().join("site");
+    std::fs::create_dir(&directory)?;
+    let mut site = Mosquitto::install(&directory, &["tester"], ACL).await?;
+    site.add_tls_listener("").await?;
+    site.configure(&block(peer).replace(TOPICS, lines))?;
+    ensure!(!import(fleet, " --allow-wider-access").await?.contains("not imported"));
+    wait_until_drained(fleet, BRIDGE).await.map(drop)
+}
+
+/// Starts a cluster that permits bridges, and has no device yet.
+async fn start_empty() -> Result<ProcessFleet> {
+    let fleet = ProcessFleet::start(fleet_config(1, 1)).await?;
+    permit_bridges(&fleet).await?;
+    Ok(fleet)
+}
+
+async fn publish(fleet: &ProcessFleet, messages: &[String], options: &str) -> Result<()> {
+    for message in messages {
+        succeed(fleet, &format!("message publish {message} --qos 1{options}")).await?;
+    }
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_imported_rule_with_qos_0_replays_nothing_but_the_retained_value() -> Result<()> {
+    let (fleet, mut peer) =
+        (start_empty().await?, Peer::start(PeerKind::Mosquitto, Version::V311, Login::Password).await?);
+    import_block(&fleet, &peer, "topic W/# out 0\ntopic W1/# out 1").await?;
+    peer.stop().await?;
+    wait_for_error(&fleet, BRIDGE, "").await?;
+    publish(&fleet, &numbered("W/setpoint", 0..40), "").await?;
+    publish(&fleet, &numbered("W/mode", 0..2), " --retain").await?;
+    publish(&fleet, &numbered("W1/order", 0..1), "").await?;
+    peer.restart().await?;
+    let status = wait_until_drained(&fleet, BRIDGE).await?;
+    ensure!(status["dropped"] == 41 && status["delivered"] == 2, "{status}");
+    peer.endpoint.expect_retained("W/#", &["W/mode 1"]).await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_clean_session_no_retain_flag_and_a_state_topic_are_imported() -> Result<()> {
+    for version in [Version::V311, Version::V5] {
+        let (fleet, mut peer) =
+            (start_empty().await?, Peer::start(PeerKind::Mosquitto, version, Login::Password).await?);
+        peer.stop().await?;
+        peer.restart_with("retain_available false", &[]).await?;
+        let mut there = peer.endpoint.subscribe("up/#").await?;
+        let lines =
+            "topic up/# out 1\ncleansession true\nbridge_outgoing_retain false\nnotification_topic up/state";
+        import_block(&fleet, &peer, lines).await?;
+        publish(&fleet, &numbered("up/a", 0..1), " --retain").await?;
+        there.expect(&["up/state 1", "up/a 0"]).await?;
+        let Server::Mosquitto(mosquitto) = &peer.server else { unreachable!() };
+        ensure!(mosquitto.log().lines().any(|line| line.contains(" as north ") && line.contains(", c1,")));
+        succeed(&fleet, &format!("bridge delete {BRIDGE} --force")).await?;
+        there.expect(&["up/state 0"]).await?;
+    }
     Ok(())
 }

@@ -2,12 +2,11 @@
 
 use anyhow::{Result, ensure};
 use revoq_mqtt::Version;
-use revoq_tests::{ProcessFleet, until};
+use revoq_tests::ProcessFleet;
 
 use super::clients::numbered;
 use super::peer::{Login, Peer, PeerKind, Server};
-use super::{TIMEOUT, create, start, succeed, wait_for_error, wait_for_status, wait_until_drained};
-use crate::revoqctl::json;
+use super::{create, start, wait_for_set_aside, wait_for_status, wait_until_drained};
 
 const MOSQUITTO_LIMITS: &str = "max_inflight_messages 2\nmax_packet_size 1000\nretain_available false";
 const REVOQ_LIMITS: [(&str, &str); 3] = [
@@ -31,17 +30,13 @@ async fn the_limits_of_the_peer_are_respected(mut peer: Peer) -> Result<()> {
 
     // With MQTT 3.1.1, a peer cannot announce its limits, and only closes the connection.
     let is_announced = peer.version.is_v5();
-    if is_announced {
-        expect_large_skipped(&fleet).await?;
-    } else {
-        skip_blocking(&fleet, "up/large").await?;
-    }
     there.expect(&numbered("up/a", 0..100)).await?;
+    ensure!(wait_for_set_aside(&fleet, "plant", 1).await?[0]["topic"] == "up/large");
 
     local.retain(&["up/state on"]).await?;
     local.publish(&["up/a last"]).await?;
     if !is_announced && matches!(peer.server, Server::Mosquitto(_)) {
-        skip_blocking(&fleet, "up/state").await?;
+        ensure!(wait_for_set_aside(&fleet, "plant", 2).await?[1]["topic"] == "up/state");
     } else {
         there.expect(&["up/state on"]).await?;
     }
@@ -62,18 +57,6 @@ async fn expect_large_skipped(fleet: &ProcessFleet) -> Result<()> {
     let status = wait_for_status(fleet, "plant", |now| now["skipped"] == 1).await?;
     ensure!(status["last_error"].to_string().contains("up/large"), "{status}");
     Ok(())
-}
-
-/// Waits until the message on `topic` is the oldest and the error names it, and discards it.
-async fn skip_blocking(fleet: &ProcessFleet, topic: &str) -> Result<()> {
-    let id = until(&format!("{topic} is the oldest message"), TIMEOUT, || async {
-        let backlog = json(fleet, "bridge backlog plant").await?;
-        let oldest = &backlog["items"][0];
-        Ok(oldest["id"].as_str().filter(|_| oldest["topic"] == topic).map(str::to_owned))
-    })
-    .await?;
-    wait_for_error(fleet, "plant", topic).await?;
-    succeed(fleet, &format!("bridge skip plant --through {id}")).await.map(drop)
 }
 
 /// mosquitto does not announce this limit, and reports it with a reason code that PUBACK may not have.

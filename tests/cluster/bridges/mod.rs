@@ -20,6 +20,8 @@ macro_rules! with_every_peer {
     };
 }
 
+mod aws;
+mod certificates;
 mod clients;
 mod configuration;
 mod delivery;
@@ -32,6 +34,7 @@ mod mosquitto;
 mod outages;
 mod peer;
 mod recovery;
+mod refusals;
 
 use std::time::Duration;
 
@@ -39,7 +42,7 @@ use anyhow::Result;
 use revoq_tests::{ClusterAccess, FleetConfig, ProcessFleet, until};
 use serde_json::Value;
 
-use crate::revoqctl::{run, succeed};
+use crate::revoqctl::{json, run, succeed};
 use clients::Endpoint;
 use peer::Peer;
 
@@ -59,10 +62,15 @@ async fn start(replicas: usize, brokers: usize) -> Result<(ProcessFleet, Endpoin
 
 async fn start_with(config: FleetConfig) -> Result<(ProcessFleet, Endpoint)> {
     let fleet = ProcessFleet::start(config).await?;
-    succeed(&fleet, "setting set message_access allow").await?;
-    succeed(&fleet, "setting set outbound_allow 127.0.0.1").await?;
+    permit_bridges(&fleet).await?;
     let endpoint = Endpoint::new(&fleet, 0, &fleet.issue("tester").await?)?;
     Ok((fleet, endpoint))
+}
+
+async fn permit_bridges(fleet: &ProcessFleet) -> Result<()> {
+    fleet.wait_feature("format-5").await?;
+    succeed(fleet, "setting set message_access allow").await?;
+    succeed(fleet, "setting set outbound_allow 127.0.0.1").await.map(drop)
 }
 
 /// Creates a bridge, and waits until it is active.
@@ -94,6 +102,13 @@ async fn wait_for_error(cluster: &ClusterAccess, name: &str, cause: &str) -> Res
     let has_cause = |now: &Value| now["last_error"].to_string().to_lowercase().contains(cause);
     let status = wait_for_status(cluster, name, |now| now["state"] == "failing" && has_cause(now)).await;
     status.map_err(|error| error.context(format!("no error with {cause:?}")))
+}
+
+/// Waits until the backlog is empty and `count` messages are set aside, and returns those.
+async fn wait_for_set_aside(cluster: &ClusterAccess, name: &str, count: usize) -> Result<Vec<Value>> {
+    wait_for_status(cluster, name, |now| now["set_aside"] == count && now["backlog"] == 0).await?;
+    let mut listed = json(cluster, &format!("bridge set-aside {name}")).await?;
+    Ok(serde_json::from_value(listed["items"].take())?)
 }
 
 /// Kills the leader of the message log, which runs the bridges, once the other replicas can replace it.

@@ -178,6 +178,9 @@ fn bridges() -> Vec<RouteTableRow> {
         ("GET /bridges/{name}", OwnOnly, Value::Null),
         ("GET /bridges/{name}/backlog", OwnOnly, Value::Null),
         ("DELETE /bridges/{name}/backlog", Harmless, Value::Null),
+        ("GET /set-aside", OwnOnly, Value::Null),
+        ("POST /set-aside/resend", OwnOnly, Value::Null),
+        ("DELETE /set-aside", OwnOnly, Value::Null),
         ("DELETE /bridges/{name}", OwnOnly, Value::Null),
     ];
     all.into_iter().map(|(name, expect, body)| (name, expect, "link".to_owned(), body)).collect()
@@ -328,6 +331,8 @@ async fn send(
         "GET /policy-test" => "device=pump&action=connect",
         "GET /policy-statements" | "DELETE /persistent-sessions/{client_id}" => "device=pump",
         "DELETE /webhooks/{name}/backlog" | "DELETE /bridges/{name}/backlog" => "through=0-0",
+        "GET /set-aside" => "bridge=link",
+        "POST /set-aside/resend" | "DELETE /set-aside" => "bridge=link&all=true",
         "DELETE /topic-maps" => "theirs=me/%23",
         _ => "",
     };

@@ -111,6 +111,7 @@ fn table(target: &RequestTarget<'_>, csr: &[u8]) -> Vec<RpcCase> {
         crls(target),
         jwts(target),
         jwt_changes(target, false),
+        forwarding(target),
         webhooks(target),
         bridges(target),
         renewals(target),
@@ -243,6 +244,26 @@ fn webhooks(&RequestTarget { tenant, .. }: &RequestTarget<'_>) -> Vec<RpcCase> {
             message!(SkipWebhookMessagesRequest, tenant: tenant, name: name, through: "0-0"),
         ),
         rpc("Webhooks.Delete", OwnOnly, message!(WebhookName, tenant: tenant, name: name)),
+    ]
+}
+
+fn forwarding(&RequestTarget { tenant, .. }: &RequestTarget<'_>) -> Vec<RpcCase> {
+    let with_rate = |bridge| v1::BridgeWithOptions {
+        bridge: Some(bridge),
+        options: Some(message!(BridgeOptions, rate: 5_u32)),
+    };
+    let (create, update) = (
+        super::fixture::new_bridge(tenant, "paced", "unused"),
+        message!(ConfigureBridgeRequest, tenant: tenant, name: "link"),
+    );
+    let all = message!(SetAsideSelection, tenant: tenant, webhook: "hook", all: true);
+    vec![
+        rpc("Forwarding.CreateBridge", OwnOnly, with_rate(create)),
+        rpc("Forwarding.UpdateBridge", OwnOnly, with_rate(update)),
+        rpc("Forwarding.Show", OwnOnly, message!(DescribeForwardingRequest, tenant: tenant)),
+        rpc("SetAside.List", OwnOnly, message!(ListSetAsideRequest, tenant: tenant, bridge: "link")),
+        rpc("SetAside.Resend", OwnOnly, all.clone()),
+        rpc("SetAside.Discard", OwnOnly, all),
     ]
 }
 

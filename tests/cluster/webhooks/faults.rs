@@ -187,21 +187,44 @@ async fn a_receiver_that_rejects_every_message_keeps_its_backlog() -> Result<()>
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_message_that_blocks_a_webhook_can_be_seen_and_skipped() -> Result<()> {
-    let (fleet, address) = start_with_backlog(&["a", "b", "crash", "end", "crash"]).await?;
+async fn messages_that_fail_the_receiver_are_set_aside_and_can_be_resent() -> Result<()> {
+    let (fleet, address) = start_with_backlog(&["a", "crash", "b", "close", "poison", "c"]).await?;
+    fleet.wait_feature("format-5").await?;
     let receiver = Receiver::start(&fleet, &[&address]).await?;
-    for delivered in [2, 3] {
-        wait_for_status(&fleet, |now| now["delivered"] == delivered).await?;
-        let listed = succeed(&fleet, "webhook backlog hook --output json").await?.out;
-        let listed: serde_json::Value = serde_json::from_str(&listed)?;
-        ensure!(listed["items"][0]["payload"] == "Y3Jhc2g=" && listed["has_more"] == false, "{listed}");
-        let id = listed["items"][0]["id"].as_str().context("an ID")?;
-        wait_for_error(&fleet, id).await?;
-        let skip = format!("webhook skip hook --through {id}");
-        ensure!(succeed(&fleet, &skip).await?.out == "messages discarded: 1\n");
-        ensure!(succeed(&fleet, &skip).await.is_err(), "a repeated request discarded another message");
+    wait_for_status(&fleet, |now| now["state"] == "active" && now["set_aside"] == 3 && now["backlog"] == 0)
+        .await?;
+    let listed = crate::revoqctl::json(&fleet, "webhook set-aside hook").await?;
+    for (n, reason) in ["500", "closed connection", "422"].into_iter().enumerate() {
+        ensure!(listed["items"][n]["reason"].to_string().contains(reason), "{listed}");
     }
-    wait_for_status(&fleet, |now| now["state"] == "active" && now["dropped"] == 2 && now["backlog"] == 0)
+    let discard =
+        format!("webhook discard hook --id {}", listed["items"][1]["id"].as_str().context("an ID")?);
+    ensure!(succeed(&fleet, &discard).await?.out == "messages discarded: 1\n");
+    ensure!(succeed(&fleet, &discard).await.is_err(), "a repeated request discarded another message");
+    super::write(&fleet, "webhook.fixed", "")?;
+    ensure!(succeed(&fleet, "webhook resend hook --all").await?.out == "messages queued again: 2\n");
+    receiver.expect(&["a", "b", "c", "crash", "poison"]).await?;
+    let status = wait_for_status(&fleet, |now| now["delivered"] == 5).await?;
+    ensure!(status["set_aside"] == 0 && status["dropped"] == 0, "{status}");
+    ensure!(succeed(&fleet, "audit list --all").await?.out.contains("set-aside.resend"));
+    fleet.set("message_access", "refuse").await?;
+    ensure!(succeed(&fleet, "webhook set-aside hook").await.is_err(), "message_access is ignored");
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_message_that_blocks_a_webhook_can_be_seen_and_skipped() -> Result<()> {
+    let (fleet, address) = start_with_backlog(&["a", "b", "end", "crash"]).await?;
+    let receiver = Receiver::start(&fleet, &[&address]).await?;
+    wait_for_status(&fleet, |now| now["delivered"] == 3).await?;
+    let listed = crate::revoqctl::json(&fleet, "webhook backlog hook").await?;
+    ensure!(listed["items"][0]["payload"] == "Y3Jhc2g=" && listed["has_more"] == false, "{listed}");
+    let id = listed["items"][0]["id"].as_str().context("an ID")?;
+    wait_for_error(&fleet, id).await?;
+    let skip = format!("webhook skip hook --through {id}");
+    ensure!(succeed(&fleet, &skip).await?.out == "messages discarded: 1\n");
+    ensure!(succeed(&fleet, &skip).await.is_err(), "a repeated request discarded another message");
+    wait_for_status(&fleet, |now| now["state"] == "active" && now["dropped"] == 1 && now["backlog"] == 0)
         .await?;
     ensure!(succeed(&fleet, "audit list --all").await?.out.contains("webhook.skip"));
     fleet.set("message_access", "refuse").await?;

@@ -2,22 +2,22 @@
 use std::path::{Path, PathBuf};
 
 use clap::{ArgGroup, Args, Subcommand, ValueEnum};
-use revoq_credentials::bridge::{BridgeDirection, BridgeRule};
+use revoq_credentials::bridge::{BridgeDirection, BridgeRule, OfflineQueue};
 use revoq_credentials::names::BridgeName;
 use revoq_credentials::{DeviceName, x509};
-use revoq_proto::v1::bridge_backlogs_client::BridgeBacklogsClient;
 use revoq_proto::v1::bridges_client::BridgesClient;
+use revoq_proto::v1::forwarding_client::ForwardingClient;
 use revoq_proto::{pem, v1};
 
 use super::changed;
 use super::logins::password;
-use crate::api::rpc;
+use super::webhooks::queue::{self, QueueCommand, QueueOwner};
+use crate::api::{ControlPlaneClient, rpc};
 use crate::app::CommandContext;
 use crate::error::Error;
 use crate::fence::WaitArgs;
 use crate::files;
-use crate::output::rows;
-use crate::view::{Bridge, List, SkippedWebhookMessages, WebhookBacklog};
+use crate::view::{Bridge, List};
 
 /// Exchange messages with other MQTT brokers
 #[derive(Debug, Subcommand)]
@@ -35,19 +35,9 @@ pub enum BridgeCommand {
         /// The name of the bridge
         name: BridgeName,
     },
-    /// List the oldest outbound messages that a bridge has not delivered
-    Backlog {
-        /// The name of the bridge
-        name: BridgeName,
-    },
-    /// Discard the oldest outbound messages of a bridge, and reconnect at once
-    Skip {
-        /// The name of the bridge
-        name: BridgeName,
-        /// The ID of the last message to discard, from `bridge backlog`
-        #[arg(long, value_name = "ID")]
-        through: String,
-    },
+    /// The commands that webhooks have too.
+    #[command(flatten)]
+    Queue(QueueCommand),
     /// Delete a bridge; its device remains
     Delete {
         /// The name of the bridge
@@ -93,6 +83,8 @@ enum StoredValue {
     Password,
     Certificate,
     Ca,
+    Alpn,
+    StateTopic,
 }
 
 #[derive(Debug, Args)]
@@ -138,6 +130,24 @@ struct BridgeArgs {
     /// Trust only these CA certificates [default: those of the system]
     #[arg(long, alias = "cafile", value_name = "FILE")]
     ca: Option<PathBuf>,
+    /// Request this protocol in the TLS handshake, such as x-amzn-mqtt-ca
+    #[arg(long, value_name = "PROTOCOL")]
+    alpn: Option<String>,
+    /// Start a new session at the peer with each connection [default for a new bridge: false]
+    #[arg(long, value_name = "BOOL")]
+    clean_session: Option<bool>,
+    /// Keep the RETAIN flag of outbound messages [default for a new bridge: true]
+    #[arg(long, value_name = "BOOL")]
+    retain: Option<bool>,
+    /// Send at most this many messages per second; 0 removes the limit
+    #[arg(long, value_name = "N")]
+    rate: Option<u32>,
+    /// The outbound messages that wait for the next connection: all, qos1 or none [default for a new bridge: all]
+    #[arg(long, value_name = "MESSAGES")]
+    offline_queue: Option<OfflineQueue>,
+    /// Publish 1 to this topic at the peer on connecting, and leave 0 as a will
+    #[arg(long, value_name = "TOPIC")]
+    state_topic: Option<String>,
 }
 
 /// Runs the command.
@@ -150,7 +160,7 @@ pub async fn run(app: &mut CommandContext<'_>, command: BridgeCommand) -> Result
     let (response, summary, wait) = match command {
         BridgeCommand::Create(CreateBridgeArgs { url, common }) => {
             let request = common.request(tenant, Some(url), common.rules())?;
-            let response = api.long_change(request, rpc!(BridgesClient::create)).await?;
+            let response = configure(&api, true, request, common.options()).await?;
             app.note(&format!(
                 "the bridge connects in the background; see `revoqctl bridge show {}`",
                 common.name
@@ -167,8 +177,9 @@ pub async fn run(app: &mut CommandContext<'_>, command: BridgeCommand) -> Result
                 let stored = api.read(named(&common.name), rpc!(BridgesClient::show)).await?.rules;
                 request.rules.extend(limit_to(direction, stored));
             }
-            remove.iter().try_for_each(|value| value.remove_from(&mut request))?;
-            let response = api.long_change(request, rpc!(BridgesClient::update)).await?;
+            let mut options = common.options();
+            remove.iter().try_for_each(|value| value.remove_from(&mut request, &mut options))?;
+            let response = configure(&api, false, request, options).await?;
             (response, format!("updated bridge {}", common.name), wait)
         }
         BridgeCommand::Delete { name, force, wait } => {
@@ -176,33 +187,54 @@ pub async fn run(app: &mut CommandContext<'_>, command: BridgeCommand) -> Result
             (api.change(request, rpc!(BridgesClient::delete)).await?, format!("deleted bridge {name}"), wait)
         }
         BridgeCommand::List => {
-            let found = api.read(v1::ListBridgesRequest { tenant }, rpc!(BridgesClient::list)).await?;
-            return app.output.list(&List::<Bridge>::new(found.revision, found.bridges));
+            let request = v1::ListBridgesRequest { tenant: tenant.clone() };
+            let found = api.read(request, rpc!(BridgesClient::list)).await?;
+            let details = queue::details(&api, &tenant).await?;
+            let items: Vec<_> = found.bridges.into_iter().map(|one| Bridge::new(one, &details)).collect();
+            return app.output.list(&List::<Bridge>::new(found.revision, items));
         }
         BridgeCommand::Show { name } => {
             let found = api.read(named(&name), rpc!(BridgesClient::show)).await?;
-            return app.output.one(&Bridge::from(found));
+            return app.output.one(&Bridge::new(found, &queue::details(&api, &tenant).await?));
         }
-        BridgeCommand::Backlog { name } => {
-            let backlog =
-                WebhookBacklog::from(api.read(named(&name), rpc!(BridgeBacklogsClient::list)).await?);
-            if backlog.has_more {
-                app.note("only the oldest messages are listed; `bridge show` has the total");
-            }
-            return app.output.document_or_text(&backlog, || rows(&backlog.items));
-        }
-        BridgeCommand::Skip { name, through } => {
-            let request = v1::SkipWebhookMessagesRequest { tenant, name: name.to_string(), through };
-            let count = api.change(request, rpc!(BridgeBacklogsClient::skip)).await?.count;
-            let text = || format!("messages discarded: {count}\n");
-            return app.output.document_or_text(&SkippedWebhookMessages { count }, text);
-        }
+        BridgeCommand::Queue(command) => return queue::run(app, QueueOwner::Bridge, command).await,
     };
     let text = format!("{summary}; revision {}\n", response.revision);
     changed::show(app, &api, response.into(), wait, text).await
 }
 
+/// Creates or updates a bridge. Without options, calls the service that replicas of 0.4.0 have too.
+pub(super) async fn configure(
+    api: &ControlPlaneClient,
+    is_new: bool,
+    bridge: v1::ConfigureBridgeRequest,
+    options: v1::BridgeOptions,
+) -> Result<v1::ChangeResponse, Error> {
+    if options == v1::BridgeOptions::default() {
+        return match is_new {
+            true => api.long_change(bridge, rpc!(BridgesClient::create)).await,
+            false => api.long_change(bridge, rpc!(BridgesClient::update)).await,
+        };
+    }
+    let request = v1::BridgeWithOptions { bridge: Some(bridge), options: Some(options) };
+    match is_new {
+        true => api.long_change(request, rpc!(ForwardingClient::create_bridge)).await,
+        false => api.long_change(request, rpc!(ForwardingClient::update_bridge)).await,
+    }
+}
+
 impl BridgeArgs {
+    fn options(&self) -> v1::BridgeOptions {
+        v1::BridgeOptions {
+            clean_session: self.clean_session,
+            retain: self.retain,
+            rate: self.rate,
+            alpn: self.alpn.clone(),
+            state_topic: self.state_topic.clone(),
+            offline_queue: self.offline_queue.map(|messages| messages.to_string()),
+        }
+    }
+
     fn rules(&self) -> Vec<v1::BridgeRule> {
         let mut rules: Vec<v1::BridgeRule> = self.topic.iter().cloned().map(Into::into).collect();
         for (direction, filters) in
@@ -257,12 +289,18 @@ impl BridgeArgs {
 }
 
 impl StoredValue {
-    fn remove_from(self, request: &mut v1::ConfigureBridgeRequest) -> Result<(), Error> {
+    fn remove_from(
+        self,
+        request: &mut v1::ConfigureBridgeRequest,
+        options: &mut v1::BridgeOptions,
+    ) -> Result<(), Error> {
         let field = match self {
             StoredValue::Username => &mut request.username,
             StoredValue::Password => &mut request.password,
             StoredValue::Certificate => &mut request.certificate,
             StoredValue::Ca => &mut request.ca,
+            StoredValue::Alpn => &mut options.alpn,
+            StoredValue::StateTopic => &mut options.state_topic,
         };
         if field.replace(String::new()).is_some_and(|given| !given.is_empty()) {
             return Err(Error::Usage(

@@ -46,6 +46,7 @@ pub(super) fn treatment(name: &str) -> Option<Treatment> {
         | "global_max_connections" => Number(Broker),
         "max_connections" | "max_qos" | "maximum_qos" | "max_topic_alias" => Number(Listener),
         "persistent_client_expiration" => Text(Broker),
+        "queue_qos0_messages" => Flag(Broker),
         "password_file" | "acl_file" => Text(Security),
         "listener" | "port" | "bind_address" | "protocol" | "socket_domain" | "certfile" | "keyfile"
         | "cafile" | "capath" | "crlfile" => Text(Listener),
@@ -74,7 +75,7 @@ fn reason_to_drop(name: &str) -> Option<&'static str> {
             "persistence persistence_* retained_persistence autosave_* store_clean_interval",
             "the cluster stores sessions and retained messages; mosquitto.db is not imported",
         ),
-        ("max_queued_* max_inflight_bytes queue_qos0_messages", "Revoq's quota settings limit queues"),
+        ("max_queued_* max_inflight_bytes", "Revoq's quota settings limit queues"),
         (
             "ciphers ciphers_tls1.3 dhparamfile tls_version tls_keyform tls_engine_kpass_sha1",
             "Revoq offers TLS 1.2 and 1.3 with fixed cipher suites",

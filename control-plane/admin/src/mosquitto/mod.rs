@@ -74,7 +74,7 @@ impl Installation {
         let mut users = users::read(files, &listeners, of_users.as_ref(), findings);
         let policies = Policies::translate(of_users.as_ref(), of_anonymous.as_ref(), &mut users, findings);
         let broker_config = broker_config::write(files, &config, &listeners, tenant, findings);
-        let bridges = bridges::read(files, &config.bridges, findings);
+        let bridges = bridges::read(files, &config, findings);
         Installation { listeners, users, policies, authorities, bridges, broker_config }
     }
 

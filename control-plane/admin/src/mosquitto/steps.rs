@@ -142,9 +142,11 @@ pub(crate) enum Step {
         name: String,
         url: String,
         topics: Vec<String>,
+        /// As flags of `bridge create`.
+        options: String,
         is_new: bool,
         #[serde(skip)]
-        request: Box<v1::ConfigureBridgeRequest>,
+        request: Box<(v1::ConfigureBridgeRequest, v1::BridgeOptions)>,
     },
     /// Waits until the earlier steps are in force on every broker node.
     Fence,

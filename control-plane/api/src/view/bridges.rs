@@ -5,6 +5,7 @@ use revoq_proto::v1;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
+use super::forwarding::{QueueStatus, details_of, queue_status};
 use super::{Tabular, Timestamp, fields, from_wire, non_empty};
 
 /// Exchanges messages with another MQTT broker, the peer.
@@ -32,36 +33,23 @@ pub struct Bridge {
     pub certificate_expires: Timestamp,
     /// The number of CA certificates that were given to verify the peer.
     pub ca_certificates: u64,
-    /// `active`, `failing`, `paused`, `pending` or `inactive`.
-    pub state: String,
-    /// Why the bridge is not active.
-    pub reason: Option<String>,
-    /// The number of queued outbound messages.
-    pub backlog: u64,
-    /// The bytes that the backlog counts toward the tenant's quota.
-    pub backlog_bytes: u64,
-    /// When the oldest message of the backlog was queued.
-    pub oldest: Timestamp,
-    /// The number of outbound messages that the peer accepted.
-    pub delivered: u64,
+    /// Whether each connection starts a new session at the peer.
+    pub clean_session: bool,
+    /// Whether outbound messages keep their RETAIN flag.
+    pub retain: bool,
+    /// The maximum number of outbound messages per second.
+    pub rate: Option<u32>,
+    /// The protocol that the TLS handshake requests.
+    pub alpn: Option<String>,
+    /// The topic at the peer that has `1` while the bridge is connected, and otherwise `0`.
+    pub state_topic: Option<String>,
+    /// The outbound messages that wait for the next connection: `all`, `qos1` or `none`.
+    pub offline_queue: String,
+    /// The state, and the counts of outbound messages.
+    #[serde(flatten)]
+    pub queue: QueueStatus,
     /// The number of inbound messages that this cluster accepted.
     pub received: u64,
-    /// The number of outbound messages that the bridge could not forward.
-    pub skipped: u64,
-    /// The number of outbound messages that expired, or were evicted or discarded, before their delivery.
-    pub dropped: u64,
-    /// The number of outbound messages that were not queued, because of a quota or low disk space.
-    pub rejected: u64,
-    /// When the peer last accepted a message.
-    pub last_delivery: Timestamp,
-    /// The cause of the last failure or skipped message.
-    pub last_error: Option<String>,
-    /// The time of `last_error`.
-    pub last_error_time: Timestamp,
-    /// When the current series of failures began.
-    pub failing_since: Timestamp,
-    /// When the bridge tries again.
-    pub next_attempt: Timestamp,
     /// When the current connection to the peer began.
     pub connected_since: Timestamp,
     /// When this cluster last accepted an inbound message.
@@ -70,26 +58,60 @@ pub struct Bridge {
     pub inbound_skipped: u64,
     /// The number of retained messages that were sent without the flag, because the peer does not support it.
     pub unretained: u64,
+    /// The ways in which the bridge may have lost messages that no other count includes.
+    pub possible_losses: Vec<PossibleLoss>,
 }
 
-impl From<v1::Bridge> for Bridge {
-    fn from(wire: v1::Bridge) -> Bridge {
+/// A way in which a bridge may have lost messages without being told.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, ToSchema)]
+pub struct PossibleLoss {
+    /// `in` or `out`.
+    pub direction: String,
+    /// `qos_0`, `mqtt_3`, `outage`, `session_lost` or `downgraded`.
+    pub cause: String,
+    /// The number of messages for the first two causes, and otherwise the number of incidents.
+    pub count: u64,
+    /// When the count last grew.
+    pub last: Timestamp,
+    /// What is counted, and how it can lose messages.
+    pub description: String,
+}
+
+impl From<v1::PossibleLoss> for PossibleLoss {
+    fn from(wire: v1::PossibleLoss) -> PossibleLoss {
+        from_wire!(wire => PossibleLoss { direction, cause, count, description; last: wire.last_ms.into(), })
+    }
+}
+
+impl fmt::Display for PossibleLoss {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}: {} {} (last at {})", self.direction, self.count, self.description, self.last)
+    }
+}
+
+impl Bridge {
+    /// Converts a response.
+    #[must_use]
+    pub fn new(wire: v1::Bridge, details: &v1::ForwardingDetails) -> Bridge {
+        let details = details_of(&details.bridges, &wire.name);
+        let (queue, options) = (queue_status!(wire, details), details.options.unwrap_or_default());
         from_wire!(wire => Bridge {
-            tenant, name, url, protocol, client_id, has_password, ca_certificates, state, backlog, backlog_bytes,
-            delivered, received, skipped, dropped, rejected, inbound_skipped, unretained;
+            tenant, name, url, protocol, client_id, has_password, ca_certificates, received, inbound_skipped,
+            unretained;
+            queue,
             connected_since: wire.connected_since_ms.into(),
             last_receipt: wire.last_receipt_ms.into(),
             rules: wire.rules.into_iter().map(Into::into).collect(),
             device: non_empty(wire.device),
             username: non_empty(wire.username),
             certificate_expires: wire.certificate_expires_ms.into(),
-            reason: non_empty(wire.reason),
-            oldest: wire.oldest_ms.into(),
-            last_delivery: wire.last_delivery_ms.into(),
-            last_error: non_empty(wire.last_error),
-            last_error_time: wire.last_error_ms.into(),
-            failing_since: wire.failing_since_ms.into(),
-            next_attempt: wire.next_attempt_ms.into(),
+            clean_session: options.clean_session.unwrap_or(false),
+            retain: options.retain.unwrap_or(true),
+            rate: options.rate,
+            alpn: options.alpn,
+            state_topic: options.state_topic,
+            offline_queue: options.offline_queue.unwrap_or_else(|| "all".to_owned()),
+            possible_losses: details.possible_losses.into_iter().map(Into::into).collect(),
         })
     }
 }
@@ -102,6 +124,7 @@ impl Tabular for Bridge {
         "backlog",
         "delivered",
         "skipped",
+        "set_aside",
         "dropped",
         "received",
         "inbound_skipped",
@@ -110,10 +133,13 @@ impl Tabular for Bridge {
 
     fn fields(&self) -> Vec<(&'static str, String)> {
         let rules: Vec<_> = self.rules.iter().map(ToString::to_string).collect();
-        fields!(self: name, tenant, url, "rules" => rules.join(", "), [device], protocol, client_id, [username],
-            has_password, certificate_expires, ca_certificates, state, [reason], connected_since, backlog,
-            backlog_bytes, oldest, delivered, last_delivery, skipped, dropped, rejected, unretained, received,
-            last_receipt, inbound_skipped, [last_error], last_error_time, failing_since, next_attempt)
+        let losses: Vec<_> = self.possible_losses.iter().map(ToString::to_string).collect();
+        let configuration = fields!(self: name, tenant, url, "rules" => rules.join(", "), [device], protocol,
+            client_id, [username], has_password, certificate_expires, ca_certificates, clean_session, retain, [rate],
+            [alpn], [state_topic], offline_queue);
+        let others = fields!(self: connected_since, unretained, received, last_receipt, inbound_skipped,
+            "possible_losses" => losses.join("; "));
+        [configuration, self.queue.fields(), others].concat()
     }
 }
 

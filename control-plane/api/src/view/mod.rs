@@ -15,6 +15,7 @@ mod diagnostics;
 mod events;
 mod expiry;
 mod fence;
+mod forwarding;
 mod issuing;
 mod jwts;
 mod keys;
@@ -38,7 +39,7 @@ mod traces;
 mod webhooks;
 
 pub use archive::{ArchiveStatus, ArchivedRevision};
-pub use bridges::{Bridge, BridgeRule};
+pub use bridges::{Bridge, BridgeRule, PossibleLoss};
 pub use bulk::{BulkRevocationResult, CertificatesImported};
 pub use changes::{CommittedChange, IssuedCertificateView, TransitionResult, plural};
 pub use cluster::{
@@ -59,6 +60,7 @@ pub use diagnostics::{
 pub use events::{AuditEntry, CredentialEvent};
 pub use expiry::CertificateExpiry;
 pub use fence::{Fence, FenceNodeProgress};
+pub use forwarding::{QueueStatus, SetAsideChange, SetAsideList, SetAsideMessage};
 pub use issuing::{AuthoritySigningRequest, PublishedCrl};
 pub use jwts::{JwtChange, JwtCheck, JwtIssuer, JwtSigningKey, RevokedJwt};
 pub use keys::{ClusterKeys, ReplicaKeys};
@@ -106,6 +108,9 @@ use from_wire;
 
 /// A broker node reports the use of a credential at most once an hour.
 pub const LAST_USED_NOTE: &str = "\"last used\" can be up to an hour old";
+
+/// The finding by which an explanation distinguishes a certificate that awaits approval from other suspended ones.
+pub const AWAITS_APPROVAL: &str = "suspended: awaits approval";
 
 /// A list of records, with the revision at which it was read.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]

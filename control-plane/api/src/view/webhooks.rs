@@ -3,6 +3,7 @@ use revoq_proto::v1;
 use serde::Serialize;
 use utoipa::ToSchema;
 
+use super::forwarding::{QueueStatus, details_of, queue_status};
 use super::retained::{base64, first_bytes};
 use super::{Tabular, Timestamp, fields, from_wire, non_empty};
 
@@ -21,53 +22,19 @@ pub struct Webhook {
     pub has_authorization: bool,
     /// The maximum number of messages in one request.
     pub batch_size: u32,
-    /// `active`, `failing`, `paused`, `pending` or `inactive`.
-    pub state: String,
-    /// Why the webhook is not active.
-    pub reason: Option<String>,
-    /// The number of queued messages.
-    pub backlog: u64,
-    /// The bytes that the backlog counts toward the tenant's quota.
-    pub backlog_bytes: u64,
-    /// When the oldest message of the backlog was queued.
-    pub oldest: Timestamp,
-    /// The number of messages that the receiver accepted.
-    pub delivered: u64,
-    /// The number of messages that the receiver rejected.
-    pub skipped: u64,
-    /// The number of messages that expired, or were evicted or discarded, before their delivery.
-    pub dropped: u64,
-    /// The number of messages that were not queued, because of a quota or low disk space.
-    pub rejected: u64,
-    /// When the receiver last accepted a message.
-    pub last_delivery: Timestamp,
-    /// The cause of the last failure or skipped message.
-    pub last_error: Option<String>,
-    /// The time of `last_error`.
-    pub last_error_time: Timestamp,
-    /// When the current series of failures began.
-    pub failing_since: Timestamp,
-    /// When the failed request is repeated.
-    pub next_attempt: Timestamp,
+    /// The state and the counts.
+    #[serde(flatten)]
+    pub queue: QueueStatus,
 }
 
 impl Webhook {
     /// Converts a response. `authorized` names the webhooks that have an `Authorization` header.
     #[must_use]
-    pub fn new(wire: v1::Webhook, authorized: &[String]) -> Webhook {
-        let has_authorization = authorized.contains(&wire.name);
-        from_wire!(wire => Webhook {
-            tenant, name, filter, url, batch_size, state, backlog, backlog_bytes, delivered, skipped, dropped,
-            rejected;
-            has_authorization,
-            reason: non_empty(wire.reason),
-            oldest: wire.oldest_ms.into(),
-            last_delivery: wire.last_delivery_ms.into(),
-            last_error: non_empty(wire.last_error),
-            last_error_time: wire.last_error_ms.into(),
-            failing_since: wire.failing_since_ms.into(),
-            next_attempt: wire.next_attempt_ms.into(),
-        })
+    pub fn new(wire: v1::Webhook, authorized: &[String], details: &v1::ForwardingDetails) -> Webhook {
+        let (has_authorization, details) =
+            (authorized.contains(&wire.name), details_of(&details.webhooks, &wire.name));
+        let queue = queue_status!(wire, details);
+        from_wire!(wire => Webhook { tenant, name, filter, url, batch_size; has_authorization, queue, })
     }
 }
 
@@ -79,15 +46,15 @@ impl Tabular for Webhook {
         "backlog",
         "delivered",
         "skipped",
+        "set_aside",
         "dropped",
         "last_error_time",
         "last_error",
     ];
 
     fn fields(&self) -> Vec<(&'static str, String)> {
-        fields!(self: name, tenant, filter, url, has_authorization, batch_size, state, [reason], backlog,
-            backlog_bytes, oldest, delivered, skipped, dropped, rejected, last_delivery, [last_error],
-            last_error_time, failing_since, next_attempt)
+        [fields!(self: name, tenant, filter, url, has_authorization, batch_size), self.queue.fields()]
+            .concat()
     }
 }
 

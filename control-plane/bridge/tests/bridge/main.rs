@@ -1,5 +1,7 @@
 //! Runs the bridge against two simulated servers, over connections that fragment and fail.
 
+mod options;
+mod refusals;
 mod scenarios;
 mod seeded;
 mod server;

@@ -54,9 +54,18 @@ fn every_message_arrives_in_order_and_the_bridge_recovers() {
         (world.seed, world.peer.is_v3) = (seed, seed.is_multiple_of(3));
         let expected = simulate(&mut world, has_refusals);
         assert!(world.is_active() && world.peer.queue.is_empty(), "seed {seed}: {:?}", world.progress);
-        assert_eq!(world.progress.delivered, expected[0].len() as u64, "seed {seed}");
-        for (server, expected) in [&world.peer, &world.local].into_iter().zip(expected) {
-            let mut last_copies = distinct(server.topics().into_iter().rev());
+        assert_eq!(
+            world.progress.delivered + world.progress.skipped,
+            expected[0].len() as u64,
+            "seed {seed}"
+        );
+        // Chance can refuse one message twice.
+        assert!(has_refusals || world.set_aside.is_empty(), "seed {seed}");
+        let is_in_order = |topic: &str| !world.set_aside.contains(&topic.replace("there", "here"));
+        for (server, mut expected) in [&world.peer, &world.local].into_iter().zip(expected) {
+            expected.retain(|topic| is_in_order(topic));
+            let mut last_copies =
+                distinct(server.topics().into_iter().rev().filter(|topic| is_in_order(topic)));
             last_copies.reverse();
             assert_eq!(last_copies, expected, "seed {seed}");
             assert!(has_refusals || distinct(server.topics().into_iter()) == expected, "seed {seed}");

@@ -15,6 +15,12 @@ pub(crate) struct Server {
     pub(crate) refuses_bridge_flag: bool,
     /// Topics and filters that start with this are not authorized.
     pub(crate) denied: Option<&'static str>,
+    /// The server closes the connection on a message whose topic starts with this.
+    pub(crate) fatal: Option<&'static str>,
+    pub(crate) is_closed: bool,
+    pub(crate) connections: usize,
+    /// If present, the number of messages that the server accepts before it drops them without PUBACK.
+    pub(crate) allowance: Option<usize>,
     /// The reason codes of the next messages.
     pub(crate) refusals: VecDeque<ReasonCode>,
     /// Whether the server responds to everything except PUBLISH.
@@ -50,6 +56,7 @@ impl Server {
 
     pub(crate) fn disconnect(&mut self) {
         (self.input, self.output, self.sent) = (BytesMut::new(), BytesMut::new(), None);
+        self.is_closed = false;
     }
 
     pub(crate) fn run(&mut self) {
@@ -86,10 +93,18 @@ impl Server {
     fn respond(&mut self, frame: &Bytes) -> Option<Packet> {
         let properties = AckProperties::default();
         Some(match decode(frame.clone(), self.version()).expect("a valid packet") {
+            _ if self.is_closed => return None,
+            Packet::Publish(publish)
+                if self.fatal.is_some_and(|prefix| publish.topic.as_str().starts_with(prefix)) =>
+            {
+                self.is_closed = true;
+                return None;
+            }
+            Packet::Publish(_) if self.allowance == Some(0) => return None,
             Packet::Connect(_) if self.refuses_bridge_flag && Connect::is_bridge(frame) => return None,
             Packet::Connect(connect) => {
                 let session_present = std::mem::replace(&mut self.has_session, true) && !connect.clean_start;
-                self.sent = Some(0);
+                (self.sent, self.connections) = (Some(0), self.connections + 1);
                 let properties = Box::new(self.limits.clone());
                 Packet::ConnAck(ConnAck { session_present, reason: ReasonCode::Success, properties })
             }
@@ -97,6 +112,7 @@ impl Server {
                 assert!(
                     publish.qos <= self.limits.qos_max && (self.limits.retain_available || !publish.retain)
                 );
+                self.allowance = self.allowance.map(|left| left - 1);
                 let refusal = self.refusals.pop_front().or(self.denial(publish.topic.as_str()));
                 if let Some(retained) = &mut self.retained {
                     retained.insert(publish.topic.to_string(), publish.clone());

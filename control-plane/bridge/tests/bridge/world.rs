@@ -1,12 +1,13 @@
 //! A driver with simulated time and seeded scheduling.
 
 use bytes::Bytes;
-use revoq_bridge::{Link, LinkConfig, Page, PageRequest, ProgressTracker, Side};
-use revoq_credentials::bridge::BridgeRule;
+use revoq_bridge::{Link, LinkConfig, Page, PageRequest, ProgressTracker, Report, Side};
+use revoq_credentials::bridge::{BridgeOptions, BridgeRule};
 use revoq_message::{Message, MonotonicMillis};
 use revoq_message_log::Position;
 use revoq_message_log::bridge::{BridgeProgress, BridgeRules};
 use revoq_message_log::query::webhooks::WebhookMessage;
+use revoq_message_log::set_aside::RefusalSource;
 use revoq_message_log::webhook::{WebhookId, WebhookProgress, WebhookSubscription};
 use revoq_mqtt::{Connect, Publish, PublishProperties, QoS, matches};
 
@@ -19,6 +20,12 @@ pub(crate) struct World {
     pub(crate) seed: u64,
     pub(crate) now: u64,
     pub(crate) rules: BridgeRules,
+    pub(crate) options: BridgeOptions,
+    /// Whether the upgrade that lets the log set messages aside is unfinished.
+    pub(crate) is_upgrading: bool,
+    /// The local topics of the messages that were set aside.
+    pub(crate) set_aside: Vec<String>,
+    pub(crate) resent: u64,
     /// The outbound queue. Positions start at 1.
     pub(crate) queue: Vec<Publish>,
     /// In the order of their topics.
@@ -88,7 +95,10 @@ impl World {
         while self.now < end {
             let connect = Connect::new(self.peer.version(), "bridge".parse().expect("a client ID"));
             let (address, tunnel) = (String::new(), Some(connect.client_id.clone()));
-            let config = LinkConfig { subscription: &subscription, address, epoch: 0, connect, tunnel };
+            let (subscription, options) = (&subscription, &self.options.clone());
+            let connected_at = Position(self.queue.len() as u64);
+            let config =
+                LinkConfig { subscription, address, epoch: 0, connect, tunnel, options, connected_at };
             let (mut link, mut error) =
                 (Link::new(self.now, config, &mut tracker).expect("a valid login"), None);
             while self.now < end && error.is_none() {
@@ -106,7 +116,7 @@ impl World {
             }
             if let Some(error) = error {
                 self.now += tracker.handle_failure((self.now, self.seed), &error);
-                self.progress = tracker.poll_report().expect("the failure is reported");
+                self.commit(tracker.poll_report().expect("the failure is reported"));
             }
             self.request = None;
             self.peer.disconnect();
@@ -139,10 +149,24 @@ impl World {
         if let Some(request) = link.poll_request() {
             assert!(self.request.replace(request).is_none(), "one read at a time");
         }
-        if let Some(progress) = link.poll_report() {
-            self.progress = progress;
+        if let Some(report) = link.poll_report() {
+            self.commit(report);
+        }
+        if self.peer.is_closed && self.peer.output.is_empty() && link.output(Side::Peer).is_empty() {
+            link.handle_peer_closed(self.now);
+            return Err("the peer closed the connection".to_owned());
         }
         Ok(())
+    }
+
+    fn commit(&mut self, (progress, refusals): Report) {
+        self.progress = progress;
+        self.set_aside.extend(refusals.into_iter().map(|refusal| match refusal.source {
+            RefusalSource::Queue(Position(at)) => {
+                self.queue[usize::try_from(at - 1).expect("small")].topic.to_string()
+            }
+            RefusalSource::Retained(topic) => topic,
+        }));
     }
 
     fn read(&self, request: PageRequest) -> Page {
@@ -151,13 +175,21 @@ impl World {
             received: 0,
             message: Message::new(publish.clone(), MonotonicMillis(0)),
         };
+        let page = Page {
+            lost: self.lost,
+            may_set_aside: !self.is_upgrading,
+            resent: self.resent,
+            ..Page::default()
+        };
         let Some((filter, after)) = request.retained else {
             let unread = self.queue.iter().zip(1..).filter(|(_, position)| *position > request.after.0);
-            return Page { messages: unread.take(50).map(stored).collect(), next: None, lost: self.lost };
+            let current = self.queue.iter().zip(1..).filter(|(publish, _)| self.retained.contains(publish));
+            let still_retained = current.map(|(_, position)| Position(position)).collect();
+            return Page { messages: unread.take(50).map(stored).collect(), still_retained, ..page };
         };
         let is_unread =
             |publish: &&Publish| matches(&filter, &publish.topic) && Some(&publish.topic) > after.as_ref();
         let messages: Vec<_> = self.retained.iter().filter(is_unread).zip(0..3).map(stored).collect();
-        Page { next: messages.last().map(|last| last.message.topic().clone()), messages, lost: self.lost }
+        Page { next: messages.last().map(|last| last.message.topic().clone()), messages, ..page }
     }
 }

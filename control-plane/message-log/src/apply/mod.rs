@@ -22,6 +22,7 @@ mod queues;
 mod quotas;
 mod rejections;
 mod sessions;
+mod set_aside;
 mod subscriptions;
 mod webhooks;
 mod wills;

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use revoq_mqtt::TopicFilter;
 use revoq_rows::{ReadError, Reader as _};
 
-use super::{STEP_ROWS, bridges, progress, queues, subscriptions};
+use super::{STEP_ROWS, bridges, progress, queues, set_aside, subscriptions};
 use crate::records::DeliveryProgressRow;
 use crate::transaction::LogEntryTransaction;
 use crate::webhook::{WebhookCommand, WebhookId, WebhookProgress, WebhookSubscription};
@@ -21,6 +21,8 @@ pub(super) fn perform(
             return bridges::subscribe(transaction, (id, *mark), rules);
         }
         WebhookCommand::Report(reports) => return report(transaction, reports),
+        WebhookCommand::SetAside(id, refusals) => set_aside::store(transaction, id, refusals)?,
+        WebhookCommand::RemoveSetAside(id, removal) => set_aside::remove(transaction, id, *removal)?,
         WebhookCommand::Unsubscribe(id) => unsubscribe(transaction, keys::webhook(id))?,
         WebhookCommand::Confirm(until) => {
             let before: Position = transaction.row(&keys::webhooks_confirmed())?.unwrap_or_default();
@@ -138,6 +140,7 @@ fn release(
 fn unsubscribe(transaction: &mut LogEntryTransaction<'_>, key: Vec<u8>) -> Result<(), ReadError> {
     let Some(row) = transaction.row::<WebhookSubscription>(&key)? else { return Ok(()) };
     transaction.delete(key);
+    set_aside::remove_all(transaction, (&row.id.tenant, row.queue))?;
     retain_filters(transaction, &row, &BTreeSet::new())?;
     progress::delete(transaction, (&row.id.tenant, row.queue))
 }

@@ -5,17 +5,18 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 use revoq_credentials::bridge::BridgeRule;
 use revoq_message::{ClockEpoch, Message};
-use revoq_mqtt::{Topic, TopicFilter};
+use revoq_mqtt::{Publish, Topic, TopicFilter};
 use revoq_rows::{ReadError, Reader, decode_row};
 
 use super::pages::queue;
 use super::retained::{received, retained};
-use super::{each_with_prefix, message, row};
+use super::{each_with_prefix, is_enabled, message, row};
 use crate::bridge::QUEUE_FILTER;
-use crate::records::{FilterShapesRow, QueueRow};
+use crate::records::{FilterShapesRow, QueueRow, RetainedRow};
+use crate::set_aside::{SetAsideRow, SetAsideTotals};
 use crate::topics::{SHAPES_MAX, shape};
 use crate::webhook::{WebhookId, WebhookSubscription, bridge_filters};
-use crate::{Position, backlog, keys};
+use crate::{Position, UpgradeRule, backlog, keys};
 
 /// A message that is queued for a webhook.
 #[derive(Debug)]
@@ -26,6 +27,22 @@ pub struct WebhookMessage {
     pub received: u64,
     /// The message.
     pub message: Message,
+}
+
+impl WebhookMessage {
+    /// Returns the message as it was published.
+    #[must_use]
+    pub fn to_publish(&self) -> Publish {
+        Publish {
+            dup: false,
+            qos: self.message.qos(),
+            retain: self.message.retain(),
+            topic: self.message.topic().clone(),
+            packet_id: None,
+            properties: self.message.properties().clone(),
+            payload: self.message.payload().clone(),
+        }
+    }
 }
 
 /// The messages that a webhook has neither delivered nor skipped.
@@ -100,7 +117,47 @@ pub fn unqueued_retained(
     Ok((messages, next))
 }
 
-fn decode(tenant: &str, position: Position, encoded: Vec<u8>) -> Result<WebhookMessage, ReadError> {
+/// Whether a message with RETAIN describes the current state of its topic.
+pub fn is_retained(reader: &dyn Reader, tenant: &str, queued: &WebhookMessage) -> Result<bool, ReadError> {
+    let key = keys::retained(tenant, queued.message.topic().as_bytes());
+    let Some(bytes) = reader.get(&key)? else { return Ok(queued.message.payload().is_empty()) };
+    let RetainedRow { position, message, .. } = decode_row(&key, &bytes)?;
+    // A message that was resent has another position.
+    let current = decode(tenant, position, message.to_vec())?;
+    Ok(current.received == queued.received && current.message.payload() == queued.message.payload())
+}
+
+/// Whether every replica can store refused messages and possible losses. The leader enables this rule once the
+/// feature `format-5` is in use.
+pub fn may_set_aside(reader: &dyn Reader) -> Result<bool, ReadError> {
+    is_enabled(reader, UpgradeRule::LastDisconnects)
+}
+
+/// Returns the totals of the messages that a queue has set aside.
+pub fn set_aside_totals(
+    reader: &dyn Reader,
+    (tenant, number): (&str, Position),
+) -> Result<SetAsideTotals, ReadError> {
+    Ok(row(reader, &keys::set_aside_totals(tenant, number))?.unwrap_or_default())
+}
+
+/// Returns the first message at or after a position that a queue has set aside, and the reason.
+pub fn next_set_aside(
+    reader: &dyn Reader,
+    (tenant, number): (&str, Position),
+    first: Position,
+) -> Result<Option<(WebhookMessage, String)>, ReadError> {
+    let [from, to] = [first, Position(u64::MAX)].map(|position| keys::set_aside(tenant, number, position));
+    let Some((key, bytes)) = reader.scan(&from, &to, 1)?.pop() else { return Ok(None) };
+    let SetAsideRow { message, reason, .. } = decode_row(&key, &bytes)?;
+    Ok(Some((decode(tenant, keys::last_number(&key)?, message.to_vec())?, reason.to_owned())))
+}
+
+pub(crate) fn decode(
+    tenant: &str,
+    position: Position,
+    encoded: Vec<u8>,
+) -> Result<WebhookMessage, ReadError> {
     let received = received(&encoded);
     let message = Message::decode(&mut Bytes::from(encoded), ClockEpoch(0))
         .map_err(|error| ReadError(format!("message {position} of tenant {tenant}: {error}")))?;
@@ -111,6 +168,12 @@ fn decode(tenant: &str, position: Position, encoded: Vec<u8>) -> Result<WebhookM
 #[must_use]
 pub fn message_id(received: u64, position: Position) -> String {
     format!("{received:x}-{:x}", position.0)
+}
+
+/// Returns the position in a [`message_id`].
+#[must_use]
+pub fn position_of(id: &str) -> Option<Position> {
+    u64::from_str_radix(id.split_once('-')?.1, 16).ok().map(Position)
 }
 
 /// Returns the number of messages that a queue has evicted or rejected.

@@ -2,6 +2,10 @@
 
 use revoq_credentials::settings::quota::QueueOverflowPolicy;
 use revoq_message_log::query::webhooks::{self, WebhookBacklog};
+use revoq_message_log::set_aside::{
+    Refusal, RefusalSource, SET_ASIDE_BATCH_MAX, SET_ASIDE_BYTES_MAX, SET_ASIDE_MESSAGES_MAX,
+    SetAsideRemoval, SetAsideTotals,
+};
 use revoq_message_log::webhook::{WebhookCommand, WebhookId, WebhookProgress, WebhookSubscription};
 use revoq_message_log::{DiscardTarget, LogCommand, Outcome, Position, UpgradeRule};
 use revoq_mqtt::QoS;
@@ -154,4 +158,71 @@ fn a_bridge_keeps_its_rules_if_the_new_ones_have_too_many_shapes() {
     let rules: Vec<&str> = rules.iter().map(String::as_str).collect();
     assert_eq!(subscribe_bridge(&mut log, 1, &rules), Outcome::Full);
     assert_eq!(["old", "/"].map(|topic| log.publish(topic, "x")), [true, false].map(Outcome::Published));
+}
+
+fn queued(log: &TestLog) -> Vec<webhooks::WebhookMessage> {
+    let WebhookSubscription { queue, progress, .. } = stored(log, 1);
+    webhooks::messages(&log.store, ("t", queue), progress.until, (SET_ASIDE_BATCH_MAX, usize::MAX))
+        .expect("reads")
+}
+
+fn set_aside_totals(log: &TestLog) -> SetAsideTotals {
+    webhooks::set_aside_totals(&log.store, ("t", stored(log, 1).queue)).expect("reads")
+}
+
+/// Sets the whole backlog aside, with every command repeated.
+fn refuse_backlog(log: &mut TestLog) -> SetAsideTotals {
+    let refusal = |one: &webhooks::WebhookMessage| Refusal {
+        source: RefusalSource::Queue(one.position),
+        reason: "denied".to_owned(),
+    };
+    let refusals: Vec<_> = queued(log).iter().map(refusal).collect();
+    let (count, command) = (refusals.len(), WebhookCommand::SetAside(id(1), refusals));
+    run(log, &command);
+    deliver(log, 1, count);
+    run(log, &command);
+    set_aside_totals(log)
+}
+
+#[test]
+fn a_resent_message_is_retained_only_if_it_is_still_current() {
+    let mut log = TestLog::new();
+    log.publish_as(&message("old", QoS::AtLeastOnce, true, "0"));
+    subscribe_bridge(&mut log, 1, &["#"]);
+    for (topic, payload) in [("a", "1"), ("a", "2"), ("b", "3")] {
+        log.publish_as(&message(topic, QoS::AtLeastOnce, true, payload));
+    }
+    let refusal = Refusal { source: RefusalSource::Retained("old".to_owned()), reason: String::new() };
+    run(&mut log, &WebhookCommand::SetAside(id(1), vec![refusal]));
+    let SetAsideTotals { messages, first, last, .. } = refuse_backlog(&mut log);
+    assert_eq!((messages, log.usage().queued), (4, 0));
+    for (first, resends) in [(last, false), (first, true), (first, true)] {
+        run(&mut log, &WebhookCommand::RemoveSetAside(id(1), SetAsideRemoval { first, last, resends }));
+    }
+    let resent = queued(&log);
+    assert_eq!(contents(&resent), ["old=0", "a=1", "a=2"]);
+    assert_eq!(resent.iter().map(|one| one.message.retain()).collect::<Vec<_>>(), [true, false, true]);
+    let totals = set_aside_totals(&log);
+    assert_eq!((totals.messages, totals.bytes, totals.resent, backlog(&log, 1)), (0, 0, 3, (3, 0)));
+}
+
+#[test]
+fn the_messages_that_are_set_aside_are_limited_and_end_with_their_webhook() {
+    let mut log = TestLog::new();
+    subscribe(&mut log, 1);
+    let small = &message("a", QoS::AtLeastOnce, false, "x");
+    for _ in 0..=SET_ASIDE_MESSAGES_MAX / 1000 {
+        log.send(A, &vec![LogCommand::Publish(plain_publish(small)); 1000]);
+        refuse_backlog(&mut log);
+    }
+    let totals = set_aside_totals(&log);
+    assert_eq!((totals.messages, totals.evicted), (SET_ASIDE_MESSAGES_MAX, 1000));
+    let large = "x".repeat(6 * 1024 * 1024);
+    for _ in 0..3 {
+        log.publish("a", &large);
+        assert!(refuse_backlog(&mut log).bytes <= SET_ASIDE_BYTES_MAX);
+    }
+    assert_eq!(set_aside_totals(&log).messages, 2);
+    run(&mut log, &WebhookCommand::Unsubscribe(id(1)));
+    assert!(!log.tables("t").contains(['J', 'N']), "{}", log.tables("t"));
 }

@@ -17,11 +17,9 @@ use revoq_state::bridges::{Bridge, BridgeConfig, BridgeOperation, BridgeStep};
 use revoq_state::{Operation, query};
 use tokio::time::timeout;
 
-use super::outbound_queues::{BacklogPage, check_not_paused, until_subscribed};
+use super::outbound_queues::{NEEDS_LOG, until_subscribed};
 use super::{AdminOperations, changed, ensure_tenant_exists};
 use crate::access::AuthorizationProof;
-
-const NEEDS_LOG: &str = "bridges need the message log; run `revoqctl setting set sessions replicated`";
 
 /// A bridge that the caller is authorized to act on.
 struct BridgeTarget<'a> {
@@ -42,18 +40,31 @@ impl BridgeTarget<'_> {
 }
 
 impl AdminOperations {
-    /// Succeeds only once every broker node queues the outbound messages. The peer need not be reachable.
     pub(super) async fn create_bridge(
         &self,
         caller: &AuthenticatedCaller,
         request: v1::ConfigureBridgeRequest,
     ) -> Result<v1::ChangeResponse, Error> {
+        self.create_bridge_with_options(
+            caller,
+            v1::BridgeWithOptions { bridge: Some(request), options: None },
+        )
+        .await
+    }
+
+    /// Succeeds only once every broker node queues the outbound messages. The peer need not be reachable.
+    pub(super) async fn create_bridge_with_options(
+        &self,
+        caller: &AuthenticatedCaller,
+        request: v1::BridgeWithOptions,
+    ) -> Result<v1::ChangeResponse, Error> {
+        let (request, options) = (request.bridge.unwrap_or_default(), request.options.unwrap_or_default());
         let target = self.bridge_target(caller, AdminAction::CreateBridge, &request.tenant, &request.name)?;
         let settings = query::settings(&self.read(target.permit).await?)?;
         if settings.sessions != SessionStorageMode::Replicated {
             return Err(Error::Precondition(NEEDS_LOG.to_owned()));
         }
-        let change = self.store_bridge(&target, &request, None).await?;
+        let change = self.store_bridge(&target, (&request, &options), None).await?;
         let check = || self.check_bridge_subscribed(&target, Revision(change.revision));
         if let Err(cause) = until_subscribed(settings.lease, check).await {
             self.change(target.permit, target.operation(BridgeStep::Delete)).await?;
@@ -67,11 +78,24 @@ impl AdminOperations {
         caller: &AuthenticatedCaller,
         request: v1::ConfigureBridgeRequest,
     ) -> Result<v1::ChangeResponse, Error> {
+        self.update_bridge_with_options(
+            caller,
+            v1::BridgeWithOptions { bridge: Some(request), options: None },
+        )
+        .await
+    }
+
+    pub(super) async fn update_bridge_with_options(
+        &self,
+        caller: &AuthenticatedCaller,
+        request: v1::BridgeWithOptions,
+    ) -> Result<v1::ChangeResponse, Error> {
+        let (request, options) = (request.bridge.unwrap_or_default(), request.options.unwrap_or_default());
         let target = self.bridge_target(caller, AdminAction::UpdateBridge, &request.tenant, &request.name)?;
         let reader = self.read(target.permit).await?;
         let (stored, settings) = (target.read(&reader)?, query::settings(&reader)?);
         drop(reader);
-        let change = self.store_bridge(&target, &request, Some(stored)).await?;
+        let change = self.store_bridge(&target, (&request, &options), Some(stored)).await?;
         if !request.rules.is_empty() && settings.sessions == SessionStorageMode::Replicated {
             let check = || self.check_bridge_subscribed(&target, Revision(change.revision));
             until_subscribed(settings.lease, check).await.map_err(|cause| {
@@ -140,46 +164,6 @@ impl AdminOperations {
         Ok(v1::ListBridgesResponse { bridges, revision: reader.applied() })
     }
 
-    pub(super) async fn list_bridge_backlog(
-        &self,
-        caller: &AuthenticatedCaller,
-        request: v1::BridgeName,
-    ) -> Result<v1::WebhookBacklog, Error> {
-        let target =
-            self.bridge_target(caller, AdminAction::ListBridgeBacklog, &request.tenant, &request.name)?;
-        Ok(self.read_bridge_backlog(&target).await?.listed)
-    }
-
-    pub(super) async fn skip_bridge_messages(
-        &self,
-        caller: &AuthenticatedCaller,
-        request: v1::SkipWebhookMessagesRequest,
-    ) -> Result<v1::SkippedWebhookMessages, Error> {
-        let target =
-            self.bridge_target(caller, AdminAction::SkipBridgeMessages, &request.tenant, &request.name)?;
-        let page = self.read_bridge_backlog(&target).await?;
-        let skipped = self.skip_messages(target.permit, "bridge", page, &request).await?;
-        // An update makes the bridge reconnect, and read its queue again.
-        let Bridge { config, revision, .. } = target.read(&self.read(target.permit).await?)?;
-        self.change(target.permit, target.operation(BridgeStep::Update(config.into(), None, revision)))
-            .await?;
-        Ok(skipped)
-    }
-
-    async fn read_bridge_backlog(&self, target: &BridgeTarget<'_>) -> Result<BacklogPage, Error> {
-        let bridge = target.read(&self.read(target.permit).await?)?;
-        let states = self.read_messages(target.permit, NEEDS_LOG).await?;
-        run_blocking(move || {
-            check_not_paused(&states.credentials, &bridge.tenant)?;
-            let status = BridgeStatus::read(&states.credentials, &states.messages, &bridge)?;
-            BacklogPage::read(
-                &states.messages,
-                status.subscription.ok_or(Error::Precondition(status.reason))?,
-            )
-        })
-        .await
-    }
-
     fn bridge_target<'a>(
         &self,
         caller: &'a AuthenticatedCaller,
@@ -194,7 +178,7 @@ impl AdminOperations {
     async fn store_bridge(
         &self,
         target: &BridgeTarget<'_>,
-        request: &v1::ConfigureBridgeRequest,
+        (request, options): (&v1::ConfigureBridgeRequest, &v1::BridgeOptions),
         stored: Option<Bridge>,
     ) -> Result<v1::ChangeResponse, Error> {
         let device: Option<DeviceName> =
@@ -203,7 +187,7 @@ impl AdminOperations {
         let mut config = Box::new(stored.map(|stored| stored.config).unwrap_or_default());
         let (before, old_client_id) = (directions(&config), config.client_id.clone());
         let old_shapes = read_at.map(|_| bridge_shapes(&config.rules)).unwrap_or_default();
-        configure(&mut config, request, self.key_encryption_key.as_ref())?;
+        configure(&mut config, (request, options), self.key_encryption_key.as_ref())?;
         // A repeated creation needs no shapes. An update frees shapes only after it has added the new ones.
         if read_at.is_some() || target.read(&self.state.stale_read()?).is_err() {
             let needed = bridge_shapes(&config.rules).difference(&old_shapes).count();

@@ -14,12 +14,11 @@ use revoq_rows::Reader;
 use revoq_state::webhooks::{Webhook, WebhookOperation, WebhookOptions, WebhookStep};
 use revoq_state::{Operation, query};
 
-use super::outbound_queues::{BacklogPage, check_not_paused, until_subscribed};
+use super::outbound_queues::{NEEDS_LOG, until_subscribed};
 use super::{AdminOperations, changed, ensure_tenant_exists};
 use crate::access::AuthorizationProof;
 
 const BATCH_SIZE_DEFAULT: u32 = 500;
-const NEEDS_LOG: &str = "webhooks need the message log; run `revoqctl setting set sessions replicated`";
 
 /// A webhook that the caller is authorized to act on.
 struct WebhookTarget<'a> {
@@ -161,45 +160,6 @@ impl AdminOperations {
         Ok(v1::ListAuthorizedWebhooksResponse {
             names: authorized.map(|webhook| webhook.name.to_string()).collect(),
         })
-    }
-
-    pub(super) async fn list_webhook_backlog(
-        &self,
-        caller: &AuthenticatedCaller,
-        request: v1::WebhookName,
-    ) -> Result<v1::WebhookBacklog, Error> {
-        let target =
-            self.webhook_target(caller, AdminAction::ListWebhookBacklog, &request.tenant, &request.name)?;
-        Ok(self.read_backlog(&target).await?.listed)
-    }
-
-    pub(super) async fn skip_webhook_messages(
-        &self,
-        caller: &AuthenticatedCaller,
-        request: v1::SkipWebhookMessagesRequest,
-    ) -> Result<v1::SkippedWebhookMessages, Error> {
-        let target =
-            self.webhook_target(caller, AdminAction::SkipWebhookMessages, &request.tenant, &request.name)?;
-        let page = self.read_backlog(&target).await?;
-        let skipped = self.skip_messages(target.permit, "webhook", page, &request).await?;
-        // An update ends the sender's retry delay.
-        self.change(target.permit, target.operation(WebhookStep::Update(WebhookOptions::default()))).await?;
-        Ok(skipped)
-    }
-
-    async fn read_backlog(&self, target: &WebhookTarget<'_>) -> Result<BacklogPage, Error> {
-        let webhook = target.read(&self.read(target.permit).await?)?;
-        let states = self.read_messages(target.permit, NEEDS_LOG).await?;
-        run_blocking(move || {
-            check_not_paused(&states.credentials, &webhook.tenant)?;
-            let WebhookStatus { subscription, reason, .. } =
-                WebhookStatus::read(&states.credentials, &states.messages, &webhook)?;
-            BacklogPage::read(
-                &states.messages,
-                subscription.ok_or_else(|| Error::Precondition(reason.to_owned()))?,
-            )
-        })
-        .await
     }
 
     fn webhook_target<'a>(

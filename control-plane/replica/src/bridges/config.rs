@@ -2,9 +2,10 @@
 
 use minicbor::bytes::ByteVec;
 use reqwest::Url;
-use revoq_credentials::bridge::BridgeRule;
-use revoq_credentials::limits::BRIDGE_CREDENTIAL_BYTES_MAX;
+use revoq_credentials::bridge::{BridgeOptions, BridgeRule};
+use revoq_credentials::limits::{BRIDGE_CREDENTIAL_BYTES_MAX, BRIDGE_RULE_BYTES_MAX};
 use revoq_credentials::x509;
+use revoq_mqtt::Topic;
 use revoq_pki::Seal;
 use revoq_proto::{pem, v1};
 use revoq_state::bridges::{BridgeAddress, BridgeConfig, BridgeProtocol};
@@ -15,11 +16,13 @@ use zeroize::Zeroizing;
 use crate::error::Error;
 
 const URL_SYNTAX: &str = "write mqtt://HOST[:PORT], or mqtts://HOST[:PORT] for TLS";
+/// RFC 7301 section 3.1.
+const ALPN_BYTES_MAX: usize = 255;
 
 /// Replaces the fields of `config` that are present in the request.
 pub fn configure(
     config: &mut BridgeConfig,
-    request: &v1::ConfigureBridgeRequest,
+    (request, options): (&v1::ConfigureBridgeRequest, &v1::BridgeOptions),
     seal: &dyn Seal,
 ) -> Result<(), Error> {
     if request.url.is_some() || config.address.host.is_empty() {
@@ -46,7 +49,37 @@ pub fn configure(
         Some(other) => return Err(Error::invalid("protocol", other, "give 3.1.1 or 5")),
     };
     configure_login(config, request, seal)?;
-    configure_tls(config, request, seal)
+    configure_tls(config, request, seal)?;
+    configure_options(config, options)
+}
+
+fn configure_options(config: &mut BridgeConfig, request: &v1::BridgeOptions) -> Result<(), Error> {
+    let mut options = config.options.take().unwrap_or_default();
+    options.clean_session = request.clean_session.unwrap_or(options.clean_session);
+    options.omits_retain = request.retain.map_or(options.omits_retain, |retain| !retain);
+    options.rate = request.rate.or(options.rate).filter(|rate| *rate > 0);
+    options.alpn = request.alpn.clone().or(options.alpn).filter(|alpn| !alpn.is_empty());
+    options.state_topic =
+        request.state_topic.clone().or(options.state_topic).filter(|topic| !topic.is_empty());
+    if let Some(text) = &request.offline_queue {
+        options.offline_queue = text.parse()?;
+    }
+    if let Some(alpn) = &options.alpn {
+        if printable("alpn", alpn)?.len() > ALPN_BYTES_MAX {
+            return Err(invalid("alpn", format!("give at most {ALPN_BYTES_MAX} bytes")));
+        }
+        if !config.address.is_tls {
+            return Err(Error::invalid("alpn", alpn, "ALPN needs TLS; use mqtts://, or remove it"));
+        }
+    }
+    if let Some(topic) = &options.state_topic
+        && (topic.len() > BRIDGE_RULE_BYTES_MAX || printable("state_topic", topic)?.parse::<Topic>().is_err())
+    {
+        let remedy = format!("give a topic without wildcards, of at most {BRIDGE_RULE_BYTES_MAX} bytes");
+        return Err(Error::invalid("state_topic", topic, remedy));
+    }
+    config.options = Some(options).filter(|options| *options != BridgeOptions::default());
+    Ok(())
 }
 
 fn configure_login(

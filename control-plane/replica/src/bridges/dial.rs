@@ -20,7 +20,7 @@ use tokio_rustls::TlsConnector;
 use crate::outbound::{AllowList, resolve, tls};
 
 /// The limit for DNS, for each address of the peer, and for the TLS handshake.
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(10); // limit: bridges
 
 pub(crate) trait ByteStream: AsyncRead + AsyncWrite + Send + Unpin {}
 
@@ -42,7 +42,8 @@ pub(crate) async fn connect(
         move || if roots.is_empty() { tls::client_config(roots) } else { tls::pinned_config(roots) };
     let configured = spawn_blocking(configure).await.map_err(|error| error.to_string())?;
     let mut tls = configured.map_err(|error| format!("cannot use the CA certificates: {error}"))?;
-    tls.alpn_protocols.clear();
+    let alpn = config.options.as_ref().and_then(|options| options.alpn.clone());
+    tls.alpn_protocols = alpn.into_iter().map(String::into_bytes).collect();
     if let Some(identity) = identity {
         tls.client_auth_cert_resolver = Arc::new(SingleCertAndKey::from(identity));
     }

@@ -67,6 +67,16 @@ const NO_LIMITS: TenantLimits = TenantLimits {
     sessions: u64::MAX,
 };
 
+/// Encodes a log entry with one command.
+fn separate_entry(time: u64, command: &LogCommand<'_>) -> Vec<u8> {
+    let mut commands = Vec::new();
+    command.encode(&mut commands);
+    // The leader's own commands have higher numbers, so it cannot mistake this result for the result of
+    // one of those commands.
+    let batches = vec![CommandBatch { from: None, first: 0, commands: &commands }];
+    MessageLogEntry { time, limits: NO_LIMITS, batches }.encode()
+}
+
 /// Hosts the message log's Raft group on this replica.
 pub struct MessageLogHost {
     config: Config,
@@ -198,13 +208,7 @@ impl MessageLogHost {
     /// # Errors
     /// The log is not [serving](MessageLogHost::serving), or cannot commit the entry.
     pub async fn propose(&self, time: u64, command: &LogCommand<'_>) -> Result<(), Error> {
-        let mut commands = Vec::new();
-        command.encode(&mut commands);
-        // The leader's own commands have higher numbers, so it cannot mistake this result for the result of
-        // one of those commands.
-        let batches = vec![CommandBatch { from: None, first: 0, commands: &commands }];
-        let entry = MessageLogEntry { time, limits: NO_LIMITS, batches }.encode();
-        self.serving()?.propose(entry).await?;
+        self.serving()?.propose(separate_entry(time, command)).await?;
         Ok(())
     }
 

@@ -24,6 +24,20 @@ pub struct PostResponse {
     pub retry_after: Option<Duration>,
 }
 
+/// The reason why a request has no response.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct PostFailure {
+    pub error: String,
+    /// Whether the server closed an established connection, which the content of the request may have caused.
+    pub is_closed: bool,
+}
+
+impl From<String> for PostFailure {
+    fn from(error: String) -> PostFailure {
+        PostFailure { error, is_closed: false }
+    }
+}
+
 impl HttpClient {
     /// Resolves a URL, and checks its addresses against the allow list. Opens no connection.
     #[boxed]
@@ -48,13 +62,17 @@ impl HttpEndpoint {
 
     /// Posts JSON. Redirects are not followed.
     #[boxed]
-    pub async fn post(&self, headers: &[(&str, String)], body: Vec<u8>) -> Result<PostResponse, HttpError> {
+    pub async fn post(&self, headers: &[(&str, String)], body: Vec<u8>) -> Result<PostResponse, PostFailure> {
         let request = self.client.post(self.url.clone()).header(CONTENT_TYPE, "application/json").body(body);
         let request = request.headers(self.authorization.0.clone());
         let request = headers.iter().fold(request, |request, (name, value)| request.header(*name, value));
         let deadline = Instant::now() + self.limits.timeout;
         let response = timeout_at(deadline, request.send()).await;
-        let response = response.map_err(|_| HttpError::Timeout(self.limits.timeout))??;
+        let response = response.map_err(|_| HttpError::Timeout(self.limits.timeout).to_string())?;
+        let response = response.map_err(|error| PostFailure {
+            is_closed: !error.is_connect() && !error.is_timeout(),
+            error: HttpError::from(error).to_string(),
+        })?;
         let (status, retry_after) = (response.status(), retry_after(response.headers(), SystemTime::now()));
         // The body is read only so that the connection can be reused.
         _ = timeout_at(deadline, self.limits.read(response)).await;

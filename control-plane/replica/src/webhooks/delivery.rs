@@ -1,10 +1,11 @@
 //! Decides what a webhook sends next, and when. Sans-IO: times are Unix milliseconds.
 
 use revoq_message_log::Position;
+use revoq_message_log::set_aside::{Refusal, RefusalSource};
 use revoq_message_log::webhook::WebhookProgress;
 
 use crate::clock::millis;
-use crate::outbound::PostResponse;
+use crate::outbound::{PostFailure, PostResponse};
 
 const BACKOFF_FIRST_MS: u64 = 500;
 const BACKOFF_MAX_MS: u64 = 60_000;
@@ -15,8 +16,13 @@ const ERROR_CHARACTERS_MAX: usize = 256;
 /// (RFC 9110 section 15.5.14).
 const REJECTIONS: [u16; 3] = [400, 413, 422];
 /// A receiver that rejects this many messages in a row counts as broken.
-const REJECTED_RUN_MAX: u64 = 10;
-/// After this many failures, a batch that causes a 500 is halved, to find the message that blocks the queue.
+const REJECTED_RUN_FIRST: u64 = 10;
+/// One device can cause such a run too. After this many failures, about a minute, the limit is therefore raised
+/// tenfold, up to the maximum.
+const FAILURES_BEFORE_LONGER_RUN: u32 = 7;
+/// If a receiver rejects this many messages in a row, none is set aside, and the webhook is `failing`.
+const REJECTED_RUN_MAX: u64 = 1_000; // limit: webhooks
+/// After this many failures, a 500 or a closed connection counts as a rejection.
 const FAILURES_BEFORE_SPLIT: u32 = 3;
 
 /// The delivery state of one webhook, which has one request in flight at most.
@@ -26,7 +32,7 @@ const FAILURES_BEFORE_SPLIT: u32 = 3;
 ///
 /// A rejected batch is halved until one message is left. Many receivers also respond with 400 to a wrong
 /// signature, so the cursor passes that message only if the receiver accepts an empty batch and then rejects the
-/// message again. The receiver may have been broken until then, so the message is skipped only if the receiver
+/// message again. The receiver may have been broken until then, so the message is set aside only if the receiver
 /// accepts a later one and then rejects it once more.
 #[derive(Debug)]
 pub(crate) struct Delivery {
@@ -41,6 +47,10 @@ pub(crate) struct Delivery {
     /// The number of consecutive failures.
     failures: u32,
     run: RejectedRun,
+    run_max: u64,
+    /// Whether the message log can set messages aside. Until then, only [`REJECTIONS`] cause a message to be skipped.
+    pub(crate) may_set_aside: bool,
+    refusals: Vec<Refusal>,
 }
 
 /// The messages that the receiver has rejected since it last accepted one.
@@ -57,7 +67,7 @@ enum RejectedRun {
     Repeating(RepeatedRun),
     /// The run reached the end of the queue, and is repeated.
     AwaitsMessage,
-    /// The run reached [`REJECTED_RUN_MAX`]. Only its first message is repeated.
+    /// The run reached its limit. Only its first message is repeated.
     TooLong,
 }
 
@@ -117,7 +127,15 @@ impl Delivery {
             probe: Probe::NotNeeded,
             failures: 0,
             run: RejectedRun::None,
+            run_max: REJECTED_RUN_FIRST,
+            may_set_aside: false,
+            refusals: Vec::new(),
         }
+    }
+
+    /// Returns the messages to set aside before the progress is committed.
+    pub(crate) fn take_refusals(&mut self) -> Vec<Refusal> {
+        std::mem::take(&mut self.refusals)
     }
 
     pub(crate) fn progress(&self) -> &WebhookProgress {
@@ -141,7 +159,7 @@ impl Delivery {
     /// Ends the backoff, because the configuration has changed.
     pub(crate) fn handle_change(&mut self) {
         (self.progress.retry_at, self.failures, self.probe) = (None, 0, Probe::NotNeeded);
-        self.run = RejectedRun::None;
+        (self.run, self.run_max) = (RejectedRun::None, REJECTED_RUN_FIRST);
     }
 
     /// Handles a new message in the queue, which can show whether the receiver works.
@@ -154,8 +172,11 @@ impl Delivery {
     /// Handles a queue without messages after the cursor. Returns `None` if the progress is unchanged.
     pub(crate) fn handle_end(&mut self, (now, jitter): (u64, u64)) -> Option<RequestOutcome> {
         let run = std::mem::replace(&mut self.run, RejectedRun::None);
-        let outcome = if let RejectedRun::Passed { description, .. } = run {
-            self.run = RejectedRun::AwaitsMessage;
+        let outcome = if let RejectedRun::Passed { count, description, .. } = run {
+            // Repeating a long run for each new message would flood the receiver.
+            if count < REJECTED_RUN_FIRST {
+                self.run = RejectedRun::AwaitsMessage;
+            }
             self.fail(
                 (now, jitter),
                 &format!("{description}, is kept until the receiver accepts a later one"),
@@ -176,7 +197,7 @@ impl Delivery {
         &mut self,
         (now, jitter): (u64, u64),
         batch: &SentBatch,
-        response: Result<PostResponse, String>,
+        response: Result<PostResponse, PostFailure>,
     ) -> RequestOutcome {
         self.progress.requests += 1;
         self.progress.retry_at = None;
@@ -186,52 +207,69 @@ impl Delivery {
             self.run = RejectedRun::None;
         }
         let probe = std::mem::replace(&mut self.probe, Probe::NotNeeded);
-        let (error, retry_after) = match response {
+        let (error, retry_after, rejection) = match response {
             Ok(PostResponse { status, .. }) if status.is_success() => return self.accept(now, batch),
-            Ok(PostResponse { status, retry_after: None })
-                if batch.count > 0 && REJECTIONS.contains(&status.as_u16()) =>
-            {
-                let description = format!("message {}, rejected with {status}", batch.last_id);
-                let count = match self.run {
-                    RejectedRun::Repeating(RepeatedRun { rejected: (count, position), .. })
-                        if follows_failure =>
-                    {
-                        // The receiver must prove again that it works.
-                        self.run = RejectedRun::Passed { count, position, description };
-                        return RequestOutcome::Searching;
-                    }
-                    RejectedRun::Repeating(_) => return self.skip(now, batch, &description),
-                    RejectedRun::TooLong => REJECTED_RUN_MAX,
-                    _ if probe != Probe::Accepted || batch.last != self.rejected_until => {
-                        return self.split(batch);
-                    }
-                    RejectedRun::Passed { count, .. } => count + 1,
-                    RejectedRun::None | RejectedRun::AwaitsMessage => 1,
-                };
-                if count < REJECTED_RUN_MAX {
-                    self.run = RejectedRun::Passed { count, position: batch.last, description };
-                    return RequestOutcome::Searching;
-                }
-                self.run = RejectedRun::TooLong;
-                (
-                    format!(
-                        "the receiver rejected {count} messages in a row with {status}; fix it, or skip them"
-                    ),
-                    None,
-                )
-            }
-            Ok(PostResponse { status, retry_after: None })
-                if status.as_u16() == 500 && batch.count > 1 && self.failures >= FAILURES_BEFORE_SPLIT =>
-            {
-                return self.split(batch);
-            }
             Ok(PostResponse { status, retry_after }) => {
-                (format!("the receiver responded with {status} to {}", batch.describe()), retry_after)
+                let is_rejection = retry_after.is_none()
+                    && (REJECTIONS.contains(&status.as_u16())
+                        || (status.as_u16() == 500 && self.blames(batch)));
+                let error = format!("the receiver responded with {status} to {}", batch.describe());
+                (error, retry_after, is_rejection.then(|| status.to_string()))
             }
-            Err(error) => (error, None),
+            Err(PostFailure { error, is_closed }) => {
+                (error, None, (is_closed && self.blames(batch)).then(|| "a closed connection".to_owned()))
+            }
+        };
+        let error = match rejection.filter(|_| batch.count > 0) {
+            None => error,
+            Some(cause) => match self.reject((now, batch), &cause, (probe, follows_failure)) {
+                Ok(outcome) => return outcome,
+                Err(error) => error,
+            },
         };
         self.repeat = (batch.count > 0).then_some(batch.count);
         self.fail((now, jitter), &error, retry_after.map_or(0, millis))
+    }
+
+    /// Whether a failure that a message can cause counts as a rejection.
+    fn blames(&self, batch: &SentBatch) -> bool {
+        let is_searching = self.progress.until < self.rejected_until;
+        (self.failures >= FAILURES_BEFORE_SPLIT || is_searching) && (self.may_set_aside || batch.count > 1)
+    }
+
+    /// Fails if the receiver counts as broken.
+    fn reject(
+        &mut self,
+        (now, batch): (u64, &SentBatch),
+        cause: &str,
+        (probe, follows_failure): (Probe, bool),
+    ) -> Result<RequestOutcome, String> {
+        let description = format!("message {}, rejected with {cause}", batch.last_id);
+        let count = match self.run {
+            RejectedRun::Repeating(RepeatedRun { rejected: (count, position), .. }) if follows_failure => {
+                // The receiver must prove again that it works.
+                self.run = RejectedRun::Passed { count, position, description };
+                return Ok(RequestOutcome::Searching);
+            }
+            RejectedRun::Repeating(_) => return Ok(self.skip(now, batch, cause)),
+            RejectedRun::TooLong if self.failures >= FAILURES_BEFORE_LONGER_RUN && self.may_set_aside => {
+                let count = self.run_max;
+                self.run_max = REJECTED_RUN_MAX.min(count * 10);
+                if count < self.run_max { 1 } else { count }
+            }
+            RejectedRun::TooLong => self.run_max,
+            _ if probe != Probe::Accepted || batch.last != self.rejected_until => {
+                return Ok(self.split(batch));
+            }
+            RejectedRun::Passed { count, .. } => count + 1,
+            RejectedRun::None | RejectedRun::AwaitsMessage => 1,
+        };
+        if count < self.run_max {
+            self.run = RejectedRun::Passed { count, position: batch.last, description };
+            return Ok(RequestOutcome::Searching);
+        }
+        self.run = RejectedRun::TooLong;
+        Err(format!("the receiver rejected {count} messages in a row with {cause}; fix it, or skip them"))
     }
 
     fn fail(&mut self, (now, jitter): (u64, u64), error: &str, retry_after_ms: u64) -> RequestOutcome {
@@ -258,14 +296,20 @@ impl Delivery {
             self.run = RejectedRun::Repeating(RepeatedRun { rejected: (count, position), accepted });
             return RequestOutcome::Searching;
         }
+        if self.run != RejectedRun::None {
+            self.run_max = REJECTED_RUN_FIRST;
+        }
         self.progress.delivered += batch.count as u64;
         self.finish(batch);
         RequestOutcome::Delivered
     }
 
-    fn skip(&mut self, now: u64, batch: &SentBatch, description: &str) -> RequestOutcome {
+    fn skip(&mut self, now: u64, batch: &SentBatch, cause: &str) -> RequestOutcome {
         self.progress.skipped += 1;
-        self.set_error(now, &format!("skipped {description}"));
+        let action = if self.may_set_aside { "set aside" } else { "skipped" };
+        self.set_error(now, &format!("{action} message {}, rejected with {cause}", batch.last_id));
+        let reason = format!("rejected with {cause}");
+        self.refusals.push(Refusal { source: RefusalSource::Queue(batch.last), reason });
         self.finish(batch);
         RequestOutcome::Skipped
     }

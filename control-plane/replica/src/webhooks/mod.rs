@@ -18,12 +18,13 @@ use crate::error::Error;
 use crate::outbound::HttpClient;
 pub use request::{message_id, publisher_to_wire};
 pub use secret::WebhookSecret;
-pub(crate) use status::{NOT_CONFIRMED, NOT_SUBSCRIBED, subscription_id};
-pub use status::{WebhookState, WebhookStatus, pause_reason};
+pub(crate) use status::{NOT_CONFIRMED, subscription_id};
+pub use status::{NOT_SUBSCRIBED, WebhookState, WebhookStatus, pause_reason};
 
-const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
+/// The time after which a request is retried.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(30); // limit: webhooks
 /// A longer response body closes the connection.
-const RESPONSE_BYTES_MAX: usize = 64 * 1024;
+const RESPONSE_BYTES_MAX: usize = 64 * 1024; // limit: webhooks
 
 /// Returns a client that also trusts the tenant's active external authorities.
 pub fn http_client(credentials: &dyn Reader, tenant: &TenantName) -> Result<HttpClient, Error> {

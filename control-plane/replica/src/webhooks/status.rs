@@ -13,7 +13,7 @@ use crate::state::DRILL;
 const NO_ACCESS: &str = "administrators have no access to messages in this cluster; to grant it, run \
                          `revoqctl setting set message_access allow`";
 const NOT_REPLICATED: &str = "webhooks receive no messages while the setting `sessions` is `node`";
-pub(crate) const NOT_SUBSCRIBED: &str = "the message log has not stored the subscription: it needs a leader, free disk \
+pub const NOT_SUBSCRIBED: &str = "the message log has not stored the subscription: it needs a leader, free disk \
                               space and at most 256 filter shapes in the tenant";
 pub(crate) const NOT_CONFIRMED: &str = "some broker nodes have not confirmed the subscription";
 

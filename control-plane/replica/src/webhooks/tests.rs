@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use reqwest::StatusCode;
 use revoq_message_log::Position;
+use revoq_message_log::set_aside::RefusalSource;
 use revoq_message_log::webhook::WebhookProgress;
 
 use super::WebhookSecret;
@@ -11,7 +12,9 @@ use super::delivery::{Delivery, RequestOutcome, SentBatch};
 use crate::outbound::PostResponse;
 
 fn new() -> Delivery {
-    Delivery::new(WebhookProgress::default())
+    let mut delivery = Delivery::new(WebhookProgress::default());
+    delivery.may_set_aside = true;
+    delivery
 }
 
 fn response(status: u16) -> PostResponse {
@@ -52,6 +55,21 @@ fn exactly_the_rejected_messages_are_skipped_whatever_else_fails() {
         assert_eq!(accepted, BTreeSet::from_iter((1..=9).filter(|message| !is_poisoned(message))));
         assert_eq!(delivery.progress().skipped, u64::from(poisoned.count_ones()));
         assert_eq!(delivery.progress().delivered, accepted.len() as u64);
+    }
+}
+
+#[test]
+fn a_long_run_of_messages_that_fail_the_receiver_is_set_aside() {
+    for status in [422, 500] {
+        let (mut delivery, poisoned) = (new(), 5..205);
+        while delivery.progress().until.0 < 300 {
+            assert!(delivery.progress().requests < 5_000, "no progress: {delivery:?}");
+            let fails = |sent: &Range<u64>| sent.clone().any(|message| poisoned.contains(&message));
+            send(&mut delivery, 300, |sent| response(if fails(sent) { status } else { 200 }));
+        }
+        let set_aside = delivery.take_refusals().into_iter().map(|refusal| refusal.source);
+        assert!(set_aside.eq(poisoned.map(|message| RefusalSource::Queue(Position(message)))));
+        assert_eq!(delivery.progress().delivered, 100);
     }
 }
 

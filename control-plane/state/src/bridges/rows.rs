@@ -4,7 +4,7 @@ use std::fmt;
 
 use minicbor::bytes::ByteVec;
 use minicbor::{Decode, Encode};
-use revoq_credentials::bridge::BridgeRule;
+use revoq_credentials::bridge::{BridgeOptions, BridgeRule};
 use revoq_credentials::names::BridgeName;
 use revoq_credentials::{Revision, TenantName};
 
@@ -63,6 +63,9 @@ pub struct BridgeConfig {
     /// The CA certificates that verify the peer, in DER.
     #[n(8)]
     pub roots: Vec<ByteVec>,
+    /// Absent if all options have their defaults.
+    #[n(9)]
+    pub options: Option<BridgeOptions>,
 }
 
 impl BridgeConfig {

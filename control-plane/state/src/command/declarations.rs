@@ -195,10 +195,10 @@ declare! {
         "webhook.delete", change.subject(), [Webhooks], Itself;
 
     // Bridges
-    Self::Bridge(change @ BridgeOperation { step: BridgeStep::Create(..), .. }) =>
-        "bridge.create", change.subject(), [Webhooks, Bridges], Never;
-    Self::Bridge(change @ BridgeOperation { step: BridgeStep::Update(..), .. }) =>
-        "bridge.update", change.subject(), [Bridges], Never;
+    Self::Bridge(change @ BridgeOperation { step: BridgeStep::Create(config, _), .. }) =>
+        "bridge.create", change.subject(), [Webhooks, Bridges, config.options.as_ref().and(Some(Format5))], Never;
+    Self::Bridge(change @ BridgeOperation { step: BridgeStep::Update(config, ..), .. }) =>
+        "bridge.update", change.subject(), [Bridges, config.options.as_ref().and(Some(Format5))], Never;
     Self::Bridge(change @ BridgeOperation { step: BridgeStep::Delete, .. }) =>
         "bridge.delete", change.subject(), [Bridges], Itself;
 

@@ -155,6 +155,7 @@ fn describe(old: &BridgeConfig, Bridge { config: new, device, .. }: &Bridge) -> 
         ("password", old.sealed_password != new.sealed_password),
         ("certificate", old.certificates != new.certificates),
         ("CA", old.roots != new.roots),
+        ("options", old.options != new.options),
     ];
     parts.extend(fields.iter().filter(|(_, differs)| *differs).map(|(field, _)| format!("{field} set")));
     parts.extend(new.rules.iter().map(|rule| format!("topic {rule}")));

@@ -17,8 +17,10 @@ use super::{JsonResult, Problem};
 /// List a tenant's bridges, with their status.
 #[utoipa::path(get, path = AdminAction::ListBridges.path(), params(TenantParameter), responses((status = 200, body = List<Bridge>)))]
 pub(super) async fn bridges(ApiClient { api, caller, tenant }: ApiClient) -> JsonResult<List<Bridge>> {
-    let found = api.list_bridges(caller, v1::ListBridgesRequest { tenant }).await?;
-    Ok(Json(List::new(found.revision, found.bridges)))
+    let found = api.list_bridges(caller.clone(), v1::ListBridgesRequest { tenant: tenant.clone() }).await?;
+    let details = api.describe_forwarding(caller, v1::DescribeForwardingRequest { tenant }).await?;
+    let items: Vec<_> = found.bridges.into_iter().map(|one| Bridge::new(one, &details)).collect();
+    Ok(Json(List::new(found.revision, items)))
 }
 
 /// Show a bridge, with its backlog and its last error.
@@ -27,11 +29,13 @@ pub(super) async fn bridge(
     ApiClient { api, caller, tenant }: ApiClient,
     RestPathExtractor(name): RestPathExtractor<String>,
 ) -> JsonResult<Bridge> {
-    Ok(Json(api.show_bridge(caller, v1::BridgeName { tenant, name }).await?.into()))
+    let found = api.show_bridge(caller.clone(), v1::BridgeName { tenant: tenant.clone(), name }).await?;
+    let details = api.describe_forwarding(caller, v1::DescribeForwardingRequest { tenant }).await?;
+    Ok(Json(Bridge::new(found, &details)))
 }
 
 /// A new bridge needs `name`, `url` and `rules`. In an update, absent fields keep their values, and an empty
-/// string removes `username`, `password`, `certificate` or `ca`.
+/// string removes `username`, `password`, `certificate`, `ca`, `alpn` or `state_topic`.
 #[derive(Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub(super) struct BridgeSettings {
@@ -54,17 +58,37 @@ pub(super) struct BridgeSettings {
     key: Option<String>,
     /// The CA certificates that verify the peer, in PEM.
     ca: Option<String>,
+    /// Start a new session at the peer with each connection.
+    clean_session: Option<bool>,
+    /// Keep the RETAIN flag of outbound messages, which is the default.
+    retain: Option<bool>,
+    /// The maximum number of outbound messages per second, or 0 for no limit.
+    rate: Option<u32>,
+    /// The protocol to request in the TLS handshake.
+    alpn: Option<String>,
+    /// The topic at the peer that has `1` while the bridge is connected, and otherwise `0`.
+    state_topic: Option<String>,
+    /// The outbound messages that wait for the next connection: `all`, which is the default, `qos1` or `none`.
+    offline_queue: Option<String>,
 }
 
 impl BridgeSettings {
-    fn into_request(self, tenant: &str, name: String) -> Result<v1::ConfigureBridgeRequest, Problem> {
+    fn into_request(self, tenant: &str, name: String) -> Result<v1::BridgeWithOptions, Problem> {
         if self.name.is_some_and(|NameText(given)| given != name) {
             return Err(Problem::invalid_field("name", "omit it, because a bridge cannot be renamed"));
         }
         if self.rules.as_ref().is_some_and(Vec::is_empty) {
             return Err(Problem::invalid_field("rules", "give at least one rule"));
         }
-        Ok(v1::ConfigureBridgeRequest {
+        let options = v1::BridgeOptions {
+            clean_session: self.clean_session,
+            retain: self.retain,
+            rate: self.rate,
+            alpn: self.alpn,
+            state_topic: self.state_topic,
+            offline_queue: self.offline_queue,
+        };
+        let bridge = v1::ConfigureBridgeRequest {
             tenant: tenant.to_owned(),
             name,
             url: self.url,
@@ -77,7 +101,8 @@ impl BridgeSettings {
             certificate: self.certificate,
             key: self.key,
             ca: self.ca,
-        })
+        };
+        Ok(v1::BridgeWithOptions { bridge: Some(bridge), options: Some(options) })
     }
 }
 
@@ -88,7 +113,7 @@ pub(super) async fn create_bridge(
 ) -> Result<Made<CommittedChange>, Problem> {
     let name = settings.name.take().map(|NameText(name)| name).unwrap_or_default();
     let message = settings.into_request(&client.tenant, name)?;
-    configure(&client, Operations::create_bridge, message).await
+    configure(&client, Operations::create_bridge_with_options, message).await
 }
 
 /// Update a bridge. It keeps its backlog, and reconnects at once.
@@ -98,19 +123,19 @@ pub(super) async fn update_bridge(
     IdempotentPost(client, settings): IdempotentPost<BridgeSettings>,
 ) -> JsonResult<Made<CommittedChange>> {
     let message = settings.into_request(&client.tenant, name)?;
-    Ok(Json(configure(&client, Operations::update_bridge, message).await?))
+    Ok(Json(configure(&client, Operations::update_bridge_with_options, message).await?))
 }
 
 async fn configure(
     client: &ApiClient,
-    operation: Operation<v1::ConfigureBridgeRequest, v1::ChangeResponse>,
-    message: v1::ConfigureBridgeRequest,
+    operation: Operation<v1::BridgeWithOptions, v1::ChangeResponse>,
+    message: v1::BridgeWithOptions,
 ) -> Result<Made<CommittedChange>, Problem> {
-    if message.rules.is_empty() {
+    let Some(bridge) = message.bridge.as_ref().filter(|bridge| !bridge.rules.is_empty()) else {
         return client.change(operation, message).await;
-    }
+    };
     let retried =
-        RetriedRequest::Bridge(v1::BridgeName { tenant: message.tenant.clone(), name: message.name.clone() });
+        RetriedRequest::Bridge(v1::BridgeName { tenant: bridge.tenant.clone(), name: bridge.name.clone() });
     let recall = async |outcome| {
         Ok(v1::ChangeResponse { revision: client.finish(retried, outcome).await?, ..Default::default() })
     };

@@ -30,12 +30,13 @@ const DRY_RUN_SPELLINGS: [&str; 3] = [DRY_RUN, "dry-run", "dryRun"];
 const TENANT: &str = "tenant";
 const PREFER: &str = "prefer";
 /// The prefixes of the routes that reject unknown query parameters. Clients may rely on older routes ignoring them.
-const STRICT_PATHS: [&str; 9] = [
+const STRICT_PATHS: [&str; 10] = [
     "/api/v1/bridges",
     "/api/v1/diagnosis",
     "/api/v1/findings",
     "/api/v1/presence",
     "/api/v1/retained/by-publisher",
+    "/api/v1/set-aside",
     "/api/v1/sso",
     "/api/v1/subscribers",
     "/api/v1/top-clients",

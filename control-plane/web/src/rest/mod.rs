@@ -42,6 +42,7 @@ mod response;
 mod retained;
 mod roots;
 mod sessions;
+mod set_aside;
 mod settings;
 mod sso;
 mod states;
@@ -133,6 +134,7 @@ fn routes() -> OpenApiRouter<RestState> {
             skip_bridge_messages;
         webhooks: webhooks, webhook, create_webhook, update_webhook, delete_webhook, webhook_backlog,
             skip_webhook_messages;
+        set_aside: set_aside, resend_set_aside, discard_set_aside;
     }
 }
 

@@ -35,6 +35,7 @@ pub(super) fn is_idempotent(path: &str) -> bool {
             AdminAction::BulkRevoke,
             AdminAction::ReissueAdministrator,
             AdminAction::PruneAudit,
+            AdminAction::ResendSetAside,
         ])
         .chain(&[AdminAction::RenewClusterAuthority, AdminAction::RetireClusterAuthority])
         .chain(&[AdminAction::RefreshCrlSource, AdminAction::ResetCrlSource])

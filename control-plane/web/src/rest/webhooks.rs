@@ -19,10 +19,12 @@ use super::{JsonResult, Problem};
 /// List a tenant's webhooks, with their status.
 #[utoipa::path(get, path = AdminAction::ListWebhooks.path(), params(TenantParameter), responses((status = 200, body = List<Webhook>)))]
 pub(super) async fn webhooks(ApiClient { api, caller, tenant }: ApiClient) -> JsonResult<List<Webhook>> {
-    let request = v1::ListWebhooksRequest { tenant };
+    let request = v1::ListWebhooksRequest { tenant: tenant.clone() };
     let found = api.list_webhooks(caller.clone(), request.clone()).await?;
-    let authorized = api.list_authorized_webhooks(caller, request).await?.names;
-    let items: Vec<_> = found.webhooks.into_iter().map(|one| Webhook::new(one, &authorized)).collect();
+    let authorized = api.list_authorized_webhooks(caller.clone(), request).await?.names;
+    let details = api.describe_forwarding(caller, v1::DescribeForwardingRequest { tenant }).await?;
+    let items: Vec<_> =
+        found.webhooks.into_iter().map(|one| Webhook::new(one, &authorized, &details)).collect();
     Ok(Json(List::new(found.revision, items)))
 }
 
@@ -33,8 +35,10 @@ pub(super) async fn webhook(
     RestPathExtractor(name): RestPathExtractor<String>,
 ) -> JsonResult<Webhook> {
     let found = api.show_webhook(caller.clone(), v1::WebhookName { tenant: tenant.clone(), name }).await?;
-    let authorized = api.list_authorized_webhooks(caller, v1::ListWebhooksRequest { tenant }).await?;
-    Ok(Json(Webhook::new(found, &authorized.names)))
+    let request = v1::ListWebhooksRequest { tenant: tenant.clone() };
+    let authorized = api.list_authorized_webhooks(caller.clone(), request).await?;
+    let details = api.describe_forwarding(caller, v1::DescribeForwardingRequest { tenant }).await?;
+    Ok(Json(Webhook::new(found, &authorized.names, &details)))
 }
 
 #[derive(Deserialize, ToSchema)]

@@ -1,18 +1,23 @@
 //! A device or backend that publishes without pause, and reconnects with a persistent MQTT 3.1.1 session.
+//! It retains `online` on its status topic, and `offline` as its will.
 
 use std::collections::HashSet;
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use parking_lot::Mutex;
-use revoq_mqtt::{Ack, Connect, Packet, PacketId, QoS, ReasonCode, Version};
+use revoq_mqtt::{
+    Ack, Connect, Packet, PacketId, Publish, PublishProperties, QoS, ReasonCode, Version, Will,
+};
 use revoq_tests::{MqttTestClient, mqtt, packets, until};
+use rustls::ClientConfig;
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 
 use crate::bridges::TIMEOUT;
-use crate::bridges::clients::{Endpoint, text};
+use crate::bridges::clients::text;
 use crate::bridges::mosquitto::PASSWORD;
 
 const INTERVAL: Duration = Duration::from_millis(50);
@@ -24,6 +29,7 @@ pub(super) struct SiteClient {
 
 struct ClientState {
     name: String,
+    tls: Arc<ClientConfig>,
     filter: String,
     /// The client publishes to these in turn.
     topics: Vec<String>,
@@ -32,19 +38,19 @@ struct ClientState {
 }
 
 impl SiteClient {
-    pub(super) fn new(name: &str, filter: String, topics: Vec<String>) -> SiteClient {
+    pub(super) fn new(name: &str, tls: Arc<ClientConfig>, filter: String, topics: Vec<String>) -> SiteClient {
         let (name, acknowledged, received) = (name.to_owned(), Mutex::default(), Mutex::default());
-        let state = Arc::new(ClientState { name, filter, topics, acknowledged, received });
+        let state = Arc::new(ClientState { name, tls, filter, topics, acknowledged, received });
         SiteClient { state, task: JoinSet::new() }
     }
 
     /// Drops the connection, and tries these brokers in turn from now on. Returns once the client is served.
-    pub(super) async fn move_to(&mut self, brokers: &[Endpoint]) -> Result<()> {
+    pub(super) async fn move_to(&mut self, brokers: &[SocketAddr]) -> Result<()> {
         self.go_offline().await;
         let (state, brokers) = (Arc::clone(&self.state), brokers.to_vec());
         self.task.spawn(async move {
             for turn in 0..usize::MAX {
-                _ = state.run(&brokers[turn % brokers.len()]).await;
+                _ = state.run(brokers[turn % brokers.len()]).await;
                 sleep(INTERVAL * 4).await;
             }
         });
@@ -53,6 +59,12 @@ impl SiteClient {
 
     pub(super) async fn go_offline(&mut self) {
         self.task.shutdown().await;
+    }
+
+    /// Opens a connection that the client has abandoned without the broker's knowledge, as after a loss of power.
+    pub(super) async fn abandon_connection(&mut self, broker: SocketAddr) -> Result<MqttTestClient> {
+        self.go_offline().await;
+        self.state.connect(broker).await
     }
 
     /// Waits until two more messages on each topic are acknowledged.
@@ -84,12 +96,30 @@ impl SiteClient {
 }
 
 impl ClientState {
-    /// Serves one connection until it fails.
-    async fn run(&self, broker: &Endpoint) -> Result<()> {
+    async fn connect(&self, broker: SocketAddr) -> Result<MqttTestClient> {
+        let (topic, properties) = (format!("status/{}", self.name).parse()?, PublishProperties::default());
+        let will = Will {
+            qos: QoS::AtLeastOnce,
+            retain: true,
+            topic,
+            payload: "offline".into(),
+            delay_s: 0,
+            properties,
+        };
         let login = mqtt::login(Version::V311, &self.name, Some(PASSWORD))?;
-        let connect = Connect { client_id: self.name.parse()?, clean_start: false, ..login };
-        let attempt = MqttTestClient::connect_with(broker.address, broker.tls.clone(), connect).await?;
-        let mut client = attempt.ok().context("rejected")?;
+        let connect =
+            Connect { client_id: self.name.parse()?, clean_start: false, will: Some(will), ..login };
+        MqttTestClient::connect_with(broker, self.tls.clone(), connect).await?.ok().context("rejected")
+    }
+
+    /// Serves one connection until it fails.
+    async fn run(&self, broker: SocketAddr) -> Result<()> {
+        let mut client = self.connect(broker).await?;
+        let online = packets::publish(&format!("status/{}", self.name), "online", QoS::AtLeastOnce)?;
+        client
+            .send(&Packet::Publish(Publish { retain: true, packet_id: Some(PacketId::FIRST), ..online }))
+            .await?;
+        ensure!(matches!(self.response(&mut client).await?, Packet::PubAck(_)));
         let subscribe = packets::subscribe(PacketId::FIRST, [self.filter.as_str()], QoS::AtLeastOnce)?;
         client.send(&subscribe).await?;
         let response = self.response(&mut client).await?;

@@ -4,26 +4,36 @@ mod client;
 mod site;
 
 use anyhow::{Result, bail, ensure};
+use revoq_tests::until;
 
-use super::{kill_leader, succeed, wait_for_error, wait_for_status};
+use super::peer::Login;
+use super::{TIMEOUT, kill_leader, succeed, wait_for_error, wait_for_status};
 use client::SiteClient;
 use site::{Site, blocks};
 
 const PUMPS: [&str; 4] = ["pump-1", "pump-2", "pump-3", "pump-4"];
-const LOGIN: &str = "-u bridge -P $(cat bridge.password)";
 
 struct Migration {
     backend: SiteClient,
-    pumps: [SiteClient; 4],
+    pumps: Vec<SiteClient>,
     site: Site,
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_live_site_moves_from_mosquitto_without_missing_a_message() -> Result<()> {
-    let [_, prepare, import, create, list, deliver, move_backend, drain, delete] = blocks()[..] else {
+    Box::pin(migrate(Login::Password)).await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_site_with_client_certificates_moves_too() -> Result<()> {
+    Box::pin(migrate(Login::Certificate)).await
+}
+
+async fn migrate(login: Login) -> Result<()> {
+    let [prepare, _, _, import, create, list, deliver, move_backend, drain, delete] = blocks()[..] else {
         bail!("the guide has other steps");
     };
-    let mut migration = Migration::start().await?;
+    let mut migration = Migration::start(login).await?;
     migration.site.run(prepare).await?;
     migration.site.mosquitto.stop().await?;
     migration.site.mosquitto.start().await?;
@@ -54,16 +64,17 @@ async fn a_live_site_moves_from_mosquitto_without_missing_a_message() -> Result<
 }
 
 impl Migration {
-    async fn start() -> Result<Migration> {
-        let site = Site::start(&[&PUMPS[..], &["backend"]].concat()).await?;
+    async fn start(login: Login) -> Result<Migration> {
+        let site = Site::start(&[&PUMPS[..], &["backend"]].concat(), login).await?;
         let commands = PUMPS.map(|name| format!("commands/{name}"));
-        let mut backend = SiteClient::new("backend", "telemetry/#".to_owned(), commands.to_vec());
-        let mut pumps = PUMPS
-            .map(|name| SiteClient::new(name, format!("commands/{name}"), vec![format!("telemetry/{name}")]));
-        site.run("mosquitto_sub $OLD -u backend -P $BACKEND_PASSWORD -i backend -c -t 'telemetry/#' -E")
-            .await?;
+        let mut backend = site.client(("backend", 10), "telemetry/#".to_owned(), commands.to_vec())?;
+        let mut pumps = Vec::new();
+        for pump @ (name, _) in PUMPS.into_iter().zip(11..) {
+            pumps.push(site.client(pump, format!("commands/{name}"), vec![format!("telemetry/{name}")])?);
+        }
+        site.run("mosquitto_sub $OLD $BACKEND -i backend -c -t 'telemetry/#' -E").await?;
         for client in pumps.iter_mut().chain([&mut backend]) {
-            client.move_to(&site.old).await?;
+            client.move_to(site.old()).await?;
         }
         Ok(Migration { backend, pumps, site })
     }
@@ -71,31 +82,46 @@ impl Migration {
     /// Creates the bridge, at first without the CA of mosquitto.
     async fn create_bridge(&self, commands: &str) -> Result<()> {
         let site = &self.site;
-        site.run(&format!("mosquitto_pub $OLD {LOGIN} -t configuration -r -m retained")).await?;
+        site.run("mosquitto_pub $OLD $LOGIN -t configuration -r -m retained").await?;
         site.run("mv ca.pem right.pem && revoqctl cluster root > ca.pem").await?;
         site.run(commands).await?;
         wait_for_error(&site.fleet, "old", "certificate").await?;
         site.run("mv right.pem ca.pem").await?;
-        site.run_clients(&format!("mosquitto_pub $NEW {LOGIN} -t telemetry/early -m queued")).await?;
+        site.run_clients("mosquitto_pub $NEW $LOGIN -t telemetry/early -m queued").await?;
         succeed(&site.fleet, "bridge update old --ca ca.pem").await?;
         wait_for_status(&site.fleet, "old", |now| now["state"] == "active").await?;
         self.backend.wait_for(&["telemetry/early queued".to_owned()]).await?;
-        let found = site.run_clients(&format!("mosquitto_sub $NEW {LOGIN} -t configuration -C 1")).await?;
+        let found = site.run_clients("mosquitto_sub $NEW $LOGIN -t configuration -C 1").await?;
         ensure!(found == "retained\n", "{found}");
 
+        if site.login == Login::Certificate {
+            return Ok(());
+        }
         // The guide warns that a denial does not reach mosquitto.
         succeed(&site.fleet, "device suspend pump-4 --wait").await?;
-        site.run_clients(&format!("mosquitto_sub $NEW {LOGIN} -t telemetry/pump-4 -C 1")).await?;
+        site.run_clients("mosquitto_sub $NEW $LOGIN -t telemetry/pump-4 -C 1").await?;
         succeed(&site.fleet, "device reactivate pump-4 --wait").await.map(drop)
     }
 
-    /// Moves a device while mosquitto has commands queued for it.
+    /// Moves a device while mosquitto has commands queued for it, and has yet to publish its will.
     async fn move_pump(&mut self, n: usize, deliver: &str) -> Result<()> {
         let (pump, name) = (&mut self.pumps[n], PUMPS[n]);
-        pump.go_offline().await;
+        let abandoned = pump.abandon_connection(self.site.old()[0]).await?;
         self.backend.wait_for_progress().await?;
-        pump.move_to(&self.site.new).await?;
+        pump.move_to(self.site.nodes()).await?;
+        // Otherwise, the guide's first command ends this connection.
+        let _open = n.is_multiple_of(2).then_some(abandoned);
+        let status = format!("mosquitto_sub $NEW $LOGIN -t status/{name} -C 1");
+        let wait_for_status = async |expected: &str| {
+            let poll =
+                || async { Ok((self.site.run_clients(&status).await?.trim() == expected).then_some(())) };
+            until(&format!("{name} is {expected}"), TIMEOUT, poll).await
+        };
+        if n == 1 {
+            wait_for_status("offline").await?;
+        }
         self.site.run_clients(&deliver.replace(PUMPS[0], name)).await?;
+        wait_for_status("online").await?;
         pump.wait_for(&self.backend.acknowledged(&format!("commands/{name}"))).await
     }
 
@@ -105,12 +131,12 @@ impl Migration {
         let site = &self.site;
         succeed(&site.fleet, "setting set outbound_allow none").await?;
         wait_for_error(&site.fleet, "old", "outbound_allow").await?;
-        site.run(&format!("seq -f held-%g 1100 | mosquitto_pub $OLD {LOGIN} -t commands/pump-1 -l")).await?;
+        site.run("seq -f held-%g 1100 | mosquitto_pub $OLD $LOGIN -t commands/pump-1 -l").await?;
         self.backend.go_offline().await;
         self.pumps[0].wait_for_progress().await?;
-        self.backend.move_to(&site.new).await?;
+        self.backend.move_to(site.nodes()).await?;
         let resume = async {
-            site.run(&format!("mosquitto_sub $OLD {LOGIN} -t migration/done -C 1")).await?;
+            site.run("mosquitto_sub $OLD $LOGIN -t migration/done -C 1").await?;
             succeed(&site.fleet, "setting set outbound_allow 127.0.0.1").await
         };
         tokio::try_join!(site.run_clients(drain), resume)?;

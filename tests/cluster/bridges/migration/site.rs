@@ -1,5 +1,6 @@
 //! The brokers of the migration guide, and a shell that runs its commands with their addresses.
 
+use std::net::SocketAddr;
 use std::os::unix::net::UnixDatagram;
 
 use anyhow::{Context, Result, ensure};
@@ -10,15 +11,16 @@ use revoq_tests::{ProcessFleet, mqtt, until};
 use tokio::net::TcpStream;
 use tokio::process::{Child, Command};
 
-use crate::bridges::clients::Endpoint;
-use crate::bridges::mosquitto::{Mosquitto, PASSWORD};
+use super::client::SiteClient;
+use crate::bridges::mosquitto::{Mosquitto, PASSWORD, write_leaf};
+use crate::bridges::peer::Login;
 use crate::bridges::{TIMEOUT, fleet_config};
 
 const GUIDE: &str = include_str!("../../../../docs/guides/migration.md");
-const ACL: &str = "pattern write telemetry/%u\npattern read commands/%u\n\
+const ACL: &str = "pattern write telemetry/%u\npattern write status/%u\npattern read commands/%u\n\
                    user backend\ntopic read telemetry/#\ntopic write commands/#\n";
 
-/// The guide's shell blocks. The first defines variables for the others.
+/// The guide's shell blocks. The second and third define variables, for passwords and for certificates.
 pub(super) fn blocks() -> Vec<&'static str> {
     GUIDE.split("```").filter_map(|block| block.strip_prefix("sh\n")).collect()
 }
@@ -27,39 +29,72 @@ pub(super) struct Site {
     pub(super) mosquitto: Mosquitto,
     pub(super) nodes: Vec<Child>,
     pub(super) fleet: ProcessFleet,
-    pub(super) old: [Endpoint; 1],
+    pub(super) login: Login,
+    old: SocketAddr,
     /// The guide's commands use the second node, so that the first can be killed.
-    pub(super) new: [Endpoint; 2],
+    new: [SocketAddr; 2],
     _ports: [UnixDatagram; 2],
 }
 
 impl Site {
     /// Starts mosquitto, and three replicas without broker nodes.
-    pub(super) async fn start(users: &[&str]) -> Result<Site> {
+    pub(super) async fn start(users: &[&str], login: Login) -> Result<Site> {
         let fleet = ProcessFleet::start(fleet_config(3, 0)).await?;
         let mut mosquitto = Mosquitto::install(fleet.directory(), users, ACL).await?;
-        let old = mosquitto.add_tls_listener("").await?;
+        let mutual = "cafile ca.pem\nrequire_certificate true\nuse_identity_as_username true";
+        let old = mosquitto.add_tls_listener(if login == Login::Password { "" } else { mutual }).await?;
         mosquitto.configure("")?;
         mosquitto.start().await?;
-        let tls = mqtt::tls(&mosquitto.root.chain[0], None, rustls::ALL_VERSIONS)?;
-        let endpoint = |address| Endpoint { address, tls: tls.clone() };
+        for (name, serial) in [("bridge", 1), ("backend", 2)] {
+            write_leaf(fleet.directory(), name, &mosquitto.root.leaf(name, serial)?)?;
+        }
+        std::fs::write(fleet.directory().join("bridge.password"), "")?;
         let (first, second) = (reserve_port().await?, reserve_port().await?);
-        let (old, new) = ([endpoint(old)], [endpoint(first.0), endpoint(second.0)]);
-        Ok(Site { mosquitto, nodes: Vec::new(), fleet, old, new, _ports: [first.1, second.1] })
+        let new = [first.0, second.0];
+        Ok(Site { mosquitto, nodes: Vec::new(), fleet, login, old, new, _ports: [first.1, second.1] })
+    }
+
+    /// Returns a client with its credentials.
+    pub(super) fn client(
+        &self,
+        (name, serial): (&str, u64),
+        filter: String,
+        topics: Vec<String>,
+    ) -> Result<SiteClient> {
+        let (root, has_certificate) = (&self.mosquitto.root, self.login == Login::Certificate);
+        let leaf = has_certificate.then(|| root.leaf(name, serial)).transpose()?;
+        Ok(SiteClient::new(
+            name,
+            mqtt::tls(&root.chain[0], leaf.as_ref(), rustls::ALL_VERSIONS)?,
+            filter,
+            topics,
+        ))
+    }
+
+    pub(super) fn old(&self) -> &[SocketAddr] {
+        std::slice::from_ref(&self.old)
+    }
+
+    pub(super) fn nodes(&self) -> &[SocketAddr] {
+        &self.new
     }
 
     /// Starts the broker nodes with the file that the import wrote.
     pub(super) async fn start_nodes(&mut self) -> Result<()> {
         let directory = self.fleet.directory();
         let written = std::fs::read_to_string(directory.join("broker.toml"))?;
-        for (n, Endpoint { address, .. }) in self.new.iter().enumerate() {
+        for (n, address) in self.new.iter().enumerate() {
             let (name, file) = (format!("node-{n}"), format!("node-{n}.toml"));
-            let adapted = written.replace(&self.old[0].address.to_string(), &address.to_string());
+            let adapted = written.replace(&self.old.to_string(), &address.to_string());
             std::fs::write(directory.join(&file), adapted)?;
             let mut command = Command::new(binary("revoq-broker")?);
             command.args(["--config", &file, "--control-plane", &self.fleet.bundle().endpoints.join(",")]);
             command.args(["--name", &name, "--http-listen", "off", "--mesh-listen", "127.0.0.1:0"]);
             command.env("REVOQ_BROKER_JOIN_SECRET", BROKER_SECRET).current_dir(directory);
+            let mut check = Command::new(command.as_std().get_program());
+            check.args(command.as_std().get_args()).arg("--check").current_dir(directory);
+            let checked = run_with(check.env("REVOQ_BROKER_JOIN_SECRET", BROKER_SECRET)).await?;
+            ensure!(checked.code == 0, "{checked:?}");
             self.nodes.push(command.kill_on_drop(true).spawn()?);
             until("the node listens", TIMEOUT, || async { Ok(TcpStream::connect(*address).await.ok()) })
                 .await?;
@@ -69,8 +104,9 @@ impl Site {
 
     /// Runs commands in bash, and returns their output.
     pub(super) async fn run(&self, commands: &str) -> Result<String> {
-        let (old, new) = (self.old[0].address.port(), self.new[1].address.port());
-        let script = format!("set -eo pipefail\nPATH=$BINARIES:$PATH\n{}{commands}", blocks()[0])
+        let (old, new) = (self.old.port(), self.new[1].port());
+        let variables = blocks()[1..=2 - usize::from(self.login == Login::Password)].concat();
+        let script = format!("set -eo pipefail\nPATH=$BINARIES:$PATH\n{variables}{commands}")
             .replace("old.example.com -p 8883", &format!("localhost -p {old}"))
             .replace("old.example.com:8883", &format!("localhost:{old}"))
             .replace("new.example.com -p 8883", &format!("localhost -p {new}"))

@@ -5,7 +5,6 @@ use revoq_credentials::Verifier;
 use revoq_credentials::login::IMPORT_REMOVAL_COMMENT;
 use revoq_proto::v1;
 use revoq_proto::v1::authorities_client::AuthoritiesClient;
-use revoq_proto::v1::bridges_client::BridgesClient;
 use revoq_proto::v1::credentials_client::CredentialsClient;
 use revoq_proto::v1::crl_files_client::CrlFilesClient;
 use revoq_proto::v1::crls_client::CrlsClient;
@@ -17,6 +16,7 @@ use revoq_proto::v1::tenants_client::TenantsClient;
 use tonic::Code;
 
 use crate::api::{ControlPlaneClient, rpc};
+use crate::commands::bridges;
 use crate::error::Error;
 use crate::fence;
 use crate::mosquitto::bridges::BridgePlan;
@@ -62,8 +62,13 @@ pub(super) async fn run_bridges(
     plans: &[BridgePlan],
     findings: &mut Findings,
 ) -> Result<Option<u64>, Error> {
-    let refusals =
-        [Code::InvalidArgument, Code::FailedPrecondition, Code::PermissionDenied, Code::ResourceExhausted];
+    let refusals = [
+        Code::InvalidArgument,
+        Code::FailedPrecondition,
+        Code::PermissionDenied,
+        Code::ResourceExhausted,
+        Code::Unimplemented,
+    ];
     let mut revision = None;
     for plan in plans {
         for step in plan.steps.iter().cloned() {
@@ -141,7 +146,11 @@ async fn send(
             api.change(request, rpc!(SettingsClient::set)).await?.revision
         }
         Step::ConfigureBridge { is_new, request, .. } => {
-            configure_bridge(api, is_new, v1::ConfigureBridgeRequest { tenant, ..*request }, warnings).await?
+            let (bridge, options) = *request;
+            let bridge = v1::ConfigureBridgeRequest { tenant, ..bridge };
+            let response = bridges::configure(api, is_new, bridge, options).await?;
+            warnings.extend(response.warnings);
+            response.revision
         }
         Step::Fence => return wait(api).await.map(|()| None),
     }))
@@ -151,20 +160,6 @@ async fn send(
 async fn wait(api: &ControlPlaneClient) -> Result<(), Error> {
     let revision = api.read(v1::ListSettingsRequest {}, rpc!(SettingsClient::list)).await?.revision;
     fence::require_effective(Some(&fence::wait(api, revision, None).await?))
-}
-
-async fn configure_bridge(
-    api: &ControlPlaneClient,
-    is_new: bool,
-    request: v1::ConfigureBridgeRequest,
-    warnings: &mut Vec<String>,
-) -> Result<u64, Error> {
-    let response = match is_new {
-        true => api.long_change(request, rpc!(BridgesClient::create)).await?,
-        false => api.long_change(request, rpc!(BridgesClient::update)).await?,
-    };
-    warnings.extend(response.warnings);
-    Ok(response.revision)
 }
 
 async fn delete_password(api: &ControlPlaneClient, name: v1::PasswordName) -> Result<u64, Error> {

@@ -53,7 +53,12 @@ impl ImportReport<'_> {
         let ImportReport { tenant, broker_config_file, .. } = self;
         let state =
             self.revision.map_or("is up to date".to_owned(), |at| format!("is imported; revision {at}"));
-        format!("tenant {tenant} {state}\nStart the broker nodes with --config {broker_config_file}\n")
+        format!(
+            "tenant {tenant} {state}\n\
+             1. Before you stop mosquitto, run `revoq-broker --check --config {broker_config_file}` \
+             with each node's other flags\n\
+             2. Stop mosquitto, and run the same command without --check\n"
+        )
     }
 }
 
@@ -86,9 +91,9 @@ fn describe(step: &Step) -> String {
         Step::SetSetting { key, before, value } => {
             format!("change the cluster setting {key} from {before} to {value}")
         }
-        Step::ConfigureBridge { name, url, topics, is_new, .. } => {
+        Step::ConfigureBridge { name, url, topics, options, is_new, .. } => {
             let verb = if *is_new { "create" } else { "update" };
-            format!("{verb} bridge {name} to {url}\n    topic {}", topics.join("\n    topic "))
+            format!("{verb} bridge {name} to {url}\n    topic {}\n    {options}", topics.join("\n    topic "))
         }
         Step::Fence => "wait for the broker nodes".to_owned(),
     }

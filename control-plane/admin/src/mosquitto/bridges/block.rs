@@ -2,7 +2,7 @@
 
 use std::net::Ipv6Addr;
 
-use revoq_credentials::bridge::BridgeRule;
+use revoq_credentials::bridge::{BridgeRule, OfflineQueue};
 use revoq_credentials::limits::{BRIDGE_CREDENTIAL_BYTES_MAX, BRIDGE_RULES_MAX};
 use revoq_proto::{pem, v1};
 
@@ -22,8 +22,8 @@ const SYSTEM_CAS: &str = "/etc/ssl/certs /etc/ssl/certs/ca-certificates.crt /etc
 /// The result must not be used if `findings` has errors.
 pub(super) fn translate(
     files: &dyn SourceFiles,
-    connection: &Directive,
-    section: &Section,
+    (connection, section): (&Directive, &Section),
+    queues_qos_0: bool,
     findings: &mut Findings,
 ) -> ImportedBridge {
     let mut block = BlockReader { files, connection, rest: section.0.clone(), findings };
@@ -43,14 +43,15 @@ pub(super) fn translate(
         ca: Some(ca.unwrap_or_default()),
         ..Default::default()
     };
-    options::report(connection, &block.rest, block.findings);
+    let options = block.options(&request, queues_qos_0);
+    options::report(&block.rest, block.findings);
     let (device, mut policy) = (format!("{}{name}", policies::BRIDGE), None);
     if rules.iter().any(BridgeRule::is_inbound) {
         let filters = rules.iter().filter(|rule| rule.is_inbound()).map(BridgeRule::local_filter);
         policy =
             findings.require(policies::of_bridge(&device, filters).ok_or("no policy can allow its topics"));
     }
-    ImportedBridge { connection: connection.clone(), request, rules, device, policy }
+    ImportedBridge { connection: connection.clone(), request, options, rules, device, policy }
 }
 
 struct BlockReader<'a> {
@@ -77,6 +78,44 @@ impl BlockReader<'_> {
             self.findings.refuse(second.finding(format!("it is already set at {}", first.place)));
         }
         Some(first)
+    }
+
+    fn flag(&mut self, name: &str) -> Option<bool> {
+        let line = self.take_all(name).pop()?;
+        self.findings.require(line.flag().ok_or_else(|| line.finding("expected true or false")))
+    }
+
+    fn options(&mut self, request: &v1::ConfigureBridgeRequest, queues_qos_0: bool) -> v1::BridgeOptions {
+        let clean_session = self.flag("cleansession").unwrap_or(false);
+        let is_lazy = self.rest.iter().any(|line| line.name == "start_type" && line.word() == "lazy");
+        let offline_queue = match self.flag("local_cleansession").unwrap_or(clean_session) {
+            true => OfflineQueue::None,
+            false if queues_qos_0 || is_lazy => OfflineQueue::All,
+            false => OfflineQueue::Qos1,
+        };
+        let alpn = request.url().starts_with("mqtts").then(|| self.take("bridge_alpn")).flatten();
+        v1::BridgeOptions {
+            clean_session: Some(clean_session),
+            retain: Some(self.flag("bridge_outgoing_retain").unwrap_or(true)),
+            rate: None,
+            alpn: Some(alpn.map(|line| line.word().to_owned()).unwrap_or_default()),
+            state_topic: Some(self.state_topic(request.client_id()).unwrap_or_default()),
+            offline_queue: Some(offline_queue.to_string()),
+        }
+    }
+
+    fn state_topic(&mut self, client_id: &str) -> Option<String> {
+        let (given, is_local) = (self.take("notification_topic"), self.flag("notifications_local_only"));
+        if self.flag("notifications") == Some(false) {
+            return None;
+        }
+        let default = (!client_id.is_empty()).then(|| format!("$SYS/broker/connection/{client_id}/state"));
+        let topic = given.map(|line| line.word().to_owned()).or(default).filter(|_| is_local != Some(true));
+        self.findings.differ(self.connection.finding(match topic {
+            Some(_) => "the connection state is published only at the peer; here, use `revoqctl bridge show`",
+            None => "the bridge publishes no connection state; use `revoqctl bridge show`",
+        }));
+        topic
     }
 
     /// Converts the connection's name to one that is valid for a bridge, a device and a policy.

@@ -10,7 +10,7 @@ mod tests;
 use revoq_credentials::bridge::BridgeRule;
 use revoq_proto::v1;
 
-use super::config::{Directive, Section};
+use super::config::{Configuration, Directive};
 use super::findings::Findings;
 use super::policies::AttachedPolicy;
 use super::steps::{self, ClusterState, LabelTexts, Step};
@@ -22,7 +22,7 @@ use super::{Installation, SourceFiles};
 const OBSTACLES: [(&str, &[&str], &str); 3] = [
     ("sessions", &["node"], "`revoqctl setting set sessions replicated`"),
     ("message_access", &["refuse", "withhold"], "`revoqctl setting set message_access allow`"),
-    ("outbound_allow", &["none"], "`revoqctl setting set outbound_allow ADDRESS`"),
+    ("outbound_allow", &["none"], "`revoqctl setting add outbound_allow ADDRESS`"),
 ];
 
 /// A translated `connection` block.
@@ -30,6 +30,8 @@ pub(super) struct ImportedBridge {
     connection: Directive,
     /// Lacks the tenant and the rules. It names no device, so that an update never replaces a deleted token.
     request: v1::ConfigureBridgeRequest,
+    /// Has every field, so that an update follows the removal of a line.
+    options: v1::BridgeOptions,
     rules: Vec<BridgeRule>,
     /// The device that the cluster assigns by default, which is also the name of its policy.
     device: String,
@@ -63,13 +65,16 @@ fn leave_out(connection: &Directive, reason: &str, findings: &mut Findings) {
 
 pub(super) fn read(
     files: &dyn SourceFiles,
-    blocks: &[(Directive, Section)],
+    config: &Configuration,
     findings: &mut Findings,
 ) -> Vec<ImportedBridge> {
     let mut bridges: Vec<ImportedBridge> = Vec::new();
-    for (connection, options) in blocks {
+    let line = config.broker.enabled("queue_qos0_messages");
+    findings.differences.extend(line.map(|line| line.finding("it applies only to bridges")));
+    let queues_qos_0 = line.is_some();
+    for (connection, options) in &config.bridges {
         let mut own = Findings::default();
-        let bridge = block::translate(files, connection, options, &mut own);
+        let bridge = block::translate(files, (connection, options), queues_qos_0, &mut own);
         if let Some(other) = bridges.iter().find(|other| other.device == bridge.device) {
             own.refuse(format!("its name is too similar to that at {}", other.connection.place));
         }
@@ -146,8 +151,12 @@ impl ImportedBridge {
             name: name.clone(),
             url: self.request.url().to_owned(),
             topics: self.rules.iter().map(ToString::to_string).collect(),
+            options: options::as_flags(&self.options),
             is_new: !cluster.bridges.contains(name),
-            request: Box::new(v1::ConfigureBridgeRequest { rules, ..self.request.clone() }),
+            request: Box::new((
+                v1::ConfigureBridgeRequest { rules, ..self.request.clone() },
+                self.options.clone(),
+            )),
         });
         if self.policy.is_none() && cluster.policies.contains_key(device) {
             all.extend([Step::DeletePolicy { name: device.clone() }, Step::Fence]);

@@ -1,35 +1,30 @@
-//! The options of a `connection` block that Revoq's bridges do not have.
+//! Describes the options of a `connection` block, and reports those that Revoq's bridges do not have.
+
+use revoq_proto::v1;
 
 use crate::mosquitto::config::Directive;
 use crate::mosquitto::directives::is_among;
 use crate::mosquitto::findings::Findings;
 
-const NO_NOTIFICATIONS: &str = "the bridge publishes no connection state; use `revoqctl bridge show`";
-
 /// The flags whose value, if it is this one, describes what the bridge does anyway.
-const FIXED: [(&str, bool); 2] = [
-    ("try_private bridge_outgoing_retain", true),
-    ("cleansession local_cleansession notifications round_robin bridge_insecure bridge_require_ocsp", false),
-];
+const FIXED: [(&str, bool); 2] =
+    [("try_private", true), ("round_robin bridge_insecure bridge_require_ocsp", false)];
 
 /// Without these options, the bridge could not connect, or would check less.
 const ESSENTIAL: &[(&str, &str)] = &[
     ("bridge_psk bridge_identity", "Revoq does not support TLS-PSK"),
-    ("bridge_alpn", "Revoq's bridges do not send ALPN; use the peer's MQTT port, usually 8883"),
     ("bridge_require_ocsp", "Revoq does not check the peer's OCSP status; remove the line to accept that"),
 ];
 
 const DROPPED: &[(&str, &str)] = &[
-    ("notification*", NO_NOTIFICATIONS),
-    (
-        "cleansession local_cleansession bridge_session_expiry_interval",
-        "the bridge has a persistent session, and queues messages while it is disconnected",
-    ),
+    ("bridge_session_expiry_interval", "a persistent session of the bridge never expires"),
     ("try_private", "the bridge always asks the peer not to return its messages"),
-    ("bridge_outgoing_retain", "the RETAIN flag is removed only for an MQTT 5 peer that does not support it"),
     ("bridge_insecure", "the peer's certificate must name the host of `address`"),
     ("bridge_tls_version bridge_ciphers*", "Revoq offers TLS 1.2 and 1.3 with fixed cipher suites"),
-    ("bridge_certfile bridge_keyfile", "without bridge_cafile or bridge_capath, the bridge does not use TLS"),
+    (
+        "bridge_certfile bridge_keyfile bridge_alpn",
+        "without bridge_cafile or bridge_capath, the bridge does not use TLS",
+    ),
     ("remote_password password", "it is not sent without remote_username"),
     ("local_clientid local_username local_password", "the bridge publishes as a device of its own"),
     ("round_robin", "only the first address is used"),
@@ -45,11 +40,20 @@ const DROPPED: &[(&str, &str)] = &[
     ),
 ];
 
+pub(super) fn as_flags(options: &v1::BridgeOptions) -> String {
+    let flags = [
+        ("clean-session", options.clean_session().to_string()),
+        ("retain", options.retain().to_string()),
+        ("offline-queue", options.offline_queue().to_owned()),
+        ("alpn", options.alpn().to_owned()),
+        ("state-topic", options.state_topic().to_owned()),
+    ];
+    let given = flags.iter().filter(|(_, value)| !value.is_empty());
+    given.map(|(flag, value)| format!("--{flag} {value}")).collect::<Vec<_>>().join(" ")
+}
+
 /// Reports every line that changes the behavior of mosquitto's bridge.
-pub(super) fn report(connection: &Directive, lines: &[Directive], findings: &mut Findings) {
-    if lines.iter().all(|line| line.name != "notifications") {
-        findings.differ(connection.finding(NO_NOTIFICATIONS));
-    }
+pub(super) fn report(lines: &[Directive], findings: &mut Findings) {
     for line in lines {
         let is_fixed =
             FIXED.iter().any(|(names, flag)| is_among(&line.name, names) && line.flag() == Some(*flag));

@@ -40,12 +40,33 @@ fn values_are_read_as_mosquitto_reads_them() {
 }
 
 #[test]
+fn options_keep_the_behavior_of_mosquitto() {
+    for (lines, flags) in [
+        ("", "--clean-session false --retain true --offline-queue qos1"),
+        ("queue_qos0_messages true", "--offline-queue all"),
+        ("start_type lazy", "--offline-queue all"),
+        ("cleansession true", "--clean-session true --retain true --offline-queue none"),
+        (
+            "cleansession true\nlocal_cleansession false\nbridge_outgoing_retain false",
+            "false --offline-queue qos1",
+        ),
+        ("bridge_tls_use_os_certs true\nbridge_alpn mqtt", "--alpn mqtt"),
+        ("clientid c", "--state-topic $SYS/broker/connection/c/state"),
+        ("notification_topic up/state", "--state-topic up/state"),
+        ("clientid c\nnotifications false", "qos1"),
+        ("clientid c\nnotifications_local_only true", "qos1"),
+    ] {
+        let found = options::as_flags(&only(&format!("{BLOCK}\n{lines}")).0.options);
+        assert!(found.ends_with(flags), "{lines}: {found}");
+    }
+}
+
+#[test]
 fn every_option_without_an_equivalent_is_listed() {
-    let lines = "cleansession true,local_cleansession 1,notifications true,notifications_local_only true,\
-        notification_topic a,try_private false,round_robin true,start_type lazy,idle_timeout 9,threshold 3,\
+    let lines = "bridge_alpn mqtt,try_private false,round_robin true,start_type lazy,idle_timeout 9,threshold 3,\
         restart_timeout 1 9,keepalive_interval 9,local_clientid a,local_username a,local_password a,password a,\
         bridge_attempt_unsubscribe false,bridge_bind_address a,bridge_certfile a,bridge_insecure true,\
-        bridge_max_packet_size 9,bridge_outgoing_retain false,bridge_tls_version tlsv1.3,cleansession yes";
+        bridge_max_packet_size 9,bridge_tls_version tlsv1.3";
     for line in lines.split(',') {
         assert!(lists(&only(&format!("{BLOCK}\n{line}")).1, "main:4:"), "{line}");
     }
@@ -60,7 +81,7 @@ fn a_block_that_cannot_be_imported_is_left_out_with_a_warning() {
     let many = "topic a\n".repeat(65);
     for (lines, cause) in [
         ("address a\nbridge_psk SECRET", "main:7: bridge_psk: Revoq does not support TLS-PSK"),
-        ("address a\nbridge_alpn mqtt", "ALPN"),
+        ("address a\ncleansession yes", "true or false"),
         ("address a\nbridge_require_ocsp true", "OCSP"),
         ("address a\nbridge_ca_file ca", "unknown option"),
         ("address a\nremote_password=SECRET", "unknown option"),

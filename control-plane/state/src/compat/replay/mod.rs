@@ -64,6 +64,8 @@ const SKIPPED_ACTIONS: &[&str] = &[
     "retained.delete",
     "session.disconnect",
     "session.purge",
+    "set-aside.discard",
+    "set-aside.resend",
     "sso.sign-out",
     "ticket-keys.rotate",
     "token.create",

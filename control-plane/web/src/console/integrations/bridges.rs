@@ -5,7 +5,7 @@ use revoq_api::AdminAction;
 use revoq_api::view::Bridge;
 use revoq_proto::v1;
 
-use super::{IntegrationQuery, backlog, last_error, name_cell, secret, state, suggestion};
+use super::{IntegrationQuery, backlog, last_error, name_cell, queues, secret, state, suggestion};
 use crate::console::layout::MenuItem;
 use crate::console::parts;
 use crate::console::response::{ConsoleQueryExtractor, HtmlResult};
@@ -18,14 +18,17 @@ pub(super) async fn list(
     let (tenants, now) = (browser.tenants(&query.tenant).await?, browser.api().now());
     let request = v1::ListBridgesRequest { tenant: tenants.current.clone() };
     let all = browser.api().list_bridges(browser.caller(), request).await?.bridges;
-    let rows = all.into_iter().map(Bridge::from).map(|one| {
+    let details = queues::details(&browser, &tenants.current).await?;
+    let rows = all.into_iter().map(|wire| {
+        let Bridge { tenant, name, url, received, inbound_skipped, queue: one, .. } =
+            Bridge::new(wire, &details);
         [
-            name_cell("/bridge", &one.tenant, &one.name, &one.url),
+            name_cell("/bridge", &tenant, &name, &url),
             state(&one.state, one.reason.as_deref()),
             backlog(one.backlog, one.oldest, now),
             parts::number(one.delivered),
-            parts::number(one.received),
-            parts::number(one.skipped + one.dropped + one.rejected + one.inbound_skipped),
+            parts::number(received),
+            queues::missed(&one, inbound_skipped),
             last_error(one.last_error.as_deref(), one.last_error_time, now),
         ]
     });
@@ -44,20 +47,21 @@ pub(super) async fn show(
     browser: ConsoleSession,
     ConsoleQueryExtractor(IntegrationQuery { tenant, name }): ConsoleQueryExtractor<IntegrationQuery>,
 ) -> HtmlResult {
-    let one =
-        Bridge::from(browser.api().show_bridge(browser.caller(), v1::BridgeName { tenant, name }).await?);
-    let inspect = format!("bridge backlog {}", one.name);
+    let found = browser.api().show_bridge(browser.caller(), v1::BridgeName { tenant, name }).await?;
+    let details = queues::details(&browser, &found.tenant).await?;
+    let one = Bridge::new(found, &details);
+    let losses = one.possible_losses.iter().map(|loss| {
+        [
+            parts::cell(&loss.direction),
+            parts::number(loss.count),
+            parts::cell(&loss.description),
+            parts::time(loss.last),
+        ]
+    });
     let content = html! {
-        (parts::facts(&[
-            ("State", state(&one.state, one.reason.as_deref())),
-            ("Connected since", parts::time(one.connected_since)),
-            ("Failing since", parts::time(one.failing_since)),
-            ("Next attempt", parts::time(one.next_attempt)),
-            ("Last error", last_error(one.last_error.as_deref(), one.last_error_time, browser.api().now())),
-        ]))
+        (queues::health(&browser, &one.queue, Some(one.connected_since)))
         h2 { "Outbound messages" }
-        (outbound(&one))
-        (suggestion(&browser, AdminAction::ListBridgeBacklog, "To list the oldest queued messages:", &inspect, &one.tenant))
+        (queues::messages(&browser, &one.queue, "bridge", (&one.tenant, &one.name)))
         @if let Some(device) = &one.device {
             h2 { "Inbound messages" }
             (parts::facts(&[
@@ -67,23 +71,14 @@ pub(super) async fn show(
                 ("Skipped", parts::number(one.inbound_skipped)),
             ]))
         }
+        @if losses.len() > 0 {
+            h2 { "Possible losses" }
+            (parts::table("Possible losses", ["Direction", "Count", "Cause", "Last"], losses))
+        }
         h2 { "Configuration" }
         (configuration(&one))
     };
     browser.page(MenuItem::Bridges, &format!("Bridge {}", one.name), content)
-}
-
-fn outbound(one: &Bridge) -> Markup {
-    parts::facts(&[
-        ("Backlog", parts::number(one.backlog)),
-        ("Backlog in bytes", parts::number(one.backlog_bytes)),
-        ("Oldest message", parts::time(one.oldest)),
-        ("Delivered", parts::number(one.delivered)),
-        ("Last delivery", parts::time(one.last_delivery)),
-        ("Skipped", parts::number(one.skipped)),
-        ("Dropped", parts::number(one.dropped)),
-        ("Rejected", parts::number(one.rejected)),
-    ])
 }
 
 fn configuration(one: &Bridge) -> Markup {
@@ -105,6 +100,12 @@ fn configuration(one: &Bridge) -> Markup {
             ("Username", parts::optional(one.username.as_ref())),
             ("Password", secret(one.has_password)),
             ("Certificate valid until", parts::time(one.certificate_expires)),
+            ("Session at the peer", parts::cell(if one.clean_session { "clean" } else { "persistent" })),
+            ("RETAIN flag", parts::cell(if one.retain { "kept" } else { "removed" })),
+            ("Queued while offline", parts::cell(&one.offline_queue)),
+            ("Messages per second", parts::optional(one.rate)),
+            ("ALPN", parts::optional(one.alpn.as_ref())),
+            ("State topic", parts::optional(one.state_topic.as_ref())),
         ]))
         (parts::table("Rules", ["Direction", "Topics here", "At the peer", "QoS"], rules))
     }

@@ -2,6 +2,7 @@
 
 mod bridges;
 mod jwt_issuers;
+mod queues;
 mod webhooks;
 
 use axum::Router;

@@ -1,11 +1,11 @@
 //! Webhooks, with their backlogs and last errors.
 
-use maud::{Markup, html};
+use maud::html;
 use revoq_api::AdminAction;
 use revoq_api::view::Webhook;
 use revoq_proto::v1;
 
-use super::{IntegrationQuery, backlog, last_error, name_cell, secret, state, suggestion};
+use super::{IntegrationQuery, backlog, last_error, name_cell, queues, secret, state, suggestion};
 use crate::console::layout::MenuItem;
 use crate::console::parts;
 use crate::console::response::{ConsoleQueryExtractor, HtmlResult};
@@ -18,13 +18,15 @@ pub(super) async fn list(
     let (tenants, now) = (browser.tenants(&query.tenant).await?, browser.api().now());
     let request = v1::ListWebhooksRequest { tenant: tenants.current.clone() };
     let all = browser.api().list_webhooks(browser.caller(), request).await?.webhooks;
-    let rows = all.into_iter().map(|wire| Webhook::new(wire, &[])).map(|one| {
+    let details = queues::details(&browser, &tenants.current).await?;
+    let rows = all.into_iter().map(|wire| {
+        let Webhook { tenant, name, filter, queue: one, .. } = Webhook::new(wire, &[], &details);
         [
-            name_cell("/webhook", &one.tenant, &one.name, &one.filter),
+            name_cell("/webhook", &tenant, &name, &filter),
             state(&one.state, one.reason.as_deref()),
             backlog(one.backlog, one.oldest, now),
             parts::number(one.delivered),
-            parts::number(one.skipped + one.dropped + one.rejected),
+            queues::missed(&one, 0),
             last_error(one.last_error.as_deref(), one.last_error_time, now),
         ]
     });
@@ -46,18 +48,12 @@ pub(super) async fn show(
     let found = browser.api().show_webhook(browser.caller(), v1::WebhookName { tenant, name }).await?;
     let request = v1::ListWebhooksRequest { tenant: found.tenant.clone() };
     let authorized = browser.api().list_authorized_webhooks(browser.caller(), request).await?;
-    let one = Webhook::new(found, &authorized.names);
-    let inspect = format!("webhook backlog {}", one.name);
+    let details = queues::details(&browser, &found.tenant).await?;
+    let one = Webhook::new(found, &authorized.names, &details);
     let content = html! {
-        (parts::facts(&[
-            ("State", state(&one.state, one.reason.as_deref())),
-            ("Failing since", parts::time(one.failing_since)),
-            ("Next attempt", parts::time(one.next_attempt)),
-            ("Last error", last_error(one.last_error.as_deref(), one.last_error_time, browser.api().now())),
-        ]))
+        (queues::health(&browser, &one.queue, None))
         h2 { "Messages" }
-        (messages(&one))
-        (suggestion(&browser, AdminAction::ListWebhookBacklog, "To list the oldest queued messages:", &inspect, &one.tenant))
+        (queues::messages(&browser, &one.queue, "webhook", (&one.tenant, &one.name)))
         h2 { "Configuration" }
         (parts::facts(&[
             ("Tenant", parts::cell(&one.tenant)),
@@ -68,17 +64,4 @@ pub(super) async fn show(
         ]))
     };
     browser.page(MenuItem::Webhooks, &format!("Webhook {}", one.name), content)
-}
-
-fn messages(one: &Webhook) -> Markup {
-    parts::facts(&[
-        ("Backlog", parts::number(one.backlog)),
-        ("Backlog in bytes", parts::number(one.backlog_bytes)),
-        ("Oldest message", parts::time(one.oldest)),
-        ("Delivered", parts::number(one.delivered)),
-        ("Last delivery", parts::time(one.last_delivery)),
-        ("Skipped", parts::number(one.skipped)),
-        ("Dropped", parts::number(one.dropped)),
-        ("Rejected", parts::number(one.rejected)),
-    ])
 }

@@ -7,8 +7,9 @@ use std::time::Duration;
 
 use futures_util::FutureExt as _;
 use futures_util::future::Fuse;
-use revoq_bridge::{Link, LinkConfig, Page, PageRequest, ProgressTracker};
+use revoq_bridge::{Link, LinkConfig, Page, PageRequest, ProgressTracker, Report};
 use revoq_credentials::settings::control::OUTBOUND_ALLOW;
+use revoq_message_log::Position;
 use revoq_message_log::webhook::{WebhookProgress, WebhookSubscription};
 use revoq_state::bridges::Bridge;
 use revoq_state::query;
@@ -110,7 +111,12 @@ impl BridgeDriver<'_> {
             () = self.changed() => return Ok(()),
         };
         let (bridge, cluster) = (&self.configured.bridge, &self.context.cluster);
+        let options = bridge.config.options.clone().unwrap_or_default();
         let config = LinkConfig {
+            options: &options,
+            connected_at: Position::end_of(
+                self.context.group.reader().map_err(|error| error.to_string())?.applied(),
+            ),
             subscription: &subscription,
             address: bridge.config.address.to_string(),
             epoch: cluster.state.epoch().map_err(|error| error.to_string())?.0,
@@ -225,8 +231,8 @@ impl BridgeDriver<'_> {
         self.context.cluster.state.clock.now().0
     }
 
-    fn report(&self, progress: Option<WebhookProgress>, reported: &mut Reported) {
-        let (Some(progress), bridge) = (progress, &self.configured.bridge) else { return };
+    fn report(&self, report: Option<Report>, reported: &mut Reported) {
+        let (Some((progress, refusals)), bridge) = (report, &self.configured.bridge) else { return };
         let before = std::mem::replace(&mut reported.totals, totals(&progress));
         self.context
             .cluster
@@ -243,7 +249,7 @@ impl BridgeDriver<'_> {
             warn!(%tenant, bridge = %name, ?error, "a bridge has a problem; see `revoqctl bridge show`");
         }
         reported.error.clone_from(&progress.last_error);
-        self.shared.report(subscription_id(bridge), progress);
+        self.shared.report(subscription_id(bridge), (progress, refusals));
     }
 }
 

@@ -7,7 +7,8 @@ use tokio::sync::{OwnedMutexGuard, OwnedSemaphorePermit, Semaphore};
 
 use crate::cluster::tenant_locks::TenantLocks;
 
-const PER_CLUSTER_MAX: usize = 4;
+/// The concurrent requests with a message that is larger than a batch. Each tenant may have one.
+const LARGE_REQUESTS_MAX: usize = 4; // limit: webhooks
 
 pub(super) struct LargeRequests {
     cluster: Arc<Semaphore>,
@@ -20,7 +21,10 @@ pub(super) type LargeRequestPermit = (OwnedMutexGuard<()>, OwnedSemaphorePermit)
 
 impl LargeRequests {
     pub(super) fn new() -> LargeRequests {
-        LargeRequests { cluster: Arc::new(Semaphore::new(PER_CLUSTER_MAX)), tenants: TenantLocks::default() }
+        LargeRequests {
+            cluster: Arc::new(Semaphore::new(LARGE_REQUESTS_MAX)),
+            tenants: TenantLocks::default(),
+        }
     }
 
     pub(super) fn try_acquire(&self, tenant: &TenantName) -> Option<LargeRequestPermit> {

@@ -10,7 +10,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use revoq_message_log::LogCommand;
 use revoq_message_log::query::webhooks as log;
+use revoq_message_log::set_aside::SET_ASIDE_BATCH_MAX;
 use revoq_message_log::webhook::{WebhookCommand, WebhookId, WebhookSubscription};
 use revoq_state::bridges::Bridge;
 use revoq_state::query;
@@ -18,13 +20,14 @@ use revoq_state::webhooks::Webhook;
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
+use tracing::debug;
 
 use super::{LeaderCommand, LeaderContext};
 use crate::blocking::run_blocking;
 use crate::bridges::{self, BridgeStatus};
 use crate::error::Error;
-use crate::message_log::is_bootstrapped;
 use crate::message_log::workers::MessageLogRuntime;
+use crate::message_log::{is_bootstrapped, separate_entry};
 use crate::webhooks::{WebhookState, WebhookStatus, subscription_id};
 pub(super) use shared::Consumers;
 use webhook::WebhookSender;
@@ -51,7 +54,7 @@ pub(super) async fn run(
         sleep(CHECK_INTERVAL_MIN).await;
     }
     let mut supervisor = Supervisor {
-        context,
+        context: Arc::clone(&context),
         shared: Arc::clone(&shared),
         commands: commands.clone(),
         senders: JoinSet::new(),
@@ -59,14 +62,37 @@ pub(super) async fn run(
         proposed: BTreeMap::new(),
         bridge_runtime: None,
     };
-    let report = async {
-        loop {
-            propose(&commands, shared.next_report().await).await;
-        }
-    };
     tokio::select! {
         ended = supervisor.run() => ended,
-        ended = report => ended,
+        ended = commit_reports(&context, &shared, &commands) => ended,
+    }
+}
+
+/// A report releases refused messages from their queue, so it waits until they are set aside.
+async fn commit_reports(
+    context: &LeaderContext,
+    shared: &Consumers,
+    commands: &mpsc::Sender<LeaderCommand>,
+) -> Result<(), Error> {
+    let mut may_set_aside = false;
+    loop {
+        let (unreported, mut reports) = (shared.next_reports().await, Vec::new());
+        may_set_aside = may_set_aside || log::may_set_aside(&context.group.reader()?)?;
+        for (id, (mut progress, refusals)) in unreported {
+            if let Some(bridge) = progress.bridge.as_mut().filter(|_| !may_set_aside) {
+                bridge.possible_losses = None;
+            }
+            for batch in refusals.chunks(SET_ASIDE_BATCH_MAX).filter(|_| may_set_aside) {
+                let command = LogCommand::Webhook(WebhookCommand::SetAside(id.clone(), batch.to_vec()));
+                let entry = || separate_entry(context.cluster.state.clock.stamp().0, &command);
+                while let Err(error) = context.group.propose(entry()).await {
+                    debug!(%error, "cannot set refused messages aside yet");
+                    sleep(CHECK_INTERVAL_MAX).await;
+                }
+            }
+            reports.push((id, progress));
+        }
+        propose(commands, WebhookCommand::Report(reports)).await;
     }
 }
 

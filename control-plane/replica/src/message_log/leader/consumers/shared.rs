@@ -5,7 +5,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use revoq_message_log::webhook::{WebhookCommand, WebhookId, WebhookProgress};
+use revoq_bridge::Report;
+use revoq_message_log::webhook::WebhookId;
 use revoq_message_log::{Effect, Position};
 use tokio::sync::{Notify, Semaphore, watch};
 use tokio::time::sleep;
@@ -20,7 +21,7 @@ const READS_MAX: usize = 2;
 pub(crate) struct Consumers {
     /// Signals new messages, by queue number.
     queues: Mutex<BTreeMap<Position, watch::Sender<()>>>,
-    unreported: Mutex<BTreeMap<WebhookId, WebhookProgress>>,
+    unreported: Mutex<BTreeMap<WebhookId, Report>>,
     progressed: Notify,
     pub(super) reads: Semaphore,
     pub(super) large_requests: LargeRequests,
@@ -55,16 +56,19 @@ impl Consumers {
         queues.entry(queue).or_insert_with(|| watch::Sender::new(())).subscribe()
     }
 
-    pub(super) fn report(&self, id: WebhookId, progress: WebhookProgress) {
-        self.unreported.lock().insert(id, progress);
+    pub(super) fn report(&self, id: WebhookId, (progress, refusals): Report) {
+        let mut unreported = self.unreported.lock();
+        let report = unreported.entry(id).or_default();
+        report.0 = progress;
+        report.1.extend(refusals);
         self.progressed.notify_one();
     }
 
-    pub(super) async fn next_report(&self) -> WebhookCommand {
+    pub(super) async fn next_reports(&self) -> BTreeMap<WebhookId, Report> {
         while self.unreported.lock().is_empty() {
             self.progressed.notified().await;
         }
         sleep(REPORT_DELAY).await;
-        WebhookCommand::Report(std::mem::take(&mut *self.unreported.lock()).into_iter().collect())
+        std::mem::take(&mut *self.unreported.lock())
     }
 }

@@ -39,6 +39,7 @@ impl Sockets {
         }
         let moved = transfer(task, &mut *self.peer, link, (Side::Peer, now), &mut self.buffer);
         has_moved |= moved.map_err(|error| {
+            link.handle_peer_closed(now);
             match error.kind() {
             io::ErrorKind::UnexpectedEof | io::ErrorKind::ConnectionReset if link.is_connected() => {
 "the peer closed the connection, as it does when it stops, refuses a message, or accepts another \

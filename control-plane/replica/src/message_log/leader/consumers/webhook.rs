@@ -16,13 +16,13 @@ use super::large_requests::LargeRequestPermit;
 use super::{Consumers, LeaderContext};
 use crate::blocking::run_blocking;
 use crate::error::Error;
-use crate::outbound::{Authorization, HttpEndpoint, PostResponse};
+use crate::outbound::{Authorization, HttpEndpoint, PostFailure, PostResponse};
 use crate::webhooks::delivery::{Delivery, RequestOutcome, SentBatch};
 use crate::webhooks::request::{SignedRequest, message_id};
 use crate::webhooks::{WebhookSecret, http_client, pause_reason, subscription_id};
 
 /// The maximum size of the messages in a batch, before they are encoded. A larger message is sent alone.
-const BATCH_BYTES_MAX: usize = 256 * 1024;
+const BATCH_BYTES_MAX: usize = 256 * 1024; // limit: webhooks
 /// How often a paused or failing sender reads its configuration.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// How often an idle sender checks that its webhook exists.
@@ -120,6 +120,8 @@ impl WebhookSender {
                     // The batch may contain messages that were published after a change.
                     if self.refresh()? == Clearance::Send {
                         let response = self.post(*request).await;
+                        self.delivery.may_set_aside =
+                            self.delivery.may_set_aside || log::may_set_aside(&self.context.group.reader()?)?;
                         self.record(&batch, response);
                     }
                 }
@@ -182,13 +184,13 @@ impl WebhookSender {
         .await
     }
 
-    async fn post(&mut self, request: Result<SignedRequest, String>) -> Result<PostResponse, String> {
+    async fn post(&mut self, request: Result<SignedRequest, String>) -> Result<PostResponse, PostFailure> {
         let SignedRequest { headers, body } = request?;
         let resolved = match self.endpoint.take().filter(|(_, since)| since.elapsed() < ENDPOINT_LIFETIME) {
             Some(resolved) => resolved,
             None => (self.resolve().await?, Instant::now()),
         };
-        self.endpoint.insert(resolved).0.post(&headers, body).await.map_err(|error| error.to_string())
+        self.endpoint.insert(resolved).0.post(&headers, body).await
     }
 
     async fn resolve(&self) -> Result<HttpEndpoint, String> {
@@ -200,7 +202,7 @@ impl WebhookSender {
         Ok(endpoint.map_err(|error| error.to_string())?.with_authorization(authorization))
     }
 
-    fn record(&mut self, batch: &SentBatch, response: Result<PostResponse, String>) {
+    fn record(&mut self, batch: &SentBatch, response: Result<PostResponse, PostFailure>) {
         let state = &self.context.cluster.state;
         let delivered_before = self.delivery.progress().delivered;
         let skipped_before = self.delivery.progress().skipped;
@@ -221,8 +223,8 @@ impl WebhookSender {
     }
 
     fn report(&mut self, has_new_error: bool) {
-        let progress = self.delivery.progress();
-        self.shared.report(subscription_id(&self.webhook), progress.clone());
+        let (refusals, progress) = (self.delivery.take_refusals(), self.delivery.progress());
+        self.shared.report(subscription_id(&self.webhook), (progress.clone(), refusals));
         if let Some((_, error)) = progress.last_error.as_ref().filter(|_| has_new_error)
             && self.logged.is_none_or(|logged| logged.elapsed() >= LOG_INTERVAL)
         {

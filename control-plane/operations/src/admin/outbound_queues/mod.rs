@@ -1,16 +1,16 @@
 //! The parts that webhooks and bridges share: a queue in the message log, and the permission to send it.
 
+mod details;
+mod messages;
+
 use std::time::Duration;
 
 use revoq_credentials::{Revision, SessionStorageMode, TenantName};
 use revoq_message_log::query::webhooks as log;
-use revoq_message_log::webhook::{WebhookCommand, WebhookSubscription};
-use revoq_message_log::{LogCommand, Position};
-use revoq_proto::v1;
 use revoq_replica::Error;
 use revoq_replica::blocking::run_blocking;
 use revoq_replica::outbound::HttpClient;
-use revoq_replica::webhooks::{http_client, message_id, pause_reason};
+use revoq_replica::webhooks::{http_client, pause_reason};
 use revoq_rows::Reader;
 use revoq_state::query;
 use tokio::time::{Instant, sleep};
@@ -18,49 +18,14 @@ use tokio::time::{Instant, sleep};
 use super::{AdminOperations, ensure_tenant_exists};
 use crate::access::AuthorizationProof;
 
+pub(super) const NEEDS_LOG: &str =
+    "bridges and webhooks need the message log; run `revoqctl setting set sessions replicated`";
 /// How long a new subscription may take to come into force, beyond the lease of a silent broker node.
 const SUBSCRIBE_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long the message log may take to free the filter shapes of a deleted webhook or bridge.
 const UNSUBSCRIBE_TIMEOUT: Duration = Duration::from_secs(3);
 const SUBSCRIBE_POLL: Duration = Duration::from_millis(25);
 const RESOLVE_TIMEOUT: Duration = Duration::from_secs(5);
-/// The limits of a listed backlog. The last message may exceed the limit in bytes.
-const LISTED_MESSAGES_MAX: usize = 500;
-const LISTED_BYTES_MAX: usize = 2 * 1024 * 1024;
-const LISTED_PAYLOAD_BYTES_MAX: usize = 1024 * 1024;
-
-/// The oldest messages of a queue.
-pub(super) struct BacklogPage {
-    subscription: WebhookSubscription,
-    pub(super) listed: v1::WebhookBacklog,
-    /// The position of each listed message.
-    positions: Vec<Position>,
-}
-
-impl BacklogPage {
-    pub(super) fn read(reader: &dyn Reader, subscription: WebhookSubscription) -> Result<BacklogPage, Error> {
-        let (queue, mut after) =
-            ((subscription.id.tenant.as_str(), subscription.queue), subscription.progress.until);
-        let (mut listed, mut positions, mut bytes) = (v1::WebhookBacklog::default(), Vec::new(), 0);
-        while let Some(queued) = log::messages(reader, queue, after, (1, 0))?.pop() {
-            if positions.len() == LISTED_MESSAGES_MAX || bytes >= LISTED_BYTES_MAX {
-                listed.has_more = true;
-                break;
-            }
-            let payload = queued.message.payload();
-            listed.messages.push(v1::WebhookMessage {
-                id: message_id(&queued),
-                published_ms: queued.received,
-                topic: queued.message.topic().to_string(),
-                size: payload.len() as u64,
-                payload: payload.slice(..payload.len().min(LISTED_PAYLOAD_BYTES_MAX)),
-            });
-            positions.push(queued.position);
-            (after, bytes) = (queued.position, bytes + queued.message.size());
-        }
-        Ok(BacklogPage { subscription, listed, positions })
-    }
-}
 
 impl AdminOperations {
     /// Fails early if the message log would refuse `needed` more filter shapes.
@@ -105,35 +70,6 @@ impl AdminOperations {
         Ok(revision)
     }
 
-    /// The request names a message, so repeating it discards no others. `kind` is `webhook` or `bridge`.
-    pub(super) async fn skip_messages(
-        &self,
-        permit: AuthorizationProof<'_>,
-        kind: &str,
-        page: BacklogPage,
-        request: &v1::SkipWebhookMessagesRequest,
-    ) -> Result<v1::SkippedWebhookMessages, Error> {
-        let v1::SkipWebhookMessagesRequest { tenant, name, through } = request;
-        let Some(last) = page.listed.messages.iter().position(|message| message.id == *through) else {
-            return Err(Error::Precondition(format!(
-                "message {} is not among the oldest in the backlog; see `revoqctl {kind} backlog {name}`",
-                revoq_api::shortened(through)
-            )));
-        };
-        let count = last as u64 + 1;
-        let detail = format!("{count} messages, through {through}");
-        self.audit(
-            permit,
-            &format!("{kind}.skip"),
-            (format!("{kind} {tenant}/{name}"), Some(&tenant.parse()?)),
-            detail,
-        )
-        .await?;
-        let discard = WebhookCommand::discard(page.subscription.id, page.positions[last]);
-        self.propose_to_log(&LogCommand::Webhook(discard)).await?;
-        Ok(v1::SkippedWebhookMessages { count })
-    }
-
     /// Returns a client to check a destination with, if the tenant's messages may be sent at all.
     pub(super) async fn resolving_client(
         &self,
@@ -148,7 +84,7 @@ impl AdminOperations {
     }
 }
 
-pub(super) fn check_not_paused(credentials: &dyn Reader, tenant: &TenantName) -> Result<(), Error> {
+fn check_not_paused(credentials: &dyn Reader, tenant: &TenantName) -> Result<(), Error> {
     pause_reason(credentials, tenant)?.map_or(Ok(()), |reason| Err(Error::Precondition(reason.to_owned())))
 }
 

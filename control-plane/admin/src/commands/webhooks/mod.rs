@@ -1,4 +1,6 @@
 //! `revoqctl webhook`: sends messages and events to HTTP endpoints.
+pub mod queue;
+
 use std::path::PathBuf;
 
 use clap::{Args, Subcommand, value_parser};
@@ -6,7 +8,6 @@ use revoq_credentials::limits::WEBHOOK_BATCH_MAX;
 use revoq_credentials::names::WebhookName;
 use revoq_proto::v1;
 use revoq_proto::v1::authorized_webhooks_client::AuthorizedWebhooksClient;
-use revoq_proto::v1::webhook_backlogs_client::WebhookBacklogsClient;
 use revoq_proto::v1::webhooks_client::WebhooksClient;
 
 use super::authorization::AuthorizationArgs;
@@ -17,8 +18,8 @@ use crate::app::CommandContext;
 use crate::error::Error;
 use crate::fence::WaitArgs;
 use crate::files;
-use crate::output::rows;
-use crate::view::{List, SkippedWebhookMessages, Webhook, WebhookBacklog, WebhookChange};
+use crate::view::{List, Webhook, WebhookChange};
+use queue::{QueueCommand, QueueOwner};
 
 /// Send messages and events to HTTP endpoints
 #[derive(Debug, Subcommand)]
@@ -36,19 +37,9 @@ pub enum WebhookCommand {
         /// The name of the webhook
         name: WebhookName,
     },
-    /// List the oldest messages that a webhook has not delivered
-    Backlog {
-        /// The name of the webhook
-        name: WebhookName,
-    },
-    /// Discard the oldest messages of a webhook, and retry at once
-    Skip {
-        /// The name of the webhook
-        name: WebhookName,
-        /// The ID of the last message to discard, from `webhook backlog`
-        #[arg(long, value_name = "ID")]
-        through: String,
-    },
+    /// The commands that bridges have too.
+    #[command(flatten)]
+    Queue(QueueCommand),
     /// Delete a webhook and discard its backlog
     Delete {
         /// The name of the webhook
@@ -122,32 +113,20 @@ pub async fn run(app: &mut CommandContext<'_>, command: WebhookCommand) -> Resul
             let found = api
                 .read(v1::ListWebhooksRequest { tenant: tenant.clone() }, rpc!(WebhooksClient::list))
                 .await?;
-            let authorized = authorized_names(&api, tenant).await?;
+            let (details, authorized) =
+                (queue::details(&api, &tenant).await?, authorized_names(&api, tenant).await?);
             let items: Vec<_> =
-                found.webhooks.into_iter().map(|one| Webhook::new(one, &authorized)).collect();
+                found.webhooks.into_iter().map(|one| Webhook::new(one, &authorized, &details)).collect();
             app.output.list(&List::<Webhook>::new(found.revision, items))
         }
         WebhookCommand::Show { name } => {
             let request = v1::WebhookName { tenant, name: name.to_string() };
             let found = api.read(request, rpc!(WebhooksClient::show)).await?;
             let authorized = authorized_names(&api, found.tenant.clone()).await?;
-            app.output.one(&Webhook::new(found, &authorized))
+            let details = queue::details(&api, &found.tenant).await?;
+            app.output.one(&Webhook::new(found, &authorized, &details))
         }
-        WebhookCommand::Backlog { name } => {
-            let request = v1::WebhookName { tenant, name: name.to_string() };
-            let backlog = WebhookBacklog::from(api.read(request, rpc!(WebhookBacklogsClient::list)).await?);
-            if backlog.has_more {
-                app.note("only the oldest messages are listed; `webhook show` has the total");
-            }
-            app.output.document_or_text(&backlog, || rows(&backlog.items))
-        }
-        WebhookCommand::Skip { name, through } => {
-            let request = v1::SkipWebhookMessagesRequest { tenant, name: name.to_string(), through };
-            let count = api.change(request, rpc!(WebhookBacklogsClient::skip)).await?.count;
-            app.output.document_or_text(&SkippedWebhookMessages { count }, || {
-                format!("messages discarded: {count}\n")
-            })
-        }
+        WebhookCommand::Queue(command) => queue::run(app, QueueOwner::Webhook, command).await,
         WebhookCommand::Delete { name, yes } => {
             if !yes && is_interactive() {
                 prompt_yes(app, "This discards the messages that the webhook has not delivered.")?;

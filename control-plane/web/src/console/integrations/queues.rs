@@ -1,0 +1,69 @@
+//! The parts of the status that bridges and webhooks share.
+
+use maud::{Markup, html};
+use revoq_api::view::{QueueStatus, Timestamp};
+use revoq_api::{AdminAction, ApiError};
+use revoq_proto::v1;
+
+use super::{last_error, state, suggestion};
+use crate::console::parts;
+use crate::console::signed_in::ConsoleSession;
+
+pub(super) async fn details(
+    browser: &ConsoleSession,
+    tenant: &str,
+) -> Result<v1::ForwardingDetails, ApiError> {
+    let request = v1::DescribeForwardingRequest { tenant: tenant.to_owned() };
+    browser.api().describe_forwarding(browser.caller(), request).await
+}
+
+/// Renders the cell of a list that counts the messages that were not forwarded.
+pub(super) fn missed(queue: &QueueStatus, inbound: u64) -> Markup {
+    html! {
+        (parts::number(queue.skipped + queue.dropped + queue.rejected + inbound))
+        @if queue.set_aside > 0 { div .hint { (parts::grouped(queue.set_aside)) " set aside" } }
+    }
+}
+
+pub(super) fn health(browser: &ConsoleSession, queue: &QueueStatus, connected: Option<Timestamp>) -> Markup {
+    let mut facts = vec![("State", state(&queue.state, queue.reason.as_deref()))];
+    facts.extend(connected.map(|since| ("Connected since", parts::time(since))));
+    facts.extend([
+        ("Failing since", parts::time(queue.failing_since)),
+        ("Next attempt", parts::time(queue.next_attempt)),
+        ("Last error", last_error(queue.last_error.as_deref(), queue.last_error_time, browser.api().now())),
+    ]);
+    parts::facts(&facts)
+}
+
+/// `kind` is `bridge` or `webhook`.
+pub(super) fn messages(
+    browser: &ConsoleSession,
+    queue: &QueueStatus,
+    kind: &str,
+    (tenant, name): (&str, &str),
+) -> Markup {
+    // Listing a backlog needs the same role.
+    let suggest = |purpose, command: &str| {
+        suggestion(browser, AdminAction::ListSetAside, purpose, &format!("{kind} {command} {name}"), tenant)
+    };
+    html! {
+        (parts::facts(&[
+            ("Backlog", parts::number(queue.backlog)),
+            ("Backlog in bytes", parts::number(queue.backlog_bytes)),
+            ("Oldest message", parts::time(queue.oldest)),
+            ("Delivered", parts::number(queue.delivered)),
+            ("Last delivery", parts::time(queue.last_delivery)),
+            ("Skipped", parts::number(queue.skipped)),
+            ("Set aside", parts::number(queue.set_aside)),
+            ("Set aside, then evicted", parts::number(queue.set_aside_evicted)),
+            ("Dropped", parts::number(queue.dropped)),
+            ("Rejected", parts::number(queue.rejected)),
+        ]))
+        (suggest("To list the oldest queued messages:", "backlog"))
+        @if queue.set_aside > 0 {
+            (suggest("To list the messages that are set aside:", "set-aside"))
+            (suggest("To send them again:", "resend --all"))
+        }
+    }
+}
