@@ -97,10 +97,15 @@ pub(crate) struct SheddingMetrics {
 
 /// Handshakes by result.
 pub(crate) struct HandshakeCounters {
+    /// Full TLS handshakes.
     pub(crate) full: Counter,
+    /// TLS handshakes that resumed a session.
     pub(crate) resumed: Counter,
+    /// TLS handshakes that failed, including those with a rejected certificate.
     pub(crate) failed: Counter,
+    /// Handshakes of any transport that exceeded `handshake_timeout`.
     pub(crate) timed_out: Counter,
+    /// Connections to a TLS listener that did not start with TLS.
     pub(crate) not_tls: Counter,
     /// TLS handshakes that failed, but were recognized as health checks.
     pub(crate) health_check: Counter,
@@ -128,21 +133,27 @@ pub(crate) struct AuthenticationCounters {
 
 /// Certificate requests by result.
 pub(crate) struct RenewalCounters {
+    /// The client received a certificate.
     pub(crate) issued: Counter,
+    /// The request is malformed or too large.
     pub(crate) invalid: Counter,
     /// The client has no accepted certificate or token.
     pub(crate) unauthenticated: Counter,
+    /// The client may not request this certificate.
     pub(crate) denied: Counter,
+    /// The request could not be served now, and may be repeated.
     pub(crate) unavailable: Counter,
 }
 
 /// Policy denials by action.
 pub(crate) struct PolicyDenialCounters {
+    /// Denied connections.
     pub(crate) connect: Counter,
+    /// Denied messages from clients.
     pub(crate) publish: Counter,
-    /// Counted per topic filter.
+    /// Denied subscriptions, counted per topic filter.
     pub(crate) subscribe: Counter,
-    /// Deliveries that were filtered out.
+    /// Deliveries to connected clients that were filtered out.
     pub(crate) receive: Counter,
 }
 
@@ -170,35 +181,52 @@ pub(crate) struct MessageLogMetrics {
 
 /// Counts how often each limit was hit.
 pub(crate) struct LimitCounters {
+    /// Connections closed at `connections_max`.
     pub(crate) connections: Counter,
+    /// Connections closed at `connections_per_address_max`.
     pub(crate) connections_per_address: Counter,
+    /// Connections closed at `connect_rate_max`.
     pub(crate) connect_rate: Counter,
+    /// Connections closed at `connect_rate_per_address_max`.
     pub(crate) connect_rate_per_address: Counter,
+    /// Connections closed at `handshakes_max`.
     pub(crate) handshakes: Counter,
+    /// Clients rejected at `lookups_max`, or because a replica was too busy for their lookup.
     pub(crate) lookups: Counter,
+    /// Attempts that the brute-force protection rejected.
     pub(crate) guesses: Counter,
+    /// JWTs above `jwt_bytes_max`.
     pub(crate) jwt_size: Counter,
+    /// Clients whose turn at `hashing_bytes_max` never came.
     pub(crate) password_hashing: Counter,
+    /// Times that `mailbox_messages_max` or `mailbox_bytes_max` was reached.
     pub(crate) mailbox: Counter,
+    /// Clients disconnected at `outbound_bytes_max`.
     pub(crate) outbound: Counter,
+    /// Connections closed to preserve the last file descriptors.
     pub(crate) descriptors: Counter,
+    /// Topic filters rejected by a limit, such as `subscriptions_max` or `topic_levels_max`.
     pub(crate) filters: Counter,
-    /// Times that reading from a client was paused.
+    /// Times that reading from a client was paused at `publish_rate_max` or `publish_bytes_rate_max`.
     pub(crate) publish_rate: Counter,
+    /// Messages not retained at `retained_messages_max` or `retained_bytes_max`.
     pub(crate) retained: Counter,
-    /// Messages for offline clients.
+    /// Messages for offline clients that were dropped at `queued_bytes_max`, or at the limits of their queue.
     pub(crate) queued: Counter,
-    /// Sessions of offline clients.
+    /// Sessions that ended with their connection at `sessions_away_max`.
     pub(crate) sessions: Counter,
+    /// Reports of credential use that were deferred until the client next connects.
     pub(crate) usage: Counter,
     /// Clients whose history was evicted.
     pub(crate) history: Counter,
+    /// Certificate requests whose turn never came.
     pub(crate) renewals: Counter,
     /// Messages that the message log refused because its storage is full.
     pub(crate) log_quota: Counter,
     /// Messages that are too large for the message log.
     pub(crate) log_message_size: Counter,
-    /// The times that live messages overtook the retained messages of a new subscription.
+    /// The times that live messages overtook the retained messages of a new subscription, because they filled
+    /// half of the session's queue.
     pub(crate) retained_order: Counter,
     /// The times that reading from a client was paused, because too many packets wait for storage.
     pub(crate) pending_packets: Counter,
@@ -247,25 +275,18 @@ impl MetricsBuilder {
 impl Metrics {
     pub(crate) fn new() -> Metrics {
         let mut b = MetricsBuilder(Registry::with_prefix("revoq_broker"));
-        // 10 microseconds to 5 seconds.
-        let gate_seconds = Histogram::new(exponential_buckets(0.00001, 2.0, 20));
-        b.0.register(
-            "gate_seconds",
-            "Time from receiving a change to cutting the last affected session",
-            gate_seconds.clone(),
+        let cuts = b.counters("gates_shut", "Live sessions ended by the node, by `cause`", "cause");
+        let faults = b.counters(
+            "session_faults",
+            "Sessions ended by a protocol error or limit, by `reason`",
+            "reason",
         );
-        let cuts = b.counters("gates_shut", "Live sessions ended by the node, by cause", "cause");
-        let handshakes = b.counters("handshakes", "Handshakes by result", "result");
-        let authentications = b.counters("authentications", "Password and token checks by result", "result");
-        let faults =
-            b.counters("session_faults", "Sessions ended by a protocol error or limit, by reason", "reason");
         let handshake_failures =
-            b.counters("handshake_failures", "Handshakes that failed, by cause", "cause");
-        let limits = b.counters("limit_refusals", "Times that a limit was hit", "limit");
-        let denials = b.counters("policy_denials", "Actions denied by a policy", "action");
+            b.counters("handshake_failures", "Handshakes that failed, by `cause`", "cause");
+        let limits = b.counters("limit_refusals", "Times that a `limit` was hit", "limit");
         Metrics {
             connections: b.gauge("connections", "Open connections"),
-            sessions: b.gauge("sessions", "Registered sessions"),
+            sessions: b.gauge("sessions", "Live sessions"),
             data_streams: b.gauge("data_streams", "Open QUIC data streams"),
             view_revision: b.gauge("view_revision", "Latest credential revision that the node has applied"),
             denied: b.gauge("denied_certificates", "Credentials that the node denies"),
@@ -279,22 +300,26 @@ impl Metrics {
                 .gauge("connect_rate_addresses", "Addresses tracked for connection rate limiting"),
             lookups_cached: b.gauge("lookups_cached", "Cached results of credential lookups"),
             identities_cached: b.gauge("identities_cached", "Verified client certificates in the cache"),
-            retained_messages: b.gauge("retained_messages", "Retained messages"),
+            retained_messages: b.gauge("retained_messages", "Retained messages stored on this node"),
             retained_bytes: b.gauge("retained_bytes", "Total size of retained messages, in bytes"),
             lease_left_ms: b.gauge("lease_left_milliseconds", "Time remaining on the node's lease"),
             clock_skew: b.gauge("clock_skew_seconds", "Distance between this node's clock and cluster time"),
             ready: b.gauge("ready", "1 while the node is ready, that is, while /readyz returns 200"),
-            handshakes: HandshakeCounters::new(&handshakes),
-            authentications: AuthenticationCounters::new(&authentications),
+            handshakes: HandshakeCounters::new(&mut b),
+            authentications: AuthenticationCounters::new(&mut b),
             admitted: b.counter("admitted", "Clients accepted"),
             refused: b.counter("refused", "Clients refused in CONNACK"),
             shed: SheddingMetrics::new(&mut b),
             cuts: DisconnectCounters::new(|why| cuts.of(why)),
             resets: b.counter("resets", "Connections reset because they did not close in time"),
-            gate_seconds,
+            gate_seconds: gate_seconds(&mut b),
             delivered: b.counter("delivered_messages", "Messages delivered, counted once per recipient"),
             published: b.counter("published_messages", "Messages received from clients"),
-            dropped: b.counter("dropped_messages", "QoS 0 messages dropped because a client was too slow"),
+            dropped: b.counter(
+                "dropped_messages",
+                "QoS 0 messages dropped because a client was too slow, and messages of shared subscriptions \
+                 that no member could accept",
+            ),
             expired: b.counter("expired_messages", "Queued messages whose Message Expiry Interval elapsed"),
             oversized: b.counter("oversized_messages", "Messages above the client's Maximum Packet Size"),
             sessions_resumed: b.counter("sessions_resumed", "Sessions resumed on a new connection"),
@@ -302,7 +327,7 @@ impl Metrics {
                 .counter("sessions_expired", "Sessions that expired while their clients were offline"),
             watch_streams: b.counter("watch_streams", "Watch streams opened to the control plane"),
             pauses: b.counter("pauses", "Machine pauses detected through the control plane's clock"),
-            denials: PolicyDenialCounters::new(&denials),
+            denials: PolicyDenialCounters::new(&mut b),
             mesh: MeshMetrics::new(&mut b),
             log: MessageLogMetrics::new(&mut b),
             renewals: RenewalCounters::new(&mut b),
@@ -339,9 +364,20 @@ impl Metrics {
     }
 }
 
+fn gate_seconds(b: &mut MetricsBuilder) -> Histogram {
+    // 10 microseconds to 5 seconds.
+    let gate_seconds = Histogram::new(exponential_buckets(0.00001, 2.0, 20));
+    b.0.register(
+        "gate_seconds",
+        "Time from receiving a change to cutting the last affected session",
+        gate_seconds.clone(),
+    );
+    gate_seconds
+}
+
 /// Every cause is exported from the start, at zero.
 fn dropped_wills(b: &mut MetricsBuilder) -> CounterFamily {
-    let counters = b.counters("dropped_wills", "Wills that were not authorized when they were due", "cause");
+    let counters = b.counters("dropped_wills", "Wills that this node dropped, by `cause`", "cause");
     for denial in WillDenial::ALL {
         counters.of(denial.name());
     }
@@ -350,7 +386,12 @@ fn dropped_wills(b: &mut MetricsBuilder) -> CounterFamily {
 
 impl SheddingMetrics {
     fn new(b: &mut MetricsBuilder) -> SheddingMetrics {
-        let shed = b.counters("connections_shed", "New connections that did not get their turn", "reason");
+        let shed = b.counters(
+            "connections_shed",
+            "New connections that did not get their turn, by the `reason` for which they waited: `cpu`, \
+             `credentials`, `message_log` or `network`",
+            "reason",
+        );
         SheddingMetrics {
             waiting: b.gauge("connections_waiting", "New connections that wait for their turn"),
             counters: ["cpu", "credentials", "message_log", "network"].map(|reason| shed.of(reason)),
@@ -360,7 +401,7 @@ impl SheddingMetrics {
 
 impl RenewalCounters {
     fn new(b: &mut MetricsBuilder) -> RenewalCounters {
-        let results = b.counters("renewals", "Certificate requests over MQTT and EST, by result", "result");
+        let results = b.counters("renewals", "Certificate requests over MQTT and EST, by `result`", "result");
         RenewalCounters {
             issued: results.of("issued"),
             invalid: results.of("invalid"),
@@ -372,7 +413,8 @@ impl RenewalCounters {
 }
 
 impl HandshakeCounters {
-    fn new(results: &CounterFamily) -> HandshakeCounters {
+    fn new(b: &mut MetricsBuilder) -> HandshakeCounters {
+        let results = b.counters("handshakes", "Handshakes, by `result`", "result");
         HandshakeCounters {
             full: results.of("full"),
             resumed: results.of("resumed"),
@@ -388,7 +430,9 @@ impl HandshakeCounters {
 }
 
 impl AuthenticationCounters {
-    fn new(results: &CounterFamily) -> AuthenticationCounters {
+    fn new(b: &mut MetricsBuilder) -> AuthenticationCounters {
+        let results =
+            b.counters("authentications", "Password, token, JWT and SCRAM checks, by `result`", "result");
         AuthenticationCounters {
             proven: results.of("proven"),
             wrong: results.of("wrong"),
@@ -400,7 +444,8 @@ impl AuthenticationCounters {
 }
 
 impl PolicyDenialCounters {
-    fn new(actions: &CounterFamily) -> PolicyDenialCounters {
+    fn new(b: &mut MetricsBuilder) -> PolicyDenialCounters {
+        let actions = b.counters("policy_denials", "Policy denials, by `action`", "action");
         PolicyDenialCounters {
             connect: actions.of("connect"),
             publish: actions.of("publish"),
@@ -412,12 +457,19 @@ impl PolicyDenialCounters {
 
 impl MeshMetrics {
     fn new(b: &mut MetricsBuilder) -> MeshMetrics {
-        let lost =
-            b.counters("mesh_lost_messages", "Messages to another broker node that were lost, by QoS", "qos");
+        let lost = b.counters(
+            "mesh_lost_messages",
+            "Messages for another broker node that were lost because its queue was full or it failed, \
+             by `qos`",
+            "qos",
+        );
         MeshMetrics {
             links: b.gauge("mesh_links", "Open links to other broker nodes"),
             frames: b.counter("mesh_frames", "Batches sent to other broker nodes"),
-            queued: b.gauge("mesh_queued_items", "Items not yet acknowledged by other broker nodes"),
+            queued: b.gauge(
+                "mesh_queued_items",
+                "Messages and subscription updates that other broker nodes have not acknowledged",
+            ),
             queued_bytes: b.gauge("mesh_queued_bytes", "Bytes not yet acknowledged by other broker nodes"),
             resent: b.counter("mesh_resent_items", "Items resent to a broker node after a link broke"),
             lost: ["0", "1", "2"].map(|qos| lost.of(qos)),
@@ -428,10 +480,17 @@ impl MeshMetrics {
 impl MessageLogMetrics {
     fn new(b: &mut MetricsBuilder) -> MessageLogMetrics {
         MessageLogMetrics {
-            available: b
-                .gauge("message_log_available", "1 while the message log serves this node, or is not used"),
-            buffer_bytes: b.gauge("message_log_buffer_bytes", "Memory of the commands that wait to be sent"),
-            pending_bytes: b.gauge("pending_packet_bytes", "Client input that waits to take effect"),
+            available: b.gauge(
+                "message_log_available",
+                "0 while the node has no lease from the message log's leader. Always 1 with `sessions` = \
+                 `node`",
+            ),
+            buffer_bytes: b
+                .gauge("message_log_buffer_bytes", "Memory of the buffer for a stalled message log"),
+            pending_bytes: b.gauge(
+                "pending_packet_bytes",
+                "Client input that waits for the message log or for other nodes",
+            ),
             withheld: b.gauge(
                 "withheld_acknowledgements",
                 "PUBACK and PUBREC packets that wait for the message log",

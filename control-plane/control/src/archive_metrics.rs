@@ -25,13 +25,30 @@ impl ArchiveMetrics {
         for (name, help, gauge) in [
             ("journal_bytes", "Size of the journal of row changes", &self.journal_bytes),
             ("archive_configured", "1 if this replica has an archive", &self.configured),
-            ("archive_failing", "1 on the leader while archiving fails", &self.failing),
-            ("archive_revision", "The archived revision, on the leader", &self.revision),
-            ("archive_base_timestamp_seconds", "Time of the latest base backup", &self.base_time),
+            (
+                "archive_failing",
+                "1 on the leader while archiving fails. `revoqctl cluster status` shows the error",
+                &self.failing,
+            ),
+            (
+                "archive_revision",
+                "On the leader, the revision that a restore reaches, or 0 if it is unknown",
+                &self.revision,
+            ),
+            (
+                "archive_base_timestamp_seconds",
+                "On the leader, the time of the latest base backup, or 0 if it is unknown",
+                &self.base_time,
+            ),
         ] {
             registry.register(name, help, gauge.clone());
         }
-        registry.register("archive_lag_seconds", "Age of the oldest unarchived change", self.lag.clone());
+        registry.register(
+            "archive_lag_seconds",
+            "How long the leader has known the oldest change that is not archived. It restarts at an \
+                 election",
+            self.lag.clone(),
+        );
         for (name, help, counter) in described(&self.counters) {
             registry.register(name, help, counter.clone());
         }

@@ -20,11 +20,21 @@ pub(crate) struct ExpiryMetrics {
 impl ExpiryMetrics {
     pub(crate) fn register(&self, registry: &mut Registry) {
         for (name, help, gauges) in [
-            ("certificates_expiring", "Certificates in use that expire soon", &self.expiring),
-            ("certificates_expired", "Certificates that expired without a replacement", &self.expired),
+            (
+                "certificates_expiring",
+                "Certificates in use that expire soon, by `kind`: `device`, `authority`, `cluster-authority`, \
+                 `server`, `node` or `administrator`",
+                &self.expiring,
+            ),
+            (
+                "certificates_expired",
+                "Certificates that expired without a replacement, by `kind`",
+                &self.expired,
+            ),
             (
                 "certificate_expiry_timestamp_seconds",
-                "When the most urgent certificate expires",
+                "When the most urgent certificate of a `kind` expires. For `device`, present only while one \
+                 is expiring or expired",
                 &self.not_after,
             ),
         ] {

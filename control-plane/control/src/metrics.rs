@@ -93,7 +93,11 @@ impl Metrics {
     pub(crate) fn new() -> Metrics {
         let mut registry = Registry::with_prefix("revoq_control");
         let (handshakes, operations) = (Family::default(), OperationMetrics::default());
-        registry.register("handshakes", "TLS handshakes of the gRPC listener", handshakes.clone());
+        registry.register(
+            "handshakes",
+            "TLS handshakes of the gRPC listener, by `outcome`: `done`, `failed`, `late` or `dropped`",
+            handshakes.clone(),
+        );
         operations.register(&mut registry);
         let storage = StorageMetrics::new(&mut registry);
         let counts = ReplicaCounters::default();
@@ -104,12 +108,12 @@ impl Metrics {
         gauges.keys.register(&mut registry);
         for (name, help, gauge) in [
             ("leader", "1 on the leader", &gauges.leader),
-            ("ready", "1 if this replica is ready", &gauges.ready),
+            ("ready", "1 while /readyz returns 200", &gauges.ready),
             ("term", "Term of the replicated log", &gauges.term),
             ("applied_revision", "Revision that this replica has applied", &gauges.applied),
             ("committed_revision", "Revision that this replica knows to be committed", &gauges.committed),
             ("members", "Replicas in the membership", &gauges.members),
-            ("audit_entries", "Entries in the audit log", &gauges.audit_entries),
+            ("audit_entries", "Audit entries that are not pruned", &gauges.audit_entries),
             ("registration_aliases", "Names, labels and times of lost registrations", &gauges.aliases),
             ("pending_transitions", "State changes kept for lost certificates", &gauges.pending_transitions),
             ("differing_replicas", "Voters whose state differs from this replica's", &gauges.differing),
@@ -118,7 +122,11 @@ impl Metrics {
             ("lag_entries", "Committed credential entries that are not applied here", &gauges.lag),
             ("safe_to_stop", "1 if any one replica can stop without an outage", &gauges.safe_to_stop),
             ("messages_lag_entries", "Committed message log entries not applied here", &gauges.messages_lag),
-            ("messages_has_leader", "0 if the message log has no leader", &gauges.messages_has_leader),
+            (
+                "messages_has_leader",
+                "0 while an existing message log has no leader",
+                &gauges.messages_has_leader,
+            ),
             ("messages_leader", "1 on the leader of the message log", &gauges.messages_leader),
             (
                 "messages_applied",

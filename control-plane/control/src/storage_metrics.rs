@@ -27,13 +27,43 @@ pub(crate) struct StorageMetrics {
 impl StorageMetrics {
     pub(crate) fn new(registry: &mut Registry) -> Self {
         let this = Self::default();
-        registry.register("memory_limit_bytes", "Memory limit of this replica", this.memory_limit.clone());
-        registry.register("raft_log_bytes", "Size of the Raft log", this.log_bytes.clone());
-        registry.register("disk_stalled", "Whether an fsync hangs", this.disk_stalled.clone());
-        registry.register("raft_snapshots", "Snapshot transfers", this.snapshots.clone());
-        registry.register("raft_snapshot_bytes", "Snapshot bytes transferred", this.snapshot_bytes.clone());
-        registry.register("write_back_bytes", "Message log rows in memory", this.write_back_bytes.clone());
-        registry.register("write_back_flushes", "Write-back flushes", this.write_back_flushes.clone());
+        registry.register(
+            "memory_limit_bytes",
+            "The memory limit to which this replica sizes its caches and buffers",
+            this.memory_limit.clone(),
+        );
+        registry.register(
+            "raft_log_bytes",
+            "Size of the Raft log of each `group`: `credentials` or `messages`",
+            this.log_bytes.clone(),
+        );
+        registry.register(
+            "disk_stalled",
+            "1 while an fsync hangs in the store of a `group` at `path`",
+            this.disk_stalled.clone(),
+        );
+        registry.register(
+            "raft_snapshots",
+            "Snapshot transfers between replicas, by `group` and `outcome`: `sent`, `received`, \
+                 `failed`, or `refused` because this replica's disk is too full",
+            this.snapshots.clone(),
+        );
+        registry.register(
+            "raft_snapshot_bytes",
+            "Bytes of snapshot transfers, by `group` and `direction`: `sent` or `received`",
+            this.snapshot_bytes.clone(),
+        );
+        registry.register(
+            "write_back_bytes",
+            "Memory of message log rows, by `kind`: `dirty` (not in RocksDB yet), `pinned` by reads, or \
+                 `cached`",
+            this.write_back_bytes.clone(),
+        );
+        registry.register(
+            "write_back_flushes",
+            "Flushes of the message log's write-back buffer",
+            this.write_back_flushes.clone(),
+        );
         registry.register("write_back_rows", "Rows flushed to RocksDB", this.write_back_rows.clone());
         this
     }

@@ -34,9 +34,22 @@ pub struct OperationMetrics {
 impl OperationMetrics {
     pub fn register(&self, registry: &mut Registry) {
         let OperationMetrics { calls, revocation_requests, refusals, certificates_issued } = self.clone();
-        registry.register("calls", "Accepted gRPC calls", calls);
-        registry.register("revocation_requests", "CRL and OCSP requests, by outcome", revocation_requests);
-        registry.register("refusals", "Calls rejected by access control", refusals);
+        registry.register(
+            "calls",
+            "Authorized calls, by `service` and `method`. The services `rest` and `console` count \
+                 requests to the REST API and the web console",
+            calls,
+        );
+        registry.register(
+            "revocation_requests",
+            "Requests by `protocol` (`crl` or `ocsp`) and `outcome` (`ok`, `invalid` or `unavailable`)",
+            revocation_requests,
+        );
+        registry.register(
+            "refusals",
+            "Calls rejected by access control, by `code`: `unauthenticated` or `permission_denied`",
+            refusals,
+        );
         registry.register(
             "certificates_issued",
             "Device certificates signed by this replica",

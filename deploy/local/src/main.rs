@@ -20,13 +20,15 @@ struct LocalClusterArguments {
     /// The data directory.
     #[arg(long, env = "REVOQ_LOCAL_DATA", default_value = "revoq-data")]
     data: PathBuf,
-    /// The number of control plane replicas: 1, 3 or 5.
+    /// The number of control plane replicas: 1, 3 or 5. It must be the same at each start.
     #[arg(long, default_value_t = 1)]
     replicas: usize,
     /// The number of broker nodes.
     #[arg(long, default_value_t = 1)]
     brokers: usize,
-    /// Pick free ports instead of 8883 and the other defaults.
+    /// Pick free ports at the first start. By default, the first broker node listens on 8883 (TLS), 1883
+    /// (TCP), 8443 (EST) and 7480 (health and metrics), and the first replica on 7400 (gRPC), 7420 (console
+    /// and REST API) and 7440 (health and metrics). Each further node adds 1.
     #[arg(long)]
     free_ports: bool,
     /// Listen for MQTT over plain TCP too. These clients have no certificate, and are rejected until you run

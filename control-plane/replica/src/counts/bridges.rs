@@ -22,10 +22,14 @@ impl BridgeMetrics {
         // An alert on an increase needs the series before it.
         self.add([0; 4]);
         let BridgeMetrics { states, backlog, delivered, skipped, failures } = self.clone();
-        registry.register("bridges", "Bridges of all tenants, by state", states);
+        registry.register("bridges", "On the message log's leader, the bridges in each `state`", states);
         registry.register("bridge_backlog", "Messages queued for the peers of bridges", backlog);
-        registry.register("bridge_delivered", "Messages that bridges forwarded", delivered);
-        registry.register("bridge_skipped", "Messages that bridges discarded", skipped);
+        registry.register(
+            "bridge_delivered",
+            "Messages that bridges forwarded, by `direction`: `in` or `out`",
+            delivered,
+        );
+        registry.register("bridge_skipped", "Messages that bridges discarded, by `direction`", skipped);
         registry.register("bridge_failures", "Connections of bridges that failed", failures);
     }
 

@@ -21,7 +21,7 @@ impl CrlMetrics {
         let CrlMetrics { sources, entries, problems, loads, failures, waits } = self.clone();
         registry.register("crl_sources", "CRL sources of all tenants", sources);
         registry.register("crl_entries", "Stored CRL entries of all tenants", entries);
-        registry.register("crl_problems", "CRL sources that need attention, by problem", problems);
+        registry.register("crl_problems", "CRL sources that need attention, by `problem`", problems);
         registry.register("crl_loads", "Successful uploads and polls of CRLs", loads);
         registry.register("crl_failures", "Uploads and polls of CRLs that failed", failures);
         registry.register("crl_waits", "Uploads and polls of CRLs that waited for others", waits);

@@ -21,7 +21,7 @@ impl JwksMetrics {
         registry.register("jwt_issuers", "JWT issuers of all tenants", issuers);
         registry.register(
             "jwt_issuer_problems",
-            "Active JWT issuers that need attention, by problem",
+            "Active JWT issuers that need attention, by `problem`",
             problems,
         );
         registry.register("jwks_fetches", "Fetches of JWK Sets", fetches);

@@ -34,11 +34,21 @@ type UsageGetter = fn(&TenantUsage) -> u64;
 
 /// The name, help text and source of each total.
 const STORED_GAUGES: [(&str, &str, UsageGetter); 5] = [
-    ("messages_waiting", "Messages queued for persistent sessions", |usage| usage.queued),
-    ("messages_sessions", "Sessions, including those of connected clients", |usage| usage.sessions),
-    ("messages_retained", "Retained messages", |usage| usage.retained),
-    ("messages_dropped", "Total messages evicted or rejected at a limit", |usage| usage.dropped),
-    ("messages_expired", "Total messages that expired while queued", |usage| usage.expired),
+    ("messages_waiting", "On the log's leader, the messages queued for persistent sessions", |usage| {
+        usage.queued
+    }),
+    (
+        "messages_sessions",
+        "On the log's leader, all sessions, including those of connected clients",
+        |usage| usage.sessions,
+    ),
+    ("messages_retained", "On the log's leader, the retained messages", |usage| usage.retained),
+    ("messages_dropped", "On the log's leader, all messages evicted or rejected at a limit", |usage| {
+        usage.dropped
+    }),
+    ("messages_expired", "On the log's leader, all messages that expired while queued", |usage| {
+        usage.expired
+    }),
 ];
 
 type DiskSizeGetter = fn(&DiskUsage) -> u64;
@@ -59,10 +69,16 @@ impl MessageLogMetrics {
             "Streams of broker nodes that were sent all persistent filters",
             self.full_transfers.clone(),
         );
-        let help = "Session takeovers that this leader ended without a report from the previous node";
-        registry.register("messages_takeover_timeouts", help, self.takeover_timeouts.clone());
-        let help = "Always 0, because no fence event is held";
-        registry.register("messages_held_fence_events", help, self.held_fences.clone());
+        registry.register(
+            "messages_takeover_timeouts",
+            "Session takeovers that this leader ended without a report from the previous node",
+            self.takeover_timeouts.clone(),
+        );
+        registry.register(
+            "messages_held_fence_events",
+            "Always 0. It is exported for compatibility",
+            self.held_fences.clone(),
+        );
         registry.register("messages_entries", "Message log entries applied as leader", entries.clone());
         registry.register(
             "messages_commands",
@@ -76,7 +92,7 @@ impl MessageLogMetrics {
         );
         registry.register(
             "messages_dropped_wills",
-            "Wills dropped by this leader because they were not authorized when triggered",
+            "Wills that this replica dropped as the message log's leader, by `cause`",
             dropped_wills.clone(),
         );
         for denial in WillDenial::ALL {
@@ -89,17 +105,27 @@ impl MessageLogMetrics {
     }
 
     fn register_quotas(&self, registry: &mut Registry) {
-        let help = "Queued messages evicted by this leader because of a quota";
-        registry.register("messages_evicted", help, self.evicted.clone());
-        let help = "Messages rejected by this leader because of a quota or low disk space";
-        registry.register("messages_rejected", help, self.rejected.clone());
+        registry.register(
+            "messages_evicted",
+            "Queued messages evicted by this leader because of a quota, once for each queue",
+            self.evicted.clone(),
+        );
+        registry.register(
+            "messages_rejected",
+            "Messages rejected by this leader because of a quota or low disk space",
+            self.rejected.clone(),
+        );
         registry.register(
             "messages_queued_bytes",
-            "Bytes charged for queued messages",
+            "On the log's leader, the bytes of queued messages that count towards quotas",
             self.queued_bytes.clone(),
         );
-        let help = "Quota usage of the fullest tenant or of the cluster, whichever is higher";
-        registry.register("messages_quota_used_ratio", help, self.quota_used.clone());
+        registry.register(
+            "messages_quota_used_ratio",
+            "On the log's leader, the used fraction of the fullest byte quota of a tenant or the \
+                 cluster. Messages are dropped at 1",
+            self.quota_used.clone(),
+        );
         for ((name, help, _), gauge) in DISK_GAUGES.iter().zip(&self.disk) {
             registry.register(*name, *help, gauge.clone());
         }

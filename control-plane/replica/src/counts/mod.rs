@@ -20,22 +20,22 @@ pub(crate) use message_log::MessageLogMetrics;
 /// Why a broker is sent a snapshot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum ResyncReason {
-    /// The broker has no view yet.
+    /// The broker node has no state yet.
     New,
-    /// The events after the broker's revision have been compacted.
+    /// The changes that the node needs are no longer kept.
     Compacted,
-    /// The next event does not fit in a message.
+    /// A change is too large for one message.
     Oversized,
-    /// This cluster never reached the broker's revision.
+    /// This cluster never reached the node's revision.
     Foreign,
 }
 
 /// Why a replica closes a watch stream.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum StreamCloseReason {
-    /// Nothing was received from the broker.
+    /// Nothing was received from the broker node.
     Silent,
-    /// The broker does not read its stream.
+    /// The node does not read its stream.
     Stalled,
     /// The node opened another stream.
     Replaced,
@@ -44,25 +44,25 @@ pub(crate) enum StreamCloseReason {
 /// A limit that rejects or delays work. The replicated state names its own limits.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum LimitKind {
-    /// Connections that waited for a free slot.
+    /// gRPC connections that waited at `limits.connections`.
     Connections,
     /// Connections that would have used the file descriptors reserved for this process.
     Descriptors,
-    /// Brokers that were sent to another replica.
+    /// Broker nodes that were sent to another replica.
     Watchers,
-    /// Brokers that waited for a snapshot permit.
+    /// Broker nodes that waited for a snapshot.
     Snapshots,
-    /// Queries that were not sent to a broker.
+    /// Queries that were not sent to a broker node.
     Queries,
-    /// Sessions dropped from a broker's response.
+    /// Sessions omitted from a broker node's response.
     AnswerSessions,
-    /// Cuts dropped from an acknowledgement.
+    /// Cuts omitted from a broker node's acknowledgement.
     AckCuts,
-    /// Unlinked broker nodes dropped from a renewal.
+    /// Names omitted from a broker node's list of missing mesh links.
     NoLinkTo,
     /// Overflows of the queue to the leader. Each discards the queue and restarts the stream.
     Outbox,
-    /// Renewals rejected because a node has too many renewals or processes.
+    /// Lease requests that were rejected, because a node sent too many or runs too many processes.
     Renewals,
     /// Rejected requests of administrators to follow messages.
     Followers,
@@ -70,7 +70,7 @@ pub enum LimitKind {
     Traces,
     /// Findings without an event, because too many waited for the message log.
     FindingEvents,
-    /// Rejected live updates of console pages.
+    /// Parts of console pages without live updates, because too many pages were open.
     Pages,
     /// Reads of the message log that waited for memory.
     Responses,
@@ -143,18 +143,22 @@ impl ReplicaCounters {
         jwks.register(registry);
         bridges.register(registry);
         webhooks.register(registry);
-        registry.register("watch_snapshots", "Snapshots sent to broker nodes, by reason", snapshots.clone());
+        registry.register(
+            "watch_snapshots",
+            "Full snapshots sent to broker nodes, by `reason`",
+            snapshots.clone(),
+        );
         registry.register(
             "watch_cut_off",
-            "Watch streams closed by this replica, by reason",
+            "Streams of broker nodes that this replica closed, by `reason`",
             cut_off.clone(),
         );
         registry.register(
             "findings",
-            "Findings that this replica raised as the leader, by kind",
+            "Findings that this replica raised as the leader, by `kind`",
             findings.clone(),
         );
-        registry.register("limit_refusals", "Work rejected or delayed by a limit", limits.clone());
+        registry.register("limit_refusals", "Work rejected or delayed, by `limit`", limits.clone());
     }
 
     pub(crate) fn findings(&self, kind: &'static str, count: u64) {

@@ -19,7 +19,7 @@ pub(crate) struct WebhookMetrics {
 impl WebhookMetrics {
     pub(super) fn register(&self, registry: &mut Registry) {
         let WebhookMetrics { states, backlog, delivered, skipped, failures, waits } = self.clone();
-        registry.register("webhooks", "Webhooks of all tenants, by state", states);
+        registry.register("webhooks", "On the message log's leader, the webhooks in each `state`", states);
         registry.register("webhook_backlog", "Messages queued for webhooks", backlog);
         registry.register("webhook_delivered", "Messages that webhook receivers accepted", delivered);
         registry.register("webhook_skipped", "Messages that webhook receivers rejected", skipped);
