@@ -1,7 +1,7 @@
-//! Checks the manual against the code: settings, defaults, limits, metrics and alerts.
+//! Checks what `.ci/generate-reference` cannot: the defaults that help texts state, the alerts, and the index.
 
 use revoq_broker::Config;
-use revoq_credentials::settings::{definitions, quota};
+use revoq_control::ExtendedConfig;
 
 use super::root;
 use super::sources::{read, tracked};
@@ -10,73 +10,26 @@ fn page(name: &str) -> String {
     read(&root().join("docs").join(name))
 }
 
-/// All pages as one text.
-fn manual() -> String {
-    let docs = root().join("docs");
-    tracked(&[".md"]).iter().filter(|path| path.starts_with(&docs)).map(|path| read(path)).collect()
-}
-
 /// The text under a second-level heading.
 fn section<'a>(page: &'a str, heading: &str) -> &'a str {
     let found = page.split("\n## ").find(|section| section.lines().next() == Some(heading));
     found.unwrap_or_else(|| panic!("there is no section {heading:?}"))
 }
 
-/// The first two cells, without backticks, of each table row that starts with a key.
-fn rows(text: &str) -> impl Iterator<Item = (&str, &str)> {
-    text.lines().filter(|line| line.starts_with("| `")).filter_map(|row| {
-        let mut cells = row.split('|').skip(1).map(|cell| cell.trim().trim_matches('`'));
-        cells.next().zip(cells.next())
-    })
+/// The keys in the tables of a reference page whose default is a literal value, with that value.
+fn defaults(name: &str) -> Vec<(String, String)> {
+    let page = page(name);
+    let tables = page.split("\n\n").filter(|block| block.starts_with("| Key | Default |"));
+    let rows = tables.flat_map(str::lines).filter_map(|row| {
+        let (key, rest) = row.strip_prefix("| `")?.split_once("` | `")?;
+        Some((key.to_owned(), rest.split_once("` |")?.0.to_owned()))
+    });
+    let defaults: Vec<_> = rows.filter(|(_, default)| default != "none").collect();
+    assert!(!defaults.is_empty(), "docs/{name} has no table of defaults");
+    defaults
 }
 
-/// The string literals in Rust source.
-fn quoted(source: &str) -> impl Iterator<Item = &str> {
-    source.split('"').skip(1).step_by(2)
-}
-
-#[test]
-fn every_setting_is_documented() {
-    let manual = manual();
-    let control = read(&root().join("control-plane/control/src/config/layers.rs"));
-    let listed = control.split_once("const KEYS").and_then(|(_, rest)| rest.split_once("];"));
-    let (listed, _) = listed.expect("the replica's keys are a list");
-    let mut keys: Vec<String> = Config::keys().map(str::to_owned).collect();
-    keys.extend(quoted(listed).map(str::to_owned));
-    keys.extend(definitions().iter().map(|definition| definition.key.to_owned()));
-    keys.retain(|key| !manual.contains(&format!("`{key}`")));
-    assert!(keys.is_empty(), "no page under docs/ mentions {keys:?}");
-}
-
-/// Covers metric names, and the names and values of their labels.
-#[test]
-fn every_metric_is_documented() {
-    let manual = manual();
-    let sources = ["broker-node/broker/src/metrics.rs", "control-plane/control/src/metrics.rs"];
-    let counters = ["control-plane/operations/src/metrics.rs", "control-plane/replica/src/counts/mod.rs"];
-    for source in sources.into_iter().chain(counters).chain(["control-plane/control/src/archive_metrics.rs"])
-    {
-        let text = read(&root().join(source));
-        let text = text.split_once("#[cfg(test)]").map_or(text.as_str(), |(code, _)| code);
-        let is_name =
-            |word: &&str| !word.is_empty() && word.bytes().all(|b| b.is_ascii_lowercase() || b == b'_');
-        let missing: Vec<&str> = quoted(text).filter(is_name).filter(|name| !manual.contains(name)).collect();
-        assert!(missing.is_empty(), "{source}: no page under docs/ mentions {missing:?}");
-    }
-}
-
-#[test]
-fn cluster_settings_have_the_documented_defaults() {
-    let page = page("reference/settings.md");
-    for definition in definitions() {
-        let row = rows(section(&page, "Cluster settings")).find(|(key, _)| *key == definition.key);
-        assert_eq!(row, Some((definition.key, definition.default)), "in docs/reference/settings.md");
-    }
-    let defaults = quota::DEFINITIONS.iter().map(|definition| (definition.key, definition.default));
-    assert!(rows(section(&page, "Quota settings")).eq(defaults), "in docs/reference/settings.md");
-}
-
-/// Setting a limit to its documented default must change nothing.
+/// The help texts state the defaults. Setting a limit to its stated default must change nothing.
 #[test]
 fn broker_limits_have_the_documented_defaults() {
     let secret = format!("--join-secret={}", "s".repeat(32));
@@ -84,33 +37,33 @@ fn broker_limits_have_the_documented_defaults() {
     let limits = |flags: &[&str]| {
         Config::from_command_line(required.iter().chain(flags)).expect("the flags are valid").limits
     };
-    let page = page("reference/limits.md");
-    let tables = page.split("\n\n").filter(|block| block.starts_with("| Key | Default |"));
-    let defaults: Vec<_> = tables.flat_map(rows).collect();
-    assert!(!defaults.is_empty(), "docs/reference/limits.md has no table of defaults");
-    for (key, default) in defaults {
+    for (key, default) in [defaults("reference/limits.md"), defaults("reference/revoq-broker.md")].concat() {
         let flag = format!("--{}={default}", key.replace('_', "-"));
         assert_eq!(limits(&[&flag]), limits(&[]), "the default of `{key}` is not {default}");
     }
 }
 
-/// Each cluster limit is named after its constant.
 #[test]
-fn cluster_limits_have_the_documented_values() {
-    let control_plane = root().join("control-plane");
-    let sources = tracked(&[".rs"]);
-    let sources: String =
-        sources.iter().filter(|path| path.starts_with(&control_plane)).map(|path| read(path)).collect();
-    let page = page("reference/limits.md");
-    let limits: Vec<_> = rows(section(&page, "Cluster limits")).collect();
-    assert!(!limits.is_empty(), "docs/reference/limits.md has no table of cluster limits");
-    for (name, description) in limits {
-        let declaration = sources.split_once(&format!("pub const {}:", name.to_uppercase()));
-        let value = declaration.and_then(|(_, rest)| rest.split_once(';')?.0.split_once("= "));
-        // Some constants have a second value for the model test.
-        let value = value.and_then(|(_, value)| value.trim_start_matches("count!(").split(',').next());
-        let actual = value.map(|value| value.replace('_', ","));
-        assert_eq!(description.split(' ').next(), actual.as_deref(), "the value of `{name}`");
+fn replica_keys_have_the_documented_defaults() {
+    let file = tempfile::NamedTempFile::new().expect("a temporary file");
+    let unchanged = ExtendedConfig::from(revoq_control::Config::new("a", "data"));
+    for (key, default) in defaults("reference/revoq-control.md") {
+        std::fs::write(&file, format!("{key} = {default:?}")).expect("the file is writable");
+        let mut config = unchanged.clone();
+        config.read(file.path()).expect("the default is valid");
+        assert_eq!(config, unchanged, "the default of `{key}` is not {default}");
+    }
+}
+
+/// A key reaches the reference only through its flag, or through a help text of its own.
+#[test]
+fn every_replica_key_is_documented() {
+    let page = page("reference/revoq-control.md");
+    let source = read(&root().join("control-plane/control/src/config/layers.rs"));
+    let definitions = ["key(\"", "secret(\""].into_iter().flat_map(|call| source.split(call).skip(1));
+    for (key, _) in definitions.filter_map(|rest| rest.split_once('"')) {
+        let names = [format!("| `{key}` |"), format!("| `--{}` |", key.replace(['.', '_'], "-"))];
+        assert!(names.iter().any(|name| page.contains(name)), "`{key}` needs a flag or `without_flag`");
     }
 }
 
@@ -170,7 +123,8 @@ fn common_search_terms_lead_to_their_pages() {
 fn the_index_lists_every_page() {
     let (docs, index) = (root().join("docs"), page("README.md"));
     for path in tracked(&[".md"]) {
-        if let Some(name) = path.strip_prefix(&docs).ok().filter(|name| !name.ends_with("README.md")) {
+        let is_index = path.ends_with("README.md") || path.ends_with("SUMMARY.md");
+        if let Some(name) = path.strip_prefix(&docs).ok().filter(|_| !is_index) {
             let name = name.display();
             assert!(index.contains(&format!("]({name})")), "docs/README.md does not link to {name}");
         }

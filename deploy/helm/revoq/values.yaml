@@ -1,4 +1,5 @@
 image:
+  # The container image, without its tag.
   repository: revoq
   # Default: the chart's appVersion.
   tag: ""
@@ -34,12 +35,14 @@ control:
   drill: false
   # In a restore to @REVISION or @TIME, undoes the later suspensions, revocations and deletions too.
   dropLaterDenials: false
-  # The Service RELEASE-admin, for revoqctl and other gRPC clients. It is created if it has a type, such as LoadBalancer.
+  # The Service RELEASE-admin, for `revoqctl` and other gRPC clients. It is created if it has a type, such as LoadBalancer.
   adminService:
+    # The Service's type.
     type: ""
     annotations: {}
   # The Service RELEASE-revocation, which serves CRLs and OCSP on port 80. It is created if it has a type.
   revocationService:
+    # The Service's type.
     type: ""
     annotations: {}
   # The web console and the REST API.
@@ -62,10 +65,12 @@ control:
 
 # The broker nodes, to which clients connect.
 broker:
+  # The number of broker nodes.
   replicas: 2
   # If greater than `replicas`, an autoscaler keeps the number of nodes between the two, so that they use `cpuTarget`
   # percent of their CPU request.
   replicasMax: 0
+  # The autoscaler's target, in percent of the CPU request.
   cpuTarget: 70
   # The autoscaler's target for the average number of connected sessions per node; 0 disables it. Requires the pod metric
   # revoq_broker_sessions, for example from the Prometheus adapter.
@@ -84,6 +89,7 @@ broker:
   # The networks of HTTP proxies, such as an ingress controller, whose headers name a WebSocket client's address.
   trustedProxies: []
   service:
+    # The type of the Service for clients.
     type: ClusterIP
     annotations: {}
     # Fields of the Service's spec other than `selector` and `ports`, such as externalTrafficPolicy and loadBalancerClass.
@@ -96,7 +102,9 @@ broker:
   proxyService:
     type: LoadBalancer
     annotations: {}
+    # As `broker.service.spec`.
     spec: {}
+    # The Service's port for each protocol.
     ports: {}
   # A node fits its connection limit and buffers to the memory limit.
   resources:
@@ -118,6 +126,7 @@ archive:
   s3:
     # A Secret with the keys AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY.
     secret: ""
+    # The bucket's region.
     region: ""
     # The URL of storage other than Amazon S3, such as https://s3.example.com.
     endpoint: ""
@@ -125,8 +134,9 @@ archive:
     caConfigMap: ""
     # Other AWS_ variables, such as {AWS_VIRTUAL_HOSTED_STYLE_REQUEST: "true"}.
     env: {}
-  # How often a base backup is written, and how many of those are kept.
+  # How often a base backup is written.
   every: 24h
+  # How many base backups are kept.
   keep: 7
   # When the CronJob RELEASE-verify checks that the archive can be restored, such as "0 3 * * *". Default: only on request.
   verifySchedule: ""
@@ -142,8 +152,9 @@ backup:
   claim: ""
   # The directory on that volume. Choose a new one after you restore a single file.
   folder: revoq
-  # How often a run also writes a full backup, and how many of those are kept.
+  # How often a run also writes a full backup.
   every: 24h
+  # How many full backups are kept.
   keep: 7
   # Includes persistent sessions, queued messages and retained messages in full backups.
   messages: false
@@ -161,6 +172,7 @@ jobs:
 
 # PodMonitors for the Prometheus Operator. They scrape the jobs revoq-control and revoq-broker, as the alerts expect.
 podMonitor:
+  # Creates the PodMonitors.
   enabled: false
   # The labels by which your Prometheus selects PodMonitors, such as {release: kube-prometheus-stack}.
   labels: {}
@@ -168,6 +180,7 @@ podMonitor:
   interval: ""
 
 networkPolicy:
+  # Creates NetworkPolicies for the pods.
   enabled: false
   # The NetworkPolicy peers that may read metrics.
   metricsFrom: []

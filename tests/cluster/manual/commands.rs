@@ -1,6 +1,6 @@
 //! Compares the `revoqctl` commands in the manual with those in `revoqctl --help`.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Result, ensure};
@@ -12,22 +12,12 @@ use super::{read, root};
 type HelpTexts = BTreeMap<String, String>;
 
 #[tokio::test]
-async fn the_reference_lists_exactly_the_commands_that_exist() -> Result<()> {
-    let help = help_texts().await?;
-    let is_leaf = |text: &String| subcommands(text).next().is_none();
-    let actual: BTreeSet<String> =
-        help.iter().filter(|(_, text)| is_leaf(text)).map(|(command, _)| command.clone()).collect();
-    let listed = listed_commands(&read("docs/reference/revoqctl.md")?);
-    let differences: Vec<_> = actual.symmetric_difference(&listed).collect();
-    ensure!(differences.is_empty(), "docs/reference/revoqctl.md and --help disagree on {differences:?}");
-    Ok(())
-}
-
-#[tokio::test]
 async fn examples_use_only_commands_and_options_that_exist() -> Result<()> {
     let help = help_texts().await?;
     let mut pages = pages(&root().join("docs"))?;
     ensure!(!pages.is_empty(), "the manual has no pages");
+    // This page is a copy of the help texts.
+    pages.retain(|page| !page.ends_with("reference/commands.md"));
     pages.push(root().join("README.md"));
     let mut errors = Vec::new();
     for page in pages {
@@ -55,26 +45,14 @@ async fn help_texts() -> Result<HelpTexts> {
 }
 
 fn subcommands(help: &str) -> impl Iterator<Item = &str> {
-    let section = help.lines().skip_while(|line| *line != "Commands:").take_while(|line| !line.is_empty());
-    let names = section.filter_map(|line| line.strip_prefix("  ")?.split(' ').next());
+    let sections = help.split("\n\n").filter(|section| section.starts_with("Commands"));
+    let names = sections.flat_map(str::lines).filter_map(|line| line.strip_prefix("  ")?.split(' ').next());
     // A wrapped description is indented further, and yields an empty name.
     names.filter(|name| !name.is_empty() && *name != "help")
 }
 
 fn join(command: &str, subcommand: &str) -> String {
     format!("{command} {subcommand}").trim().to_owned()
-}
-
-/// The commands in the first two columns of the table under "Commands".
-fn listed_commands(page: &str) -> BTreeSet<String> {
-    let section = page.split("\n## ").find(|section| section.starts_with("Commands\n")).unwrap_or_default();
-    let mut commands = BTreeSet::new();
-    for row in section.lines().filter(|line| line.starts_with("| `")) {
-        let cells: Vec<&str> = row.split('|').collect();
-        let command = cells[1].trim().trim_matches('`');
-        commands.extend(cells[2].split(',').map(|name| join(command, name.trim().trim_matches('`'))));
-    }
-    commands
 }
 
 /// The first subcommand or long option in `example` that `revoqctl` does not have.
