@@ -1,9 +1,13 @@
 //! `revoqctl`, as operators and scripts use it.
 
 use anyhow::{Context, Result, ensure};
-use revoq_tests::InProcessTestCluster;
+use revoq_mqtt::Version;
+use revoq_tests::mqtt::login;
 use revoq_tests::process::{binary, run};
+use revoq_tests::{InProcessTestCluster, MqttTestClient};
 use serde_json::Value;
+
+use crate::revoqctl::{fails, json, succeed};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn common_operator_commands_work() -> Result<()> {
@@ -106,6 +110,144 @@ async fn policy_warnings_name_the_lines_of_the_file() -> Result<()> {
     let done = lab.revoqctl(&["policy", "apply", "own-topics"]).await?;
     ensure!(done.code == 0 && !done.err.contains("Warning"), "{done:?}");
     lab.cluster.shutdown().await;
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_certificates_of_a_device_can_be_revoked_and_replaced() -> Result<()> {
+    let lab = InProcessTestCluster::start(1, 1).await?;
+    let old = [lab.issue("pump").await?, lab.issue("pump").await?];
+    let client = lab.connect(0, &old[0], "pump").await?;
+    succeed(&lab, "token create pump").await?;
+    let revoke = "certificate revoke --device pump --certificates-only";
+    let dry = json(&lab, &format!("{revoke} --dry-run")).await?;
+    ensure!(dry["credentials"] == 2 && dry["live_sessions"] == 1, "{dry:#}");
+    let done = json(&lab, &format!("{revoke} --wait")).await?;
+    ensure!(done["credentials"] == 2 && done["fence"]["effective"] == true, "{done:#}");
+    client.ended().await?;
+    for device in &old {
+        ensure!(lab.try_connect(0, device, "pump").await?.is_err(), "a revoked certificate is accepted");
+    }
+    ensure!(json(&lab, &format!("{revoke} --wait")).await?["unchanged"] == 2);
+    ensure!(json(&lab, "token list").await?["items"][0]["state"] == "inactive");
+    lab.connect(0, &lab.issue("pump").await?, "pump").await?.ping().await?;
+
+    succeed(&lab, "device create bare").await?;
+    fails(&lab, "certificate revoke --device bare --certificates-only", "a certificate of device").await?;
+    std::fs::write(lab.directory().join("list.csv"), "device\nbare\n")?;
+    let listed = succeed(&lab, "certificate revoke --from list.csv --dry-run").await?;
+    ensure!(listed.err.contains("revoke the device itself"), "{listed:?}");
+    let whole = succeed(&lab, "certificate revoke --device pump").await?;
+    ensure!(whole.err.contains("permanently revokes device default/pump itself"), "{whole:?}");
+    ensure!(json(&lab, "device show pump").await?["state"] == "revoked");
+    lab.cluster.shutdown().await;
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_new_password_names_the_settings_that_it_needs() -> Result<()> {
+    let lab = InProcessTestCluster::start(1, 1).await?;
+    std::fs::write(lab.directory().join("secret"), "open sesame")?;
+    std::fs::write(lab.directory().join("list"), "meter:swordfish\n")?;
+    let commands = [
+        "password import list",
+        "token create meter",
+        "password set kiosk --device kiosk --password-file secret",
+    ];
+    let mut warning = String::new();
+    for line in commands {
+        warning = succeed(&lab, line).await?.err;
+        ensure!(warning.contains("requires client certificates"), "{line}: {warning}");
+    }
+    let steps: Vec<_> = warning.split('`').filter_map(|part| part.strip_prefix("revoqctl ")).collect();
+    ensure!(
+        steps == ["setting set anonymous refuse", "setting set client_certificate optional"],
+        "{warning}"
+    );
+    for step in steps {
+        succeed(&lab, &format!("{step} --wait")).await?;
+    }
+    let with_password = login(Version::V5, "kiosk", Some("open sesame"))?;
+    let accepted = MqttTestClient::connect_with(lab.broker(0), lab.tls(None)?, with_password).await?;
+    ensure!(accepted.is_ok(), "the password is rejected");
+    let anonymous = MqttTestClient::connect(lab.broker(0), lab.tls(None)?, Version::V5, "nobody").await?;
+    ensure!(anonymous.is_err(), "an anonymous client is accepted");
+    for line in commands {
+        let done = succeed(&lab, line).await?;
+        ensure!(!done.err.contains("Warning"), "{line}: {done:?}");
+    }
+    lab.cluster.shutdown().await;
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn certificate_arguments_accept_the_directory_that_issue_wrote() -> Result<()> {
+    let lab = InProcessTestCluster::start(1, 0).await?;
+    succeed(&lab, "certificate issue thermometer --out thermometer").await?;
+    let shown = json(&lab, "certificate show thermometer/cert.pem").await?;
+    let serial = shown["serial"].as_str().context("a serial number")?;
+    for selector in ["thermometer", "thermometer/", &format!("--issuer thermometer --serial {serial}")] {
+        ensure!(json(&lab, &format!("certificate show {selector}")).await? == shown, "{selector}");
+    }
+    for command in ["certificate explain", "session list", "certificate suspend", "certificate reactivate"] {
+        succeed(&lab, &format!("{command} thermometer")).await?;
+    }
+    let imported = json(&lab, "certificate import thermometer --dry-run").await?;
+    ensure!(imported["unchanged"] == 1, "{imported:#}");
+    let register = async |path| lab.revoqctl(&["certificate", "register", "other", path]).await;
+    let (by_directory, by_file) = (register("thermometer").await?, register("thermometer/chain.pem").await?);
+    ensure!(by_directory.code == 4 && by_directory.err == by_file.err, "{by_directory:?} {by_file:?}");
+    let parts = "--authority thermometer --certificate thermometer --key thermometer";
+    succeed(&lab, &format!("context add parts {parts} --endpoint {}", lab.replica(0))).await?;
+    succeed(&lab, "certificate revoke thermometer").await?;
+    ensure!(json(&lab, "certificate show thermometer").await?["state"] == "revoked");
+
+    std::fs::create_dir(lab.directory().join("empty"))?;
+    fails(&lab, "certificate revoke empty", "contains no cert.pem or chain.pem").await?;
+    fails(&lab, "certificate sign pump --csr empty", "name a file instead of a directory").await?;
+    fails(&lab, "certificate revoke pump", "certificate list --device NAME").await?;
+    lab.cluster.shutdown().await;
+    Ok(())
+}
+
+#[test]
+fn broker_sizes_and_durations_accept_units() -> Result<()> {
+    let load = |key: &str, value: &str| {
+        let flag = format!("--{}", key.replace('_', "-"));
+        let needed = ["revoq-broker", "--name", "n", "--control-plane", "127.0.0.1:1", "--join-secret"];
+        let arguments = [&needed[..], &["0123456789abcdef0123456789abcdef", &flag, value]].concat();
+        let config = revoq_broker::Config::from_command_line(arguments).map_err(|error| error.to_string())?;
+        Ok::<_, String>((config.limits, config.tls_record_size_max))
+    };
+    let sizes = "packet_size_max client_id_bytes_max publish_bytes_rate_max mailbox_bytes_max queue_bytes_max \
+                 outbound_bytes_max queued_bytes_max retained_bytes_max mesh_queue_bytes_max hashing_bytes_max \
+                 tls_record_size_max";
+    let units = [("2KiB", "2048"), ("2 kB", "2000"), ("600B", "600")];
+    let cases = sizes.split(' ').flat_map(|key| units.map(|(with_unit, plain)| (key, with_unit, plain)));
+    for (key, with_unit, plain) in cases.chain([
+        ("packet_size_max", "2MiB", "2097152"),
+        ("queued_bytes_max", "8GiB", "8589934592"),
+        ("keepalive_max", "5m", "300"),
+        ("keepalive_max", "0s", "0"),
+    ]) {
+        let loaded = load(key, with_unit);
+        ensure!(loaded.is_ok() && loaded == load(key, plain), "{key} = {with_unit}: {loaded:?}");
+    }
+    for (key, value, expected) in [
+        ("packet_size_max", "2M", "KiB, MiB"),
+        ("packet_size_max", "1GiB", "256 to 268435460 bytes"),
+        ("packet_size_max", "4097MiB", "256 to 268435460 bytes"),
+        ("queued_bytes_max", "0MiB", "at least 1 byte"),
+        ("queued_bytes_max", "1.5GiB", "a whole number"),
+        ("queued_bytes_max", "99999999999TiB", "a whole number"),
+        ("keepalive_max", "1500ms", "whole seconds"),
+        ("keepalive_max", "1d", "0 to 65535"),
+        ("connections_max", "1MiB", "a whole number"),
+        ("publish_rate_max", "10/s", "a whole number"),
+    ] {
+        let error = load(key, value).err().with_context(|| format!("{key} = {value} is accepted"))?;
+        ensure!(error.contains(key) && error.contains(expected), "{key} = {value}: {error}");
+    }
     Ok(())
 }
 

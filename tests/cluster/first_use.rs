@@ -1,13 +1,17 @@
 //! Devices of an external authority that are registered when they first connect.
 
+use std::collections::{BTreeSet, HashMap};
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use futures_util::future::try_join_all;
 use rcgen::{BasicConstraints, CertificateParams, DnType, IsCa, date_time_ymd};
+use revoq_credentials::Fingerprint;
 use revoq_mqtt::{ReasonCode, Version};
 use revoq_tests::external::ExternalAuthority;
 use revoq_tests::{ConnectRejection, InProcessTestCluster, LeafCertificate, MqttTestClient, until};
+
+use crate::revoqctl::{fails, json, succeed};
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -166,10 +170,102 @@ async fn a_device_awaiting_approval_is_accepted_once_approved() -> Result<()> {
         ensure!(cause.starts_with("awaiting approval"), "{cause}");
     }
     let all = ["certificate", "reactivate", "--authority", "pumps", "--issued-before", "now"];
-    lab.revoqctl_ok(&all).await?;
+    let done = lab.revoqctl(&all).await?;
+    ensure!(
+        done.code == 0 && done.err.contains("`revoqctl certificate approve --authority pumps`"),
+        "{done:?}"
+    );
     for leaf in &others {
         connect_until_accepted(&lab, 0, leaf, "next").await?.ping().await?;
     }
+    lab.cluster.shutdown().await;
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn approval_lifts_no_suspension() -> Result<()> {
+    let lab = InProcessTestCluster::start(1, 1).await?;
+    let factory = ExternalAuthority::root("Pump factory")?;
+    trust(&lab, "pumps", &factory, &["--registration", "on-approval"]).await?;
+    let mut leaves = HashMap::new();
+    for (name, serial) in ["new", "newer", "used", "unused", "held"].into_iter().zip(1..) {
+        let leaf = factory.leaf(name, serial)?;
+        let is_pending = async || Ok(cause(&lab, &leaf, name).await?.starts_with("awaiting").then_some(()));
+        until("the certificate awaits approval", TIMEOUT, is_pending).await?;
+        leaves.insert(name, leaf);
+    }
+    let id = |name: &str| Fingerprint::of(&leaves[name].chain[0]);
+    succeed(&lab, &format!("certificate approve {}", id("unused"))).await?;
+    succeed(&lab, "certificate approve --device used --wait").await?;
+    connect_until_accepted(&lab, 0, &leaves["used"], "used").await?;
+    fails(&lab, &format!("certificate approve {}", id("used")), "already accepted").await?;
+    for name in ["used", "unused"] {
+        succeed(&lab, &format!("certificate suspend {} --wait", id(name))).await?;
+        fails(&lab, &format!("certificate approve {}", id(name)), "is suspended. Only `reactivate`").await?;
+    }
+    succeed(&lab, "device suspend held --wait").await?;
+
+    for option in ["--device", "--authority"] {
+        let misspelled = lab.revoqctl(&["certificate", "approve", option, "pmups"]).await?;
+        ensure!(misspelled.code == 3 && misspelled.err.contains("pmups"), "{misspelled:?}");
+    }
+    let early = json(&lab, "certificate approve --all --issued-before 2020-01-01 --wait").await?;
+    ensure!(early["revision"].is_null() && early["approved"][0].is_null(), "{early:#}");
+    for (options, is_effective) in [("--all --dry-run", None), ("--authority pumps --wait", Some(true))] {
+        let done = json(&lab, &format!("certificate approve {options}")).await?;
+        let approved = done["approved"].as_array().context("a list")?;
+        let devices: BTreeSet<_> = approved.iter().filter_map(|one| one["device"].as_str()).collect();
+        ensure!(devices == BTreeSet::from(["new", "newer"]) && done["skipped"] == 3, "{done:#}");
+        ensure!(done["fence"]["effective"].as_bool() == is_effective, "{done:#}");
+    }
+    for name in ["new", "newer"] {
+        connect_until_accepted(&lab, 0, &leaves[name], name).await?.ping().await?;
+    }
+    for name in ["used", "unused", "held"] {
+        ensure!(connect(&lab, 0, &leaves[name], name).await?.is_err(), "{name} is accepted");
+    }
+    let again = succeed(&lab, "certificate approve --all").await?;
+    ensure!(again.out == "approve 0 certificates, 3 left suspended\n", "{again:?}");
+    lab.cluster.shutdown().await;
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_denial_by_label_or_time_says_how_to_reach_certificates_that_have_never_connected() -> Result<()> {
+    const WARNING: &str = "does not reach certificates that have never connected";
+    let lab = InProcessTestCluster::start(1, 1).await?;
+    let factory = ExternalAuthority::root("Pump factory")?;
+    let line = factory.intermediate("Line 7")?;
+    trust(&lab, "root", &factory, &[]).await?;
+    trust(&lab, "pumps", &line, &["--registration", "on-first-use", "--label", "site=north"]).await?;
+    fails(&lab, "certificate suspend --label site=north", "has never connected").await?;
+    connect_until_accepted(&lab, 0, &line.leaf("seen", 1)?, "seen").await?;
+    succeed(&lab, "authority create own").await?;
+    succeed(&lab, "certificate issue issued --authority own").await?;
+
+    for (command, is_warned) in [
+        ("suspend --issued-before 2100-01-01 --dry-run", true),
+        ("suspend --issued-before 2100-01-01 --authority pumps --dry-run", true),
+        ("revoke --issued-before 2100-01-01 --authority root --dry-run", true),
+        ("suspend --issued-before 2100-01-01 --authority own --dry-run", false),
+        ("suspend --authority pumps --dry-run", false),
+        ("suspend --label site=north --wait", true),
+        ("reactivate --label site=north --wait", false),
+    ] {
+        let done = succeed(&lab, &format!("certificate {command}")).await?;
+        let has_remedy = done.err.contains("`revoqctl authority registration pumps on-approval`");
+        ensure!((done.err.contains(WARNING), has_remedy) == (is_warned, is_warned), "{command}: {done:?}");
+    }
+
+    // Both remedies work.
+    std::fs::write(lab.directory().join("serials.csv"), "serial\n0x02\n")?;
+    succeed(&lab, "certificate revoke --issuer pumps-ca.pem --from serials.csv --wait").await?;
+    ensure!(connect(&lab, 0, &line.leaf("listed", 2)?, "listed").await?.is_err(), "it is accepted");
+    succeed(&lab, "authority registration pumps on-approval --wait").await?;
+    let unseen = cause(&lab, &line.leaf("unseen", 3)?, "unseen").await?;
+    ensure!(unseen.starts_with("awaiting approval"), "{unseen}");
+    let done = succeed(&lab, "certificate suspend --label site=north").await?;
+    ensure!(!done.err.contains(WARNING), "{done:?}");
     lab.cluster.shutdown().await;
     Ok(())
 }

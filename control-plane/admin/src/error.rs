@@ -35,14 +35,14 @@ pub mod exit {
 pub const EXIT_CODES: &str = "\
 Exit codes:
   0  success
-  1  failure
+  1  failure, such as an unreadable file or context, or an internal error in a replica
   2  usage: the command line or a value in it is not valid
   3  not found: the named object does not exist
-  4  refused: an illegal state transition, a name conflict or a limit
+  4  refused: an illegal state transition, a name conflict, a limit, or a declined prompt
   5  permission denied: insufficient role, or an expired or removed certificate
   6  unavailable: no replica responded or there is no quorum; nothing was changed
   7  unconfirmed: the change is committed, but not confirmed on every broker node or in the archive
-  8  unknown: the change may have been made; check before you retry
+  8  unknown: the change may have been made; check before you retry anything but a denial
   9  the audit log failed verification";
 
 /// A command's failure. `Display` describes the problem, and [`Error::remedy`] suggests the next step.
@@ -267,6 +267,9 @@ impl Error {
             Error::File { source, .. } if source.kind() == std::io::ErrorKind::AlreadyExists => {
                 "move the existing file, or choose another name"
             }
+            Error::File { source, .. } if source.kind() == std::io::ErrorKind::IsADirectory => {
+                "name a file instead of a directory"
+            }
             Error::Usage(_) => "see `revoqctl help` or `revoqctl <command> --help`",
             _ => return None,
         };
@@ -293,9 +296,14 @@ const UNREGISTERED_SERIAL: &str = "check the issuer, the serial number and --ten
                                    revoke` accepts an unregistered certificate, and its issuer must be \
                                    trusted: `revoqctl authority trust`";
 
+const EMPTY_SELECTION: &str = "check the selector and --tenant. It matches only registered credentials. To deny a \
+                               certificate that has never connected, revoke its serial number: `revoqctl \
+                               certificate revoke --issuer CA_FILE --serial NUMBER`";
+
 fn refusal_remedy(status: &Status) -> Option<String> {
     let general = match status.code() {
         Code::NotFound if status.message().contains("with serial number") => Some(UNREGISTERED_SERIAL),
+        Code::NotFound if status.message().contains("no credential of") => Some(EMPTY_SELECTION),
         Code::NotFound if status.message().contains("no broker node") => {
             Some("`revoqctl cluster nodes` lists the broker nodes and replicas")
         }

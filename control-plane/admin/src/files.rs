@@ -3,7 +3,7 @@ use std::borrow::Cow;
 use std::fs;
 use std::io::{self, Read, Write as _};
 use std::os::unix::fs::{DirBuilderExt as _, FileTypeExt as _, OpenOptionsExt as _};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use revoq_proto::{CRL_BYTES_MAX, input, pem};
 
@@ -13,6 +13,10 @@ use crate::error::Error;
 pub const PRIVATE: u32 = 0o600;
 /// The file mode for certificates: readable by everyone.
 pub const PUBLIC: u32 = 0o644;
+/// The files that `certificate issue --out` writes.
+pub(crate) const CERTIFICATE_FILE: &str = "cert.pem";
+pub(crate) const CHAIN_FILE: &str = "chain.pem";
+pub(crate) const KEY_FILE: &str = "key.pem";
 /// The maximum size of a list of passwords or revocations, in MiB.
 const LIST_MIB_MAX: u64 = 64;
 
@@ -43,16 +47,53 @@ pub fn read_der(path: &Path, label: &str) -> Result<Vec<u8>, Error> {
     Ok(pem::der_or_pem(&path.display().to_string(), label, &read(path)?)?)
 }
 
-/// Reads all certificates in a file as DER. Returns at least one.
+/// Returns `path`, or the certificate file in it if it is a directory that `certificate issue --out` wrote.
+pub(crate) fn certificate_path(path: &Path) -> Result<PathBuf, Error> {
+    file_or_issued(path, &[CERTIFICATE_FILE, CHAIN_FILE])
+}
+
+/// Like [`certificate_path`], but prefers the file that continues with the certificate's issuers.
+pub(crate) fn chain_path(path: &Path) -> Result<PathBuf, Error> {
+    file_or_issued(path, &[CHAIN_FILE, CERTIFICATE_FILE])
+}
+
+/// Returns `path`, or the first of `names` that exists in it if it is a directory.
+fn file_or_issued(path: &Path, names: &[&str]) -> Result<PathBuf, Error> {
+    if !path.is_dir() {
+        return Ok(path.to_owned());
+    }
+    names.iter().map(|name| path.join(name)).find(|file| file.exists()).ok_or_else(|| {
+        let text = format!("this directory contains no {}: name a file", names.join(" or "));
+        Error::file("read", path)(io::Error::other(text))
+    })
+}
+
+/// Reads an issuer's certificate as DER. For a directory that `certificate issue --out` wrote, this is the
+/// issuer of the certificate in it.
+pub(crate) fn read_issuer(path: &Path) -> Result<Vec<u8>, Error> {
+    if !path.is_dir() {
+        return read_der(path, pem::CERTIFICATE);
+    }
+    let chain = file_or_issued(path, &[CHAIN_FILE])?;
+    read_certificates(&chain)?.into_iter().nth(1).ok_or_else(|| {
+        Error::file("read", &chain)(io::Error::other("the chain contains no issuer: name the issuer's file"))
+    })
+}
+
+/// Reads all certificates in a file as DER, or the chain in a directory that `certificate issue --out` wrote.
+/// Returns at least one.
 ///
 /// # Errors
 /// As [`read_der`].
 pub fn read_certificates(path: &Path) -> Result<Vec<Vec<u8>>, Error> {
+    let path = &chain_path(path)?;
     Ok(pem::der_or_all_pem(&path.display().to_string(), pem::CERTIFICATE, &read(path)?)?)
 }
 
-/// Reads the private key of a PEM file, without any surrounding text.
+/// Reads the private key of a PEM file or of a directory that `certificate issue --out` wrote, without any
+/// surrounding text.
 pub(crate) fn read_private_key(path: &Path) -> Result<String, Error> {
+    let path = &file_or_issued(path, &[KEY_FILE])?;
     let text = input::loose_text(&read(path)?);
     let key = pem::private_key(&path.display().to_string(), &text)?;
     Ok(pem::encode(&key.label, &key.der))

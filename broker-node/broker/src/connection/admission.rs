@@ -441,7 +441,7 @@ pub(super) async fn principal(
         CertificateLookupResult::Registered(principal) => Ok(principal),
         CertificateLookupResult::Denied(state) => Err(denied(state)),
         CertificateLookupResult::AwaitsApproval { tenant, device, id } => {
-            let text = format!("awaiting approval; `revoqctl certificate reactivate {id}` approves it");
+            let text = format!("awaiting approval; `revoqctl certificate approve {id}` approves it");
             Err(ConnectRejection { device: Some((tenant, device)), ..ConnectRejection::with_remedy(text) })
         }
         CertificateLookupResult::Rejected { why, device } => {

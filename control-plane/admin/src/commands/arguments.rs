@@ -23,7 +23,8 @@ pub struct LimitArg {
 #[derive(Clone, Debug, Default, Args)]
 #[command(next_help_heading = "Certificate selectors")]
 pub struct CertificateSelectorArgs {
-    /// The certificate's id or SHA-256 fingerprint, or a PEM or DER file that contains it
+    /// The certificate's id or SHA-256 fingerprint, a PEM or DER file, or the directory that
+    /// `certificate issue --out` wrote
     #[arg(value_name = "CERTIFICATE")]
     pub certificate: Option<String>,
     /// The certificate's id: 32 hexadecimal digits
@@ -88,7 +89,7 @@ pub struct SelectorArgs {
 #[derive(Clone, Debug, Args)]
 #[command(next_help_heading = "Bulk selectors")]
 pub struct BulkSelectorArgs {
-    /// Select this device, including all its credentials
+    /// Select the device itself, including its certificates, passwords and tokens
     #[arg(long)]
     pub device: Option<DeviceName>,
     /// Select the credentials of devices with this label
@@ -107,7 +108,7 @@ pub struct BulkSelectorArgs {
     pub issued_before: Option<Millis>,
 }
 
-fn time(text: &str) -> Result<Millis, String> {
+pub(super) fn time(text: &str) -> Result<Millis, String> {
     parse::instant(text, parse::clock())
 }
 

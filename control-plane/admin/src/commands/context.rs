@@ -14,6 +14,14 @@ use crate::files;
 use crate::view::{List, Tabular, Timestamp};
 
 /// Manage contexts, which select a cluster and an administrator identity
+///
+/// A context is a saved bundle: the replicas' addresses, and an administrator's certificate and key. The replica that
+/// bootstraps a cluster writes the first bundle, administrator.toml, to its data directory. The contexts file contains
+/// private keys, and is created with mode 0600.
+///
+/// A value of --context that contains `/` or ends in `.toml` is a path: a bundle, or a replica's data directory. A data
+/// directory grants full access even if all administrator certificates have expired, and the audit log then records
+/// your actions under the replica's name.
 #[derive(Debug, Subcommand)]
 pub enum ContextCommand {
     /// Add a context from a bundle, or from certificate and key files
@@ -192,6 +200,7 @@ fn add(
 
 /// Reads the certificates of a PEM file, without any surrounding text.
 fn certificates(path: &Path) -> Result<String, Error> {
+    let path = &files::chain_path(path)?;
     let text = input::loose_text(&files::read(path)?);
     let chain = pem::decode_all(&path.display().to_string(), pem::CERTIFICATE, &text)?;
     Ok(pem::encode_certificates(&chain))

@@ -9,7 +9,7 @@ use super::IssuerName;
 use crate::error::Error;
 use crate::files;
 
-/// Parses a certificate's id or fingerprint, or the path of a certificate file.
+/// Parses a certificate's id or fingerprint, or the path of a certificate file or of its directory.
 ///
 /// # Errors
 /// [`Error::Value`] if `text` is none of these.
@@ -21,19 +21,19 @@ pub fn certificate(text: &str) -> Result<Selector, Error> {
         return Ok(Selector::Fingerprint(fingerprint));
     }
     if Path::new(text).exists() {
-        return Ok(Selector::Fingerprint(certificate_file(Path::new(text))?.1.fingerprint));
+        // The first certificate of a file is the leaf of a chain.
+        let path = files::certificate_path(Path::new(text))?;
+        let der = files::read_der(&path, pem::CERTIFICATE)?;
+        return Ok(Selector::Fingerprint(parse_der(&path, &der)?.fingerprint));
     }
-    let remedy =
-        "expected an id (32 hexadecimal digits), a SHA-256 fingerprint (64), or an existing PEM or DER file";
+    let remedy = "expected an id (32 hexadecimal digits), a SHA-256 fingerprint (64), an existing PEM or DER file, or a \
+         directory from `certificate issue --out`; `revoqctl certificate list --device NAME` shows the ids of a device";
     Err(Error::value("certificate", text, remedy))
 }
 
-/// Reads the first certificate in a PEM or DER file, which is the leaf of a chain.
-fn certificate_file(path: &Path) -> Result<(Vec<u8>, ParsedCertificate), Error> {
-    let der = files::read_der(path, pem::CERTIFICATE)?;
-    let parsed = x509::parse(&der)
-        .map_err(|error| Error::value("certificate", &path.display().to_string(), error.to_string()))?;
-    Ok((der, parsed))
+fn parse_der(path: &Path, der: &[u8]) -> Result<ParsedCertificate, Error> {
+    x509::parse(der)
+        .map_err(|error| Error::value("certificate", &path.display().to_string(), error.to_string()))
 }
 
 /// Parses an issuer: a distinguished name, or the path of its certificate.
@@ -43,8 +43,8 @@ fn certificate_file(path: &Path) -> Result<(Vec<u8>, ParsedCertificate), Error> 
 pub fn issuer(text: &str) -> Result<IssuerName, Error> {
     // A distinguished name contains `=`, as in `CN=x`, and a file name rarely does.
     if !text.contains('=') && Path::new(text).exists() {
-        let (certificate, ParsedCertificate { subject, subject_text, .. }) =
-            certificate_file(Path::new(text))?;
+        let certificate = files::read_issuer(Path::new(text))?;
+        let ParsedCertificate { subject, subject_text, .. } = parse_der(Path::new(text), &certificate)?;
         return Ok(IssuerName { issuer: Issuer::Der(subject), text: subject_text, certificate });
     }
     if text.contains('=') {

@@ -178,7 +178,7 @@ impl SubmittedLeaf {
             (None, Some(refusal)) => (response.refusal, response.refused_device) = (refusal, self.device),
             (Some(new), None) if response.awaits_approval && self.device.is_some() => {
                 let device = format!("{}/{}", new.tenant, new.device);
-                let approve = format!("revoqctl certificate reactivate {}", new.id);
+                let approve = format!("revoqctl certificate approve {}", new.id);
                 info!(device, approve, "a new certificate is awaiting approval");
             }
             _ => {}

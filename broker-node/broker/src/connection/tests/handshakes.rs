@@ -178,7 +178,7 @@ async fn a_handshake_failure_is_logged_once_with_cause_and_remedy() {
     let log = log.text();
     for (cause, remedy) in [
         ("no TLS", "tcp_listen"),
-        ("no certificate", "client_certificate"),
+        ("no certificate", "anonymous refuse` and then `revoqctl setting set client_certificate"),
         ("too slow", "handshake_timeout"),
     ] {
         assert_eq!(broker.node.metrics.handshake_failures(cause).get(), 3, "{cause}");

@@ -87,7 +87,8 @@ impl HandshakeFailureCause {
             Error::AlertReceived(alert) => rejected_by_client(*alert),
             Error::NoCertificatesPresented => cause(
                 "no certificate",
-                "give the client a certificate, or set client_certificate to optional",
+                "give the client a certificate; or, to accept passwords and tokens but no anonymous clients, run \
+                 `revoqctl setting set anonymous refuse` and then `revoqctl setting set client_certificate optional`",
             ),
             Error::NoApplicationProtocol => cause(
                 "no common ALPN protocol",

@@ -5,9 +5,9 @@ use std::time::Duration;
 use clap::builder::NonEmptyStringValueParser;
 use clap::{Args, Subcommand};
 use revoq_credentials::CrlSourceName;
+use revoq_proto::v1;
 use revoq_proto::v1::crl_files_client::CrlFilesClient;
 use revoq_proto::v1::crls_client::CrlsClient;
-use revoq_proto::{pem, v1};
 
 use crate::api::rpc;
 use crate::app::CommandContext;
@@ -272,7 +272,7 @@ async fn show_change(
 
 impl CrlIssuerArgs {
     fn read(&self) -> Result<Vec<u8>, Error> {
-        self.issuer.as_ref().map_or(Ok(Vec::new()), |path| files::read_der(path, pem::CERTIFICATE))
+        self.issuer.as_ref().map_or(Ok(Vec::new()), |path| files::read_issuer(path))
     }
 }
 

@@ -48,7 +48,7 @@ pub enum AuthorityCommand {
     /// After a recovery by release 0.4.0, confirm that no other authority can have registered this one's devices
     ///
     /// Run this only if a rejected certificate's reason asks for it. First trust any CA certificate that also places the
-    /// devices below another authority, so that its denials apply.
+    /// devices below another authority, so that its denials apply. In any other cluster, this changes nothing.
     ConfirmIssuers(AuthorityNameArgs),
     /// List the authorities of a tenant
     List,
@@ -208,7 +208,7 @@ fn acceptance_note(registration: RegistrationMode) -> &'static str {
         RegistrationMode::OnFirstUse => "Its devices are registered when they first connect.",
         RegistrationMode::OnApproval => {
             "Its devices are registered when they first connect, and accepted\n\
-             once you approve them: `revoqctl session refused` shows how."
+             once you approve them: `revoqctl certificate approve --all`."
         }
     }
 }

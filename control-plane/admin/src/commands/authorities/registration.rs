@@ -15,7 +15,7 @@ pub enum RegistrationMode {
     /// Register and accept a certificate when its device first connects
     OnFirstUse,
     /// Register a certificate when its device first connects; approve it with
-    /// `revoqctl certificate reactivate`
+    /// `revoqctl certificate approve`
     OnApproval,
 }
 

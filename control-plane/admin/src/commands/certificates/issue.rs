@@ -11,14 +11,10 @@ use crate::api::rpc;
 use crate::app::CommandContext;
 use crate::commands::arguments::ttl_ms;
 use crate::error::Error;
-use crate::files;
+use crate::files::{self, CERTIFICATE_FILE, CHAIN_FILE, KEY_FILE};
 use crate::output::{OutputFormat, details};
 use crate::parse;
 use crate::view::IssuedCertificateView;
-
-const CERTIFICATE_FILE: &str = "cert.pem";
-const KEY_FILE: &str = "key.pem";
-const CHAIN_FILE: &str = "chain.pem";
 
 /// The arguments of `certificate issue`.
 #[derive(Debug, Args)]

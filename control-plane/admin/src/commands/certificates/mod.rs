@@ -7,7 +7,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::{Args, Subcommand, ValueEnum};
-use revoq_credentials::{AuthorityName, DeviceName, Selector, State, Transition};
+use revoq_credentials::{AuthorityName, DeviceName, Selector, State, TenantName, Transition};
 use revoq_proto::v1;
 use revoq_proto::v1::certificates_client::CertificatesClient;
 use revoq_proto::v1::devices_client::DevicesClient;
@@ -24,6 +24,7 @@ use crate::files;
 use crate::output::rows;
 use crate::parse::{self};
 use crate::view::{Certificate, CredentialExplanation, List};
+use bulk::revoke::RevokeCertificatesArgs;
 use issue::{IssueCertificateArgs, SignCertificateArgs};
 
 /// Manage device certificates
@@ -39,10 +40,16 @@ pub enum CertificateCommand {
     Register {
         /// The device; created if it does not exist
         device: DeviceName,
-        /// The certificate, PEM or DER
+        /// The certificate: a PEM or DER file, or the directory that `certificate issue --out` wrote
         #[arg(value_name = "FILE")]
         certificate: PathBuf,
     },
+    /// Accept certificates that await approval; suspensions stay in place
+    ///
+    /// An authority with the registration mode `on-approval` registers each new certificate as suspended. This command
+    /// accepts only those, and skips any whose device, authority or tenant is denied. To turn a certificate down,
+    /// revoke it: suspending it again changes nothing.
+    Approve(bulk::approve::ApproveCertificatesArgs),
     /// List certificates
     List(ListCertificatesArgs),
     /// Show a certificate
@@ -54,7 +61,10 @@ pub enum CertificateCommand {
     /// Undo a suspension
     Reactivate(NamedTransitionArgs<SelectorArgs, TransitionArgs>),
     /// Permanently reject certificates, and cut their sessions
-    Revoke(bulk::revoke::RevokeCertificatesArgs),
+    ///
+    /// --device, --authority and --tenant-all revoke the device, authority or tenant itself. To replace a device's
+    /// certificates, revoke them with --device and --certificates-only, and then issue a new one.
+    Revoke(RevokeCertificatesArgs),
     /// Delete certificates; those that an authority issued are still rejected until they expire
     Delete(NamedTransitionArgs<SelectorArgs, TransitionArgs>),
 }
@@ -130,17 +140,47 @@ pub async fn run(app: &mut CommandContext<'_>, command: CertificateCommand) -> R
             transition::run(app, of.name.target(app).await?, Transition::Reactivate, &of.how).await
         }
         CertificateCommand::Import(arguments) => bulk::import::run(app, arguments).await,
-        CertificateCommand::Revoke(of) => {
-            if let Some(path) = &of.from {
-                return bulk::revoke::run(app, path, &of).await;
-            }
-            let transition = Transition::Revoke(of.how.reason);
-            transition::run(app, of.name.target(app).await?, transition, &of.how.how).await
-        }
+        CertificateCommand::Approve(arguments) => bulk::approve::run(app, &arguments).await,
+        CertificateCommand::Revoke(of) => revoke(app, &of).await,
         CertificateCommand::Delete(of) => {
-            transition::run(app, of.name.target(app).await?, Transition::Delete, &of.how).await
+            let target = of.name.target(app).await?;
+            app.warn(owner_warning(&target.selector, "deletes").as_slice());
+            transition::run(app, target, Transition::Delete, &of.how).await
         }
     }
+}
+
+async fn revoke(app: &mut CommandContext<'_>, arguments: &RevokeCertificatesArgs) -> Result<(), Error> {
+    if let Some(path) = &arguments.from {
+        return bulk::revoke::from_file(app, path, arguments).await;
+    }
+    let target = arguments.name.target(app).await?;
+    match (&target.selector, arguments.certificates_only) {
+        (Selector::Device { name, .. }, true) => bulk::revoke::of_device(app, name, &arguments.how).await,
+        (_, true) => Err(Error::Usage("--certificates-only requires --device".to_owned())),
+        (selector, false) => {
+            app.warn(owner_warning(selector, "permanently revokes").as_slice());
+            transition::run(app, target, Transition::Revoke(arguments.how.reason), &arguments.how.how).await
+        }
+    }
+}
+
+/// Warns that a selector names the owner of certificates, which a `certificate` command does not suggest.
+fn owner_warning(selector: &Selector, verb: &str) -> Option<String> {
+    let (consequence, alternative) = match selector {
+        Selector::Device { name, .. } => {
+            (", with its passwords and tokens", format!("--device '{name}' --certificates-only"))
+        }
+        Selector::Authority { name, .. } => ("", format!("--authority {name} --issued-before now")),
+        Selector::Tenant(_) => (", with everything in it", "--issued-before now".to_owned()),
+        _ => return None,
+    };
+    let flag = selector.tenant().filter(|tenant| **tenant != TenantName::default());
+    let flag = flag.map_or_else(String::new, |tenant| format!(" --tenant {tenant}"));
+    Some(format!(
+        "this {verb} {selector} itself{consequence}. To revoke only its certificates, so that they can be replaced, \
+         use `revoqctl certificate revoke {alternative}{flag}` instead"
+    ))
 }
 
 async fn list(app: &mut CommandContext<'_>, arguments: &ListCertificatesArgs) -> Result<(), Error> {

@@ -6,5 +6,6 @@ pub mod console;
 pub mod jwt;
 pub mod password;
 mod password_import;
+mod prerequisites;
 pub mod sso;
 pub mod token;

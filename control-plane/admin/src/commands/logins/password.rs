@@ -10,6 +10,7 @@ use revoq_proto::v1;
 use revoq_proto::v1::passwords_client::PasswordsClient;
 
 use super::password_import::{self, ImportPasswordsArgs};
+use super::prerequisites;
 use crate::api::{ControlPlaneClient, rpc};
 use crate::app::CommandContext;
 use crate::commands::arguments::LimitArg;
@@ -142,6 +143,7 @@ async fn set(app: &mut CommandContext<'_>, arguments: &SetPasswordArgs) -> Resul
         let nodes = set.fence.as_ref().map_or(String::new(), |fence| rows(&fence.nodes));
         details(&set.password) + &nodes
     })?;
+    prerequisites::warn(app, "password").await;
     failed.map_or_else(|| require_effective(set.fence.as_ref()), Err)
 }
 

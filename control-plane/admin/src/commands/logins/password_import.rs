@@ -18,7 +18,7 @@ use revoq_proto::v1;
 use revoq_proto::v1::passwords_client::PasswordsClient;
 use tokio::task::spawn_blocking;
 
-use super::password;
+use super::{password, prerequisites};
 use crate::api::{ControlPlaneClient, rpc};
 use crate::app::CommandContext;
 use crate::error::Error;
@@ -96,7 +96,9 @@ pub(crate) async fn run(app: &mut CommandContext<'_>, arguments: &ImportPassword
         let import = PasswordImporter { api: &api, tenant, iterations: arguments.iterations };
         imported.revision = import.run(entries).await?;
     }
-    app.output.document_or_text(&imported, || imported.summary())
+    app.output.document_or_text(&imported, || imported.summary())?;
+    prerequisites::warn(app, "password").await;
+    Ok(())
 }
 
 /// Reports interpretations of the list that the user may not have intended.

@@ -6,6 +6,7 @@ use revoq_credentials::{DeviceName, Millis, Selector, TokenId, TokenText, Transi
 use revoq_proto::v1;
 use revoq_proto::v1::tokens_client::TokensClient;
 
+use super::prerequisites;
 use crate::api::rpc;
 use crate::app::CommandContext;
 use crate::commands::arguments::LimitArg;
@@ -134,7 +135,9 @@ async fn create(app: &mut CommandContext<'_>, arguments: &CreateTokenArgs) -> Re
     app.output.document_or_text(&created, || match &created.text {
         Some(text) => format!("{text}\n"),
         None => format!("token {} of device {} is imported\n", created.token.id, arguments.device),
-    })
+    })?;
+    prerequisites::warn(app, "token").await;
+    Ok(())
 }
 
 /// Reads a token from a file. Surrounding whitespace is trimmed, because tokens contain none.

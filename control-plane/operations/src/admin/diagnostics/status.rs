@@ -90,7 +90,7 @@ fn remedy(credential: &DeviceCredential, cause: RejectionCause) -> Option<String
             return Some("Check the clock of its issuer, or wait.".to_owned());
         }
         (RejectionCause::CertificateRequired, _) => {
-            return Some("Give it a certificate, or change the setting `client_certificate`.".to_owned());
+            return Some("Give it a certificate, or set `anonymous` to `refuse` and then `client_certificate` to `optional`.".to_owned());
         }
         (Password(State::Suspended), _) => "password",
         (Token(State::Suspended), _) => "token",

@@ -1,5 +1,6 @@
 //! Explains why a credential is accepted or rejected, using the same code as broker nodes.
 
+use revoq_api::view::AWAITS_APPROVAL;
 use revoq_api::{AdminAction, AuthenticatedCaller};
 use revoq_consensus::StateReader;
 use revoq_credentials::x509::SUPPORTED_KEYS;
@@ -164,7 +165,7 @@ fn checks(reader: &dyn Reader, certificate: &Certificate, now: Millis) -> Result
             all.push(Check { subject, finding, passed: false });
         }
     }
-    all.push(state(format!("certificate {id}"), Some(standing.certificate)));
+    all.push(own_state(reader, certificate, standing.certificate)?);
     all.extend(predecessor(reader, view, &principal, id)?);
     let end = view.certificate_end(&principal).unwrap_or(*not_after);
     let check = |subject: &str, finding, passed| Check { subject: subject.to_owned(), finding, passed };
@@ -187,6 +188,15 @@ fn checks(reader: &dyn Reader, certificate: &Certificate, now: Millis) -> Result
     let decided = all.iter().position(|check| !check.passed).map_or(all.len(), |failed| failed + 1);
     all.truncate(decided);
     Ok(all)
+}
+
+/// Returns the check of the certificate's own state. `revoqctl certificate approve` relies on its finding.
+fn own_state(reader: &dyn Reader, certificate: &Certificate, status: Status) -> Result<Check, ReadError> {
+    let mut check = state(format!("certificate {}", certificate.id), Some(status));
+    if status.state == State::Suspended && query::awaits_approval(reader, certificate)? {
+        AWAITS_APPROVAL.clone_into(&mut check.finding);
+    }
+    Ok(check)
 }
 
 /// Returns the checks of the authorities above a certificate, nearest first, up to the first denial.

@@ -5,6 +5,7 @@ mod discarded_sessions;
 pub(super) mod effective_state;
 mod explain;
 mod fences;
+mod first_use;
 pub(super) mod repeats;
 pub(super) mod successors;
 pub(super) mod transitions;

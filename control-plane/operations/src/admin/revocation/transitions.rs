@@ -18,7 +18,7 @@ use revoq_replica::brokers::sessions::SessionFilter;
 use revoq_state::Operation;
 use tracing::warn;
 
-use super::successors;
+use super::{first_use, successors};
 use crate::access::AuthorizationProof;
 use crate::admin::authorities::overlaps;
 use crate::admin::certificates::serials::parse_selector;
@@ -157,6 +157,7 @@ impl AdminOperations {
             done.revision = self.store_unchanged_outcome(permit).await?.unwrap_or(done.revision);
         }
         done.warnings.extend(warnings::of_future_date(&before, &operation, self.now())?);
+        done.warnings.extend(first_use::warning(&before, &operation)?);
         done.warnings.extend(
             warnings::of_empty_selection(&operation).filter(|_| done.credentials + done.unchanged == 0),
         );

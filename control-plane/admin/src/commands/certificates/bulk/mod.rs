@@ -1,5 +1,6 @@
 //! Bulk changes. The control plane checks every entry first. The same requests are then sent again to make
 //! the change, and one fence covers them all.
+pub(crate) mod approve;
 pub(crate) mod import;
 pub(crate) mod revoke;
 

@@ -1,15 +1,16 @@
-//! `revoqctl certificate revoke --from`: revokes the entries of a file.
+//! `revoqctl certificate revoke --from|--certificates-only`: revokes a list of entries.
 use std::collections::HashMap;
 use std::path::{Path, PathBuf};
 
 use clap::Args;
 use clap::builder::Resettable;
 use revoq_credentials::limits::BULK_ENTRIES_MAX;
-use revoq_credentials::x509;
+use revoq_credentials::{DeviceName, Fingerprint, x509};
 use revoq_proto::v1;
 use revoq_proto::v1::bulk_client::BulkClient;
 use revoq_proto::v1::bulk_revoke_request::entry::Target;
 use revoq_proto::v1::bulk_revoke_request::{Entry, Issuer, Serial};
+use revoq_proto::v1::devices_client::DevicesClient;
 
 use super::{entry_at, require_no_errors, send_all, show, split};
 use crate::api::{ControlPlaneClient, rpc};
@@ -20,11 +21,15 @@ use crate::bulk_list::{
 use crate::commands::arguments::SelectorArgs;
 use crate::commands::revocation::transition::{RevocationArgs, confirm_irreversible, is_interactive};
 use crate::error::Error;
+use crate::parse::IssuerName;
 use crate::view::BulkRevocationResult;
 use crate::{files, parse};
 
 const ISSUER_HELP: &str = "The issuer's distinguished name, or its certificate file, which distinguishes \
                            authorities with the same name; requires --serial or --from";
+
+const DEVICE_COLUMN: &str = "the entries that name a device permanently revoke the device itself, with its passwords \
+                             and tokens. To revoke only certificates, list their fingerprints or serial numbers";
 
 type ListedTarget = (Location, RevocationTarget);
 
@@ -38,6 +43,9 @@ pub struct RevokeCertificatesArgs {
     /// The target, unless a file lists the targets.
     #[command(flatten)]
     pub name: SelectorArgs,
+    /// With --device, revoke only its certificates; the device stays, and can get a new certificate
+    #[arg(long, requires = "device", conflicts_with = "from")]
+    pub certificates_only: bool,
     /// Revoke the entries of a CSV file with a fingerprint, serial or device column; - for standard input.
     /// Serial numbers need an issuer column or --issuer
     #[arg(long, value_name = "FILE", conflicts_with_all = ["certificate", "id", "fingerprint", "BulkSelectorArgs"])]
@@ -50,19 +58,58 @@ pub struct RevokeCertificatesArgs {
     pub how: RevocationArgs,
 }
 
-pub(in crate::commands) async fn run(
+pub(in crate::commands) async fn from_file(
     app: &mut CommandContext<'_>,
     path: &Path,
     arguments: &RevokeCertificatesArgs,
 ) -> Result<(), Error> {
-    let RevocationArgs { reason, how } = &arguments.how;
     let issuer = arguments.name.one.issuer.as_deref().map(parse::issuer).transpose()?;
     let options =
         RevocationListOptions { has_issuer: issuer.is_some(), serial_format: arguments.serial_format };
     let mut findings = Findings::default();
     let entries = parse_revocations(&Location::of(path), &files::read_list(path)?, options, &mut findings);
     app.note(&findings.notes.join("\n"));
-    let parts = split(&entries, BULK_ENTRIES_MAX, |(_, target)| match target {
+    if entries.iter().any(|(_, target)| matches!(target, RevocationTarget::Device(_))) {
+        app.warn(&[DEVICE_COLUMN.to_owned()]);
+    }
+    revoke(app, &entries, issuer, findings, &arguments.how).await
+}
+
+/// Revokes the certificates that a device has now, and leaves the device and its other credentials unchanged.
+pub(in crate::commands) async fn of_device(
+    app: &mut CommandContext<'_>,
+    device: &DeviceName,
+    arguments: &RevocationArgs,
+) -> Result<(), Error> {
+    let request = v1::DeviceName { tenant: app.tenant().await?.to_string(), name: device.to_string() };
+    let shown = app.api()?.read(request, rpc!(DevicesClient::show)).await?;
+    let entry = |certificate: &v1::Certificate| {
+        let fingerprint = certificate.fingerprint[..].try_into();
+        let fingerprint = fingerprint.map_err(|_| Error::IncompleteResponse("a valid fingerprint"))?;
+        Ok((
+            Location::of(Path::new(&certificate.id)),
+            RevocationTarget::Fingerprint(Fingerprint(fingerprint)),
+        ))
+    };
+    let present = shown.certificates.iter().filter(|certificate| certificate.state() != v1::State::Deleted);
+    let entries = present.map(entry).collect::<Result<Vec<ListedTarget>, Error>>()?;
+    if entries.is_empty() {
+        let remedy = "`revoqctl device show` lists the device's credentials";
+        return Err(Error::NotFound { what: "a certificate of device", value: device.to_string(), remedy });
+    }
+    revoke(app, &entries, None, Findings::default(), arguments).await
+}
+
+/// Checks the entries, and revokes them unless there are errors, including those already in `findings`.
+async fn revoke(
+    app: &mut CommandContext<'_>,
+    entries: &[ListedTarget],
+    issuer: Option<IssuerName>,
+    mut findings: Findings,
+    arguments: &RevocationArgs,
+) -> Result<(), Error> {
+    let RevocationArgs { reason, how } = arguments;
+    let parts = split(entries, BULK_ENTRIES_MAX, |(_, target)| match target {
         RevocationTarget::Serial(Some(issuer), _) => issuer.len(),
         _ => 0,
     });

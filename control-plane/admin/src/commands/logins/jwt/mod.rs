@@ -76,7 +76,11 @@ pub enum JwtCommand {
 pub async fn run(app: &mut CommandContext<'_>, command: JwtCommand) -> Result<(), Error> {
     let tenant = app.tenant().await?.to_string();
     match command {
-        JwtCommand::Trust(arguments) => configure::run(app, tenant, arguments, true).await,
+        JwtCommand::Trust(arguments) => {
+            configure::run(app, tenant, arguments, true).await?;
+            super::prerequisites::warn(app, "JWT").await;
+            Ok(())
+        }
         JwtCommand::Set(arguments) => configure::run(app, tenant, arguments, false).await,
         JwtCommand::List => show(app, tenant, None).await,
         JwtCommand::Show { name } => show(app, tenant, Some(name.to_string())).await,
