@@ -19,7 +19,7 @@ const TENANT_VARIABLE: &str = "REVOQ_TENANT";
 #[derive(Clone, Debug, Args)]
 #[command(next_help_heading = "Global options")]
 pub struct GlobalOptions {
-    /// Context to use, or a bundle file (administrator.toml) [default: the current context]
+    /// Context to use, a bundle file (administrator.toml), or a replica's data directory [default: the current context]
     #[arg(long, global = true, env = "REVOQ_CONTEXT", hide_env_values = true, value_name = "NAME|FILE")]
     pub context: Option<String>,
     /// The contexts file [default: ~/.config/revoq/contexts.toml]

@@ -1,6 +1,8 @@
 //! The command line. Each command's arguments are defined with its implementation, in `commands`.
 
-use clap::{CommandFactory as _, Parser, Subcommand};
+use std::ffi::OsString;
+
+use clap::{Command, CommandFactory as _, FromArgMatches as _, Parser, Subcommand};
 
 use crate::app::{CommandContext, GlobalOptions};
 use crate::commands::authorities::{self, crl};
@@ -13,6 +15,7 @@ use crate::commands::revocation::watch;
 use crate::commands::tenants::{self, device};
 use crate::commands::{audit, bridges, completion, context, migrate, sessions, webhooks};
 use crate::error::{EXIT_CODES, Error};
+use crate::help;
 
 /// Administer a Revoq cluster: devices, certificates, passwords, tokens, policies, sessions, retained
 /// messages and nodes.
@@ -27,36 +30,14 @@ pub struct Cli {
     pub command: TopLevelCommand,
 }
 
-/// The top-level commands.
+/// The top-level commands, in the order of the help, which groups them by task.
 #[derive(Debug, Subcommand)]
 #[expect(missing_docs, reason = "each command's help text is defined on its own type")]
 pub enum TopLevelCommand {
     #[command(subcommand)]
-    Context(context::ContextCommand),
-    #[command(subcommand)]
-    Cluster(cluster::ClusterCommand),
-    #[command(subcommand)]
-    Node(node::NodeCommand),
-    #[command(subcommand)]
-    Administrator(administrator::AdministratorCommand),
-    #[command(subcommand, visible_alias = "access")]
-    ApiToken(api_token::ApiTokenCommand),
-    /// Print a link that signs you in to the web console
-    Console,
-    #[command(subcommand)]
-    Sso(sso::SsoCommand),
-    #[command(subcommand)]
-    Tenant(tenants::TenantCommand),
-    #[command(subcommand)]
-    Authority(authorities::AuthorityCommand),
-    #[command(subcommand)]
     Device(device::DeviceCommand),
     #[command(subcommand, visible_alias = "cert")]
     Certificate(Box<certificates::CertificateCommand>),
-    #[command(subcommand)]
-    Crl(Box<crl::CrlCommand>),
-    #[command(subcommand)]
-    Renewal(renewal::RenewalCommand),
     #[command(subcommand)]
     Password(Box<password::PasswordCommand>),
     #[command(subcommand)]
@@ -64,26 +45,48 @@ pub enum TopLevelCommand {
     #[command(subcommand)]
     Jwt(Box<jwt::JwtCommand>),
     #[command(subcommand)]
+    Renewal(renewal::RenewalCommand),
+    #[command(subcommand)]
+    Authority(authorities::AuthorityCommand),
+    #[command(subcommand)]
+    Crl(Box<crl::CrlCommand>),
+    #[command(subcommand)]
     Policy(Box<policies::PolicyCommand>),
     #[command(subcommand)]
     TopicMap(topic_map::TopicMapCommand),
+    #[command(subcommand)]
+    Tenant(tenants::TenantCommand),
     #[command(subcommand)]
     Session(Box<sessions::SessionCommand>),
     #[command(subcommand)]
     Message(messages::MessageCommand),
     #[command(subcommand)]
     Retained(retained::RetainedCommand),
+    Watch(watch::WatchArgs),
     #[command(subcommand)]
     Webhook(webhooks::WebhookCommand),
     #[command(subcommand)]
     Bridge(Box<bridges::BridgeCommand>),
     #[command(subcommand)]
+    Import(migrate::ImportCommand),
+    #[command(subcommand)]
+    Cluster(cluster::ClusterCommand),
+    #[command(subcommand)]
+    Node(node::NodeCommand),
+    #[command(subcommand)]
     Setting(setting::SettingCommand),
     #[command(subcommand)]
     Audit(audit::AuditCommand),
     #[command(subcommand)]
-    Import(migrate::ImportCommand),
-    Watch(watch::WatchArgs),
+    Administrator(administrator::AdministratorCommand),
+    #[command(subcommand, visible_alias = "access")]
+    ApiToken(api_token::ApiTokenCommand),
+    #[command(subcommand)]
+    Sso(sso::SsoCommand),
+    /// Print a link that signs you in to the web console
+    Console,
+    #[command(subcommand)]
+    Context(context::ContextCommand),
     Completion(completion::CompletionArgs),
 }
 
@@ -107,6 +110,22 @@ impl TopLevelCommand {
                 | TopLevelCommand::Completion(_)
         ) || matches!(self, TopLevelCommand::Setting(setting) if !setting.applies_to_tenants())
     }
+}
+
+/// Returns the tree of commands, with the complete help.
+#[must_use]
+pub fn command() -> Command {
+    help::complete(Cli::command())
+}
+
+/// Parses the arguments, of which the first is the program's name.
+///
+/// # Errors
+/// Returns clap's error, with a pointer to the right command if the arguments are a likely wrong guess.
+pub fn parse(arguments: &[OsString]) -> Result<Cli, clap::Error> {
+    let matches = command().try_get_matches_from(arguments);
+    let matches = matches.map_err(|error| help::guesses::add_tips(error, &command(), arguments))?;
+    Cli::from_arg_matches(&matches)
 }
 
 /// Runs `command`.
@@ -153,6 +172,6 @@ mod tests {
 
     #[test]
     fn the_command_line_is_consistent() {
-        Cli::command().debug_assert();
+        command().debug_assert();
     }
 }

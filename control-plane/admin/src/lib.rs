@@ -15,6 +15,7 @@ pub mod contexts;
 pub mod error;
 pub mod fence;
 pub mod files;
+pub mod help;
 mod mosquitto;
 pub mod output;
 pub mod parse;

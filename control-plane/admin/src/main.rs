@@ -1,11 +1,8 @@
 //! `revoqctl`: the administrator's command line.
 use std::process::ExitCode;
 
-use clap::Parser as _;
-use revoq_admin::cli::Cli;
-
 fn main() -> ExitCode {
-    let cli = Cli::try_parse()
+    let cli = revoq_admin::cli::parse(&std::env::args_os().collect::<Vec<_>>())
         .unwrap_or_else(|error| revoq_process::version::exit(&error, revoq_process::commit!()));
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let runtime = match runtime {

@@ -3,15 +3,15 @@
 //! control plane.
 mod commands;
 mod failures;
+mod help;
 mod import;
 mod messages;
 mod policies;
 mod server;
 
+use std::ffi::OsString;
 use std::path::PathBuf;
 
-use clap::Parser as _;
-use revoq_admin::cli::Cli;
 use revoq_proto::context::Bundle;
 use server::{MockResponses, MockServer, TestPki};
 use tempfile::TempDir;
@@ -62,9 +62,9 @@ impl CliTestEnv {
         // A short timeout keeps the failure tests fast.
         let timeout: &[&str] = if line.contains("--timeout") { &[] } else { &["--timeout", "2s"] };
         let words = fixed.into_iter().chain(timeout.iter().copied()).chain(line.split_whitespace());
-        let cli = match Cli::try_parse_from(words) {
+        let cli = match revoq_admin::cli::parse(&words.map(OsString::from).collect::<Vec<_>>()) {
             Ok(cli) => cli,
-            // Mirrors `Cli::parse` in `main`.
+            // Mirrors `main`.
             Err(error) => {
                 let code = u8::try_from(error.exit_code()).expect("clap exits with 0 or 2");
                 return CommandOutput { code, stdout: String::new(), stderr: error.to_string() };

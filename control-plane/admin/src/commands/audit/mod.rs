@@ -44,6 +44,8 @@ pub enum AuditCommand {
     /// Append the new entries to an archive, then delete the old ones from the cluster
     Prune(PruneAuditArgs),
     /// Replay the changes made after a backup that has no segments, and open the restored cluster
+    ///
+    /// After a forced recovery, this replays the lost denials.
     Replay(ReplayAuditArgs),
 }
 

@@ -35,6 +35,9 @@ use resize::ResizeClusterArgs;
 #[derive(Debug, Subcommand)]
 pub enum ClusterCommand {
     /// Show the cluster, each replica's lag, and whether it is safe to stop one
+    ///
+    /// Cluster administrators also see the state of the continuous archive. The command warns of an archive error, of a
+    /// lag of 10 seconds or more, and of replicas that have another archive or none.
     Status,
     /// List replicas and broker nodes
     Nodes,
@@ -58,6 +61,8 @@ pub enum ClusterCommand {
     /// Set the list of replicas: unlisted replicas are removed, and new ones may join
     Resize(ResizeClusterArgs),
     /// Continue with this replica alone, after a majority of the replicas was permanently lost
+    ///
+    /// This does not restore a backup. To do that, start new replicas with `revoq-control --restore`.
     #[command(visible_alias = "force-recover")]
     Restore {
         /// Confirm that the lost replicas will not return, and that changes that only they had are gone
@@ -92,6 +97,14 @@ pub enum ClusterCommand {
     /// Print the cluster authority's certificate as PEM
     Root,
     /// Wait until every broker node has confirmed a revision or is fenced
+    ///
+    /// --archived, here and with --wait, also waits until a restore from the continuous archive would reach the change.
+    /// The change is enforced first, whatever the state of the archive. Without --wait-timeout, the command waits for as
+    /// long as the archive fails. Without an archive, it exits with code 7 at once.
+    ///
+    /// A majority of the replicas must find the base backup and the last segment, so a directory that they do not share is
+    /// never confirmed. The leader checks the other files once a minute. For that long, it can miss that one was deleted,
+    /// or that a restored copy of the cluster writes to the same location.
     Fence {
         /// The revision of a change
         revision: u64,

@@ -35,7 +35,6 @@ pub enum MessageCommand {
     /// Publish a message as a client of the tenant would
     Publish(PublishArgs),
     /// List the sessions that would receive a message on a topic
-    #[command(after_help = "Example:\n  revoqctl message subscribers site/7/valve")]
     Subscribers {
         /// The topic, without wildcards
         topic: String,

@@ -34,7 +34,8 @@ pub enum DeviceCommand {
     /// Set or remove labels; policies apply to connected clients with the new labels
     Label(SetLabelsArgs),
     /// List the devices of a tenant
-    #[command(after_help = "Example:\n  revoqctl device list --state active --offline-for 1h")]
+    ///
+    /// With a condition on state or presence, the list includes each device's presence and last disconnect.
     List {
         /// List only devices with this label
         #[arg(long, value_name = "KEY=VALUE", value_parser = parse::label)]
@@ -49,19 +50,26 @@ pub enum DeviceCommand {
     /// Show a device, with its certificates, passwords and tokens
     Show(DeviceNameArgs),
     /// Explain why a device is offline or in trouble, and show its recent history
-    #[command(after_help = "Example:\n  revoqctl device diagnose pump-7")]
+    ///
+    /// The first line is the status. The exit code is 0 even if the device has problems, so a script should read
+    /// `is_connected` and `problems` from the JSON output.
     Diagnose(DiagnoseArgs),
     /// Print the handshakes, packets and decisions of a device, client id or address as they happen
     ///
     /// The trace covers all broker nodes, continues across reconnects, and is audited. It shows payloads only
-    /// if the setting `message_access` is `allow`.
-    #[command(after_help = "Example:\n  revoqctl device trace pump-7 --for 10m")]
+    /// if the setting `message_access` is `allow`. Without --tenant, a trace by client id or address covers all
+    /// tenants that you can see.
+    ///
+    /// Each event is one line, and notices go to standard error. If the replica fails, the trace continues on another
+    /// one, and misses the events in between.
     Trace(TraceArgs),
     /// List the clients with the most messages, bytes, reconnects or denials
-    #[command(after_help = "Example:\n  revoqctl device top --by reconnects")]
+    ///
+    /// Without --tenant, this covers all tenants that you can see. It names any broker node that did not respond.
     Top(TopArgs),
     /// List the cloned credentials, client id conflicts, flapping and repeated denials of the last 24 hours
-    #[command(after_help = "Example:\n  revoqctl device findings --tenant acme")]
+    ///
+    /// Without --tenant, this covers all tenants that you can see. It names any broker node that did not respond.
     Findings {
         /// List at most this many findings
         #[arg(long, default_value_t = 100, value_name = "COUNT", value_parser = parse::number(1_u32, Some(1_000)))]
