@@ -8,7 +8,7 @@ use revoq_mqtt::{
     QoS, ReasonCode, Text, Version, decode, encode, peek,
 };
 
-use crate::progress::describe_topic;
+use crate::text::describe_topic;
 
 const KEEPALIVE_S: u16 = 60;
 const PING_INTERVAL_MS: u64 = 5_000;

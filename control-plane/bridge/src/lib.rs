@@ -19,6 +19,7 @@ mod page;
 mod progress;
 mod refusals;
 mod subscriptions;
+mod text;
 mod window;
 
 pub use connection::Side;

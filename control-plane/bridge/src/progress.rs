@@ -7,6 +7,7 @@ use revoq_message_log::set_aside::{Refusal, RefusalSource};
 use revoq_message_log::webhook::WebhookProgress;
 
 use crate::refusals::RefusalSearch;
+use crate::text::printable;
 
 const BACKOFF_FIRST_MS: u64 = 100;
 const BACKOFF_MAX_MS: u64 = 5_000;
@@ -16,7 +17,6 @@ const SEARCH_BACKOFF_MAX_MS: u64 = 1_000;
 const STABLE_MS: u64 = 10_000;
 /// The maximum length of a stored error, which may quote the peer.
 const ERROR_CHARACTERS_MAX: usize = 512;
-const TOPIC_CHARACTERS_MAX: usize = 128;
 
 /// Whether CONNECT has the flag of mosquitto's bridges. Other peers refuse it, often just by closing the
 /// connection, which must not be confused with an outage.
@@ -148,16 +148,4 @@ impl ProgressTracker {
     pub(crate) fn set_error(&mut self, now: u64, error: &str) {
         self.queue.last_error = Some((now, printable(error, ERROR_CHARACTERS_MAX)));
     }
-}
-
-pub(crate) fn describe_topic(topic: &str) -> String {
-    format!("on {}", printable(topic, TOPIC_CHARACTERS_MAX))
-}
-
-/// Shortens text from a client or the peer, and makes it safe for a terminal.
-fn printable(text: &str, characters_max: usize) -> String {
-    let mut characters = text.chars().map(|c| if c.is_control() { char::REPLACEMENT_CHARACTER } else { c });
-    let mut shown: String = characters.by_ref().take(characters_max).collect();
-    shown.extend(characters.next().map(|_| '…'));
-    shown
 }

@@ -7,7 +7,7 @@ use revoq_message::Publisher;
 use revoq_mqtt::{Ack, Forwarded, ForwardedProperty, PacketId, Publish, QoS, ReasonCode};
 
 use crate::connection::{Connection, Side, describe_reason};
-use crate::progress::describe_topic;
+use crate::text::describe_topic;
 
 /// The messages in flight in each direction, unless the receiver's Receive Maximum is lower.
 const IN_FLIGHT_MAX: usize = 1024; // limit: bridges
