@@ -82,6 +82,7 @@ impl Site {
 
     async fn is_invalid(&self, line: &str, cause: &str) -> Result<()> {
         let done = self.run(&format!("{line} --check")).await?;
+        ensure!(done.code == 2 || !line.starts_with("revoq-broker"), "{line}: {done:?}");
         ensure!(
             done.code != 0 && done.out.is_empty() && done.err.contains(cause),
             "{line}: {cause}: {done:?}"

@@ -28,12 +28,14 @@ fn main() -> ExitCode {
             return ExitCode::from(2);
         }
     };
-    let ended = if command.check { check(&command.config) } else { run(command.config) };
+    let is_check = command.check;
+    let ended = if is_check { check(&command.config) } else { run(command.config) };
     match ended {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
             tracing::error!("{error:#}");
             match error.downcast_ref() {
+                _ if is_check => ExitCode::from(2),
                 // Some missing keys are detected only when the files are read.
                 Some(Error::Incomplete(_)) => ExitCode::from(2),
                 Some(Error::Removed) => ExitCode::from(5),

@@ -170,8 +170,9 @@ const fn secret(name: &'static str, set: Setter<ExtendedConfig>) -> Key<Extended
 }
 
 /// A key without a flag has its own help text.
-const fn without_flag(key: Key<ExtendedConfig>, help: &'static str) -> Key<ExtendedConfig> {
-    Key { help, ..key }
+const fn without_flag(mut key: Key<ExtendedConfig>, help: &'static str) -> Key<ExtendedConfig> {
+    key.help = help;
+    key
 }
 
 /// Returns the section of `--help` on the keys that have no flag.
