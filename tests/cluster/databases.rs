@@ -12,6 +12,7 @@ use anyhow::{Context, Result, ensure};
 use revoq_tests::hosts::proxies::reserve_port;
 use revoq_tests::process::{installed, run_with};
 use revoq_tests::{FleetConfig, MqttTestClient, ProcessFleet, until};
+use rustix::process::{Pid, Signal, kill_process};
 use tempfile::TempDir;
 use tokio::process::{Child, Command};
 
@@ -112,7 +113,7 @@ impl Postgres {
 /// A running connector. Dropping it kills the process and prints its log.
 struct Connector {
     log: PathBuf,
-    _process: Child,
+    process: Child,
 }
 
 impl Connector {
@@ -135,7 +136,12 @@ impl Connector {
             }
             tokio::time::sleep(Duration::from_millis(200)).await;
         }
-        Ok(Connector { log, _process: process })
+        Ok(Connector { log, process })
+    }
+
+    fn pause(&self) -> Result<()> {
+        let id = self.process.id().and_then(|id| Pid::from_raw(i32::try_from(id).ok()?));
+        Ok(kill_process(id.context("the connector has exited")?, Signal::STOP)?)
     }
 }
 
@@ -156,7 +162,7 @@ async fn prepare(fleet: &ProcessFleet, postgres: &Postgres) -> Result<()> {
         match line.strip_prefix("revoqctl ").map(|line| line.split_once(" > ").ok_or(line)) {
             None => ensure!(line == format!("pip install mq-bridge=={VERSION}"), "{line}"),
             Some(Ok((line, file))) => {
-                std::fs::write(fleet.directory().join(file), stdout(fleet, line).await?)?
+                std::fs::write(fleet.directory().join(file), stdout(fleet, line).await?)?;
             }
             Some(Err(line)) => drop(stdout(fleet, line).await?),
         }
@@ -195,10 +201,11 @@ async fn postgresql_gets_every_message_despite_a_killed_node_and_a_restart() -> 
     publish(&mut sensor, 0..100).await?;
     postgres.expect(0..100).await?;
 
-    tokio::try_join!(publish(&mut sensor, 100..300), postgres.stop())?;
-    // The connectors cannot store these, so the member on the killed node leaves a backlog.
-    publish(&mut sensor, 300..600).await?;
+    // A paused connector acknowledges nothing, so its node dies with deliveries in flight.
+    connectors[0].pause()?;
+    publish(&mut sensor, 100..400).await?;
     fleet.broker_process(0).kill().await?;
+    tokio::try_join!(publish(&mut sensor, 400..600), postgres.stop())?;
     publish(&mut sensor, 600..700).await?;
     tokio::try_join!(publish(&mut sensor, 700..900), postgres.start())?;
     postgres.expect(0..900).await?;
