@@ -15,6 +15,7 @@ use revoq_proto::v1;
 use revoq_proto::v1::cluster_client::ClusterClient;
 use revoq_tests::process::{binary, node};
 use revoq_tests::{InProcessTestCluster, http, until};
+use rustix::process::{Pid, Signal, kill_process};
 use tokio::process::{Child, Command};
 
 const TIMEOUT: Duration = Duration::from_secs(60);
@@ -27,7 +28,7 @@ fn private_address() -> Ipv4Addr {
 
 /// A broker process with a configuration file, and one replica.
 struct ConfiguredBroker {
-    _process: Child,
+    process: Child,
     lab: InProcessTestCluster,
     address: Ipv4Addr,
     /// Holds `root.pem`, and `chain.pem` and `key.pem` of a device.
@@ -62,7 +63,7 @@ impl ConfiguredBroker {
         ]);
         command.arg(files.join("broker.toml")).env("REVOQ_BROKER_JOIN_TOKEN", token);
         let process = command.stdout(log.try_clone()?).stderr(log).kill_on_drop(true).spawn()?;
-        let broker = ConfiguredBroker { _process: process, lab, address, files };
+        let broker = ConfiguredBroker { process, lab, address, files };
         let is_ready =
             || async { Ok(broker.page("/readyz").await.ok().filter(|(status, _)| *status == 200)) };
         until("the broker node is ready", TIMEOUT, is_ready).await.with_context(|| broker.log())?;
@@ -73,6 +74,11 @@ impl ConfiguredBroker {
     async fn stop(self) -> Result<()> {
         self.lab.cluster.shutdown().await;
         Ok(())
+    }
+
+    fn signal(&self, signal: Signal) -> Result<()> {
+        let pid = self.process.id().and_then(|id| Pid::from_raw(id.try_into().ok()?));
+        Ok(kill_process(pid.context("the broker node has exited")?, signal)?)
     }
 
     fn at(&self, port: u16) -> SocketAddr {

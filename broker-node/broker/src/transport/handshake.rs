@@ -71,7 +71,7 @@ impl ClientHandshakeContext {
             incoming_connection => incoming_connection,
         };
         let (limiter, address) = (connection_permit.limiter(), incoming_connection.peer());
-        let Some(slot) = limiter.handshakes.acquire(clock::now().boot) else {
+        let Some(slot) = limiter.handshakes.acquire(clock::now().boot, connection_permit.arrival) else {
             limiter.refuse(address, ConnectionLimit::Handshakes);
             return None;
         };

@@ -2,6 +2,7 @@
 
 use std::collections::HashMap;
 use std::net::{IpAddr, Ipv6Addr, SocketAddr};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use parking_lot::Mutex;
@@ -25,6 +26,8 @@ const TRACKED_ADDRESSES_MAX: usize = 65_536; // limit: connections
 /// Enforces the limits on total connections, connections per address, connection rate and handshakes.
 pub(crate) struct ConnectionLimiter {
     connections: Arc<Semaphore>,
+    /// The number of connections that have been given a permit.
+    arrivals: AtomicU64,
     pub(super) handshakes: HandshakeSlots,
     pub(crate) shedder: Arc<LoadShedder>,
     /// Zero disables counting per address.
@@ -53,6 +56,8 @@ pub(crate) enum ConnectionLimit {
 /// A permit for one connection.
 pub(crate) struct ConnectionPermit {
     _connection: OwnedSemaphorePermit,
+    /// Higher for a connection that was accepted later.
+    pub(super) arrival: u64,
     counted: OnceLock<IpAddr>,
     limiter: Arc<ConnectionLimiter>,
 }
@@ -66,6 +71,7 @@ impl ConnectionLimiter {
     ) -> Arc<ConnectionLimiter> {
         Arc::new(ConnectionLimiter {
             connections: Arc::new(Semaphore::new(limits.connections_max.min(Semaphore::MAX_PERMITS))),
+            arrivals: AtomicU64::new(0),
             handshakes: HandshakeSlots::new(limits.handshakes_max),
             shedder,
             per_address_max: limits.connections_per_address_max,
@@ -99,8 +105,12 @@ impl ConnectionLimiter {
             return None;
         };
         self.metrics.connections.inc();
-        let permit =
-            ConnectionPermit { _connection: connection, counted: OnceLock::new(), limiter: self.clone() };
+        let permit = ConnectionPermit {
+            _connection: connection,
+            arrival: self.arrivals.fetch_add(1, Ordering::Relaxed),
+            counted: OnceLock::new(),
+            limiter: self.clone(),
+        };
         (!is_client || permit.count(peer)).then_some(permit)
     }
 

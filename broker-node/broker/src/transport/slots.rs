@@ -17,19 +17,13 @@ enum Progress {
     Started,
 }
 
-/// Sorts handshakes in the order in which they are dropped: by progress, then by boot time and arrival.
+/// Sorts handshakes in the order in which they are dropped: by progress, then by arrival. The last field is the boot time.
 type SlotKey = (Progress, u64, u64);
 
 /// The handshakes in progress.
 pub(super) struct HandshakeSlots {
     max: usize,
-    state: Mutex<SlotTable>,
-}
-
-#[derive(Default)]
-struct SlotTable {
-    taken: BTreeMap<SlotKey, Arc<Notify>>,
-    arrivals: u64,
+    taken: Mutex<BTreeMap<SlotKey, Arc<Notify>>>,
 }
 
 /// The slot of one handshake, which is freed on drop.
@@ -42,27 +36,30 @@ pub(super) struct HandshakeSlot<'a> {
 
 impl HandshakeSlots {
     pub(super) fn new(max: usize) -> HandshakeSlots {
-        HandshakeSlots { max, state: Mutex::default() }
+        HandshakeSlots { max, taken: Mutex::default() }
     }
 
     pub(super) fn is_more_than_half_full(&self) -> bool {
-        self.state.lock().taken.len() > self.max.div_ceil(2)
+        self.taken.lock().len() > self.max.div_ceil(2)
     }
 
-    /// Returns `None` if every slot has a recent handshake that has started. `now` is boot time.
-    pub(super) fn acquire(&self, now: u64) -> Option<HandshakeSlot<'_>> {
-        let mut state = self.state.lock();
-        if state.taken.len() >= self.max {
-            let first = state.taken.first_entry()?;
-            let (progress, since, _) = *first.key();
-            if progress == Progress::Started && now < since + PROTECTED_MS {
+    /// Returns `None` if every slot has a later arrival, or a recent handshake that has started. `now` is boot time.
+    /// `arrival` numbers the connections as they were accepted, because their tasks run in any order.
+    pub(super) fn acquire(&self, now: u64, arrival: u64) -> Option<HandshakeSlot<'_>> {
+        let mut taken = self.taken.lock();
+        if taken.len() >= self.max {
+            let first = taken.first_entry()?;
+            let is_protected = match *first.key() {
+                (Progress::Idle, other, _) => arrival < other,
+                (Progress::Started, _, since) => now < since + PROTECTED_MS,
+            };
+            if is_protected {
                 return None;
             }
             first.remove().notify_one();
         }
-        state.arrivals += 1;
-        let (key, dropped) = ((Progress::Idle, now, state.arrivals), Arc::<Notify>::default());
-        state.taken.insert(key, dropped.clone());
+        let (key, dropped) = ((Progress::Idle, arrival, now), Arc::<Notify>::default());
+        taken.insert(key, dropped.clone());
         Some(HandshakeSlot { slots: self, key, dropped })
     }
 }
@@ -74,16 +71,16 @@ impl HandshakeSlot<'_> {
 
     /// Records that the node is processing the peer's `ClientHello`.
     pub(super) fn start(&mut self) {
-        let mut state = self.slots.state.lock();
-        let kept = state.taken.remove(&self.key);
+        let mut taken = self.slots.taken.lock();
+        let kept = taken.remove(&self.key);
         self.key.0 = Progress::Started;
-        state.taken.extend(kept.map(|dropped| (self.key, dropped)));
+        taken.extend(kept.map(|dropped| (self.key, dropped)));
     }
 }
 
 impl Drop for HandshakeSlot<'_> {
     fn drop(&mut self) {
-        self.slots.state.lock().taken.remove(&self.key);
+        self.slots.taken.lock().remove(&self.key);
     }
 }
 
@@ -100,16 +97,24 @@ mod tests {
     #[test]
     fn idle_handshakes_are_dropped_first_and_started_ones_only_when_they_are_old() {
         let slots = HandshakeSlots::new(3);
-        let [mut slow, idle, mut second] = [0, 1, 2].map(|now| slots.acquire(now).expect("a free slot"));
+        let [mut slow, idle, mut second] = [0, 1, 2].map(|now| slots.acquire(now, now).expect("a free slot"));
         slow.start();
-        let mut third = slots.acquire(20_000).expect("an idle slot");
+        let mut third = slots.acquire(20_000, 3).expect("an idle slot");
         assert_eq!([&slow, &idle, &second].map(is_dropped), [false, true, false]);
         second.start();
         third.start();
-        assert!(slots.acquire(PROTECTED_MS - 1).is_none());
-        assert!(slots.acquire(PROTECTED_MS).is_some());
+        assert!(slots.acquire(PROTECTED_MS - 1, 4).is_none());
+        assert!(slots.acquire(PROTECTED_MS, 5).is_some());
         assert_eq!([&slow, &second, &third].map(is_dropped), [true, false, false]);
         drop((slow, idle, second, third));
-        assert!(slots.state.lock().taken.is_empty());
+        assert!(slots.taken.lock().is_empty());
+    }
+
+    #[test]
+    fn a_connection_never_makes_room_for_an_earlier_one() {
+        let slots = HandshakeSlots::new(2);
+        let device = slots.acquire(0, 50).expect("a free slot");
+        let _earlier: Vec<_> = (0..50).rev().chain(0..50).map(|arrival| slots.acquire(1, arrival)).collect();
+        assert!(!is_dropped(&device));
     }
 }
