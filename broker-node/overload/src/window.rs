@@ -5,10 +5,10 @@ const LIMIT_MAX: f64 = 1024.0;
 /// The queueing delay to aim for. It keeps the server busy, and its batches large.
 const QUEUEING_MS: u64 = 100;
 /// Latency beyond this always counts as queueing.
-const BASE_MAX_MS: u64 = 900;
+const BASE_MAX_MS: u64 = 800;
 /// The part of the way to its target that the limit moves in one round trip.
 const GAIN: f64 = 0.5;
-/// How often the base latency may rise, and an unused limit falls.
+/// How often the base latency is measured, and an unused limit falls.
 const PERIOD_MS: u64 = 5_000;
 
 /// Limits the requests in flight to a server whose capacity and distance are unknown.
@@ -20,17 +20,27 @@ const PERIOD_MS: u64 = 5_000;
 pub struct Window {
     in_flight: u32,
     limit: f64,
-    /// The latency without queueing.
+    /// The mean latency without this window's own queueing. The lowest latency would be no estimate of that,
+    /// because requests differ: after an outage, most claims wait for a takeover and a will, but some do not.
     base_ms: u64,
     period_end: u64,
-    /// The lowest latency and the most requests in flight, in this period.
-    lowest_ms: u64,
+    /// The completed requests, the sum of their latencies, and the most requests in flight, in this period.
+    completed: u64,
+    total_ms: u64,
     peak: u32,
 }
 
 impl Default for Window {
     fn default() -> Window {
-        Window { in_flight: 0, limit: LIMIT_MIN, base_ms: 0, period_end: 0, lowest_ms: BASE_MAX_MS, peak: 0 }
+        Window {
+            in_flight: 0,
+            limit: LIMIT_MIN,
+            base_ms: 0,
+            period_end: 0,
+            completed: 0,
+            total_ms: 0,
+            peak: 0,
+        }
     }
 }
 
@@ -72,19 +82,38 @@ impl Window {
     }
 
     fn record_latency(&mut self, now: u64, latency_ms: u64) {
-        (self.base_ms, self.lowest_ms) = (self.base_ms.min(latency_ms), self.lowest_ms.min(latency_ms));
+        (self.completed, self.total_ms) = (self.completed + 1, self.total_ms + latency_ms);
         if self.period_end <= now {
             self.limit = self.limit.min(self.justified_limit());
             // With many requests in flight, the latency includes their own queue.
-            if self.limit < 3.0 * LIMIT_MIN {
-                self.base_ms = self.lowest_ms;
-            }
-            (self.period_end, self.lowest_ms, self.peak) = (now + PERIOD_MS, BASE_MAX_MS, self.in_flight);
+            let base_max_ms = if self.limit < 3.0 * LIMIT_MIN { BASE_MAX_MS } else { self.base_ms };
+            self.base_ms = base_max_ms.min(self.total_ms / self.completed);
+            (self.completed, self.total_ms) = (0, 0);
+            (self.period_end, self.peak) = (now + PERIOD_MS, self.in_flight);
         }
     }
 
     /// Quick responses at low load say nothing about a much higher one.
     fn justified_limit(&self) -> f64 {
         LIMIT_MIN.max(2.0 * f64::from(self.peak))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_few_quick_responses_do_not_make_the_others_count_as_queueing() {
+        let mut window = Window::default();
+        for second in 0..30 {
+            while window.has_room() {
+                window.begin();
+            }
+            for request in 0..window.in_flight() {
+                window.end(second * 1_000, Some(if request % 50 == 49 { 100 } else { 700 }));
+            }
+        }
+        assert!(window.limit > 10.0 * LIMIT_MIN, "{window:?}");
     }
 }
