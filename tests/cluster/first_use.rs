@@ -161,6 +161,9 @@ async fn a_device_awaiting_approval_is_accepted_once_approved() -> Result<()> {
     ensure!(waits("twice").await? == Some(command.clone()), "the second attempt has a different cause");
     let listed = lab.revoqctl_json(&["certificate", "list", "--state", "suspended"]).await?;
     ensure!(listed["items"][0]["device"] == "Pumpe 7", "{listed:#}");
+    let diagnosis = lab.revoqctl_json(&["device", "diagnose", "Pumpe 7"]).await?.to_string();
+    let advises = |verb| diagnosis.contains(&format!("`revoqctl certificate {verb} "));
+    ensure!(advises("approve") && !advises("reactivate"), "{diagnosis}");
     lab.revoqctl_ok(&command.split(' ').collect::<Vec<_>>()).await?;
     connect_until_accepted(&lab, 0, &leaf, "approved").await?.ping().await?;
     // Approve all pending certificates at once.

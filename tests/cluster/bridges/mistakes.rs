@@ -27,6 +27,8 @@ async fn a_mistake_is_named_and_loses_nothing(peer: Peer) -> Result<()> {
     std::fs::write(fleet.directory().join("policy"), POLICY)?;
     succeed(&fleet, "policy apply local policy --all --wait").await?;
     create(&fleet, "plant", &peer, BOTH_WAYS).await?;
+    let diagnosis = succeed(&fleet, "device diagnose bridge-plant --output json").await?.out;
+    ensure!(diagnosis.contains("`revoqctl bridge show plant "), "{diagnosis}");
     let correct = format!("bridge update plant {} {BOTH_WAYS}", peer.options());
     expect_refusals(&fleet, &peer, &correct).await?;
 

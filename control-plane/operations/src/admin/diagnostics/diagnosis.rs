@@ -2,7 +2,7 @@
 
 use revoq_api::{AdminAction, AuthenticatedCaller};
 use revoq_credentials::policy::ClientLimits;
-use revoq_credentials::{Device, Millis, TenantName};
+use revoq_credentials::{Device, Millis, State, TenantName};
 use revoq_message_log::{Client, query as log};
 use revoq_proto::convert::parse;
 use revoq_proto::v1;
@@ -82,11 +82,28 @@ impl AdminOperations {
             is_log_missing,
             ..Default::default()
         };
-        let (status, offline) =
-            status::explain(&client, device.map(|device| (device.status.state, &verdicts[..])), &diagnosis);
+        let device = device.as_ref();
+        let (status, offline) = match bridge_status(&reader, device.filter(|_| !is_connected))? {
+            Some(status) => (status, None),
+            None => status::explain(&client, device.map(|own| (own.status.state, &verdicts[..])), &diagnosis),
+        };
         (diagnosis.status, diagnosis.problems) = (status, problems::list(&client, offline, &diagnosis));
         Ok(diagnosis)
     }
+}
+
+/// Returns the status of an active device that stands for a bridge. No broker node knows about its connection.
+fn bridge_status(reader: &dyn Reader, device: Option<&Device>) -> Result<Option<String>, Error> {
+    let Some(Device { tenant, name, .. }) = device.filter(|device| device.status.state == State::Active)
+    else {
+        return Ok(None);
+    };
+    let mut bridges = query::bridges(reader, Some(tenant))?.into_iter();
+    let bridge = bridges.find(|bridge| bridge.device.as_ref().is_some_and(|own| own.name == *name));
+    Ok(bridge.map(|bridge| {
+        let show = format!("revoqctl bridge show {} --tenant {tenant}", bridge.name);
+        format!("This is the device of a bridge. `{show}` says whether it is connected, or why not.")
+    }))
 }
 
 fn stored(

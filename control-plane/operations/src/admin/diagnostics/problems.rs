@@ -62,6 +62,10 @@ fn is_solved(event: &v1::ClientEvent, facts: &v1::Diagnosis) -> bool {
         && starts.any(|(start, address)| start > event.last_ms && ip(address) == ip(&event.address))
 }
 
+pub(super) fn awaits_approval(event: &v1::ClientEvent) -> bool {
+    event.reason.starts_with("awaiting approval")
+}
+
 fn of_event(
     client: &v1::ClientName,
     event: &v1::ClientEvent,
@@ -85,7 +89,11 @@ fn of_event(
             )
         }
         // The status covers a credential that is still denied.
-        ("refused", _) if reason.ends_with("suspended") && !facts.is_connected => None,
+        ("refused", _)
+            if (reason.ends_with("suspended") || awaits_approval(event)) && !facts.is_connected =>
+        {
+            None
+        }
         ("refused", _) => {
             problem(&format!("it was refused {when} ({reason})"), &after_refusal(client, reason))
         }

@@ -7,7 +7,7 @@ use revoq_credentials::{AdmissionVerdict, DeviceCredential, RejectionCause, Stat
 use revoq_proto::v1;
 
 use super::command;
-use super::problems::{after_disconnect, after_refusal, problem};
+use super::problems::{after_disconnect, after_refusal, awaits_approval, problem};
 
 type Verdicts<'a> = &'a [(DeviceCredential, AdmissionVerdict)];
 
@@ -34,17 +34,23 @@ pub(super) fn explain(
             None,
         );
     }
-    let denied = device.and_then(|(state, verdicts)| denial(client, state, verdicts));
+    let is_new = facts.history.first().is_some_and(awaits_approval);
+    let denied = device.and_then(|(state, verdicts)| denial(client, state, verdicts, is_new));
     let (cause, next_step) =
         denied.unwrap_or_else(|| last_attempt(client, device.map(|(_, verdicts)| verdicts), facts));
-    let is_new = facts.history.first().is_some_and(|last| last.reason.starts_with("awaiting approval"));
     let cause =
         if is_new { cause.replace("certificate is suspended", "certificate awaits approval") } else { cause };
     (format!("Not connected: {cause}."), problem(&cause, &next_step))
 }
 
-/// Returns the cause and the next step if no credential of the device would be accepted.
-fn denial(client: &v1::ClientName, state: State, verdicts: Verdicts<'_>) -> Option<(String, String)> {
+/// Returns the cause and the next step if no credential of the device would be accepted. `is_new` says that a
+/// suspended certificate awaits approval.
+fn denial(
+    client: &v1::ClientName,
+    state: State,
+    verdicts: Verdicts<'_>,
+    is_new: bool,
+) -> Option<(String, String)> {
     let mut denials = Vec::new();
     for (credential, verdict) in verdicts {
         let AdmissionVerdict::Deny(cause) = verdict else { return None };
@@ -58,7 +64,7 @@ fn denial(client: &v1::ClientName, state: State, verdicts: Verdicts<'_>) -> Opti
         // A denied device denies all its credentials.
         state => format!("the device is {state}"),
     };
-    let remedy = denials.iter().find_map(|(credential, cause)| remedy(credential, *cause));
+    let remedy = denials.iter().find_map(|(credential, cause)| remedy(credential, *cause, is_new));
     let next_step = match (state, remedy) {
         (State::Suspended, _) => {
             format!("`revoqctl audit list` shows who suspended it. To undo that, run `{}`.", command("device reactivate", client))
@@ -71,14 +77,12 @@ fn denial(client: &v1::ClientName, state: State, verdicts: Verdicts<'_>) -> Opti
 }
 
 /// Returns how a denied credential can be made to work again, if it can.
-fn remedy(credential: &DeviceCredential, cause: RejectionCause) -> Option<String> {
+fn remedy(credential: &DeviceCredential, cause: RejectionCause, is_new: bool) -> Option<String> {
     use RejectionCause::{Authority, Certificate, JwtIssuer, Password, Predecessor, Tenant, Token};
     let noun = match (cause, credential) {
         (Certificate(State::Suspended), DeviceCredential::Certificate(own)) => {
-            return Some(format!(
-                "To reactivate or approve it, run `revoqctl certificate reactivate {}`.",
-                own.id
-            ));
+            let verb = if is_new { "approve" } else { "reactivate" };
+            return Some(format!("To {verb} it, run `revoqctl certificate {verb} {}`.", own.id));
         }
         (Authority(State::Suspended) | Predecessor(State::Suspended), DeviceCredential::Certificate(own)) => {
             return Some(format!(
@@ -155,7 +159,12 @@ fn last_attempt(
     };
     match (latest("refused", ""), latest("denied", "connect"), &facts.last_disconnect, used) {
         (Some(refused), ..) => (
-            format!("it was refused {} ago ({})", ago(refused.last_ms), refused.reason),
+            format!(
+                "it was refused {} ago ({}){}",
+                ago(refused.last_ms),
+                refused.reason,
+                denied_certificates(refused, verdicts)
+            ),
             after_refusal(client, &refused.reason),
         ),
         (_, Some(denied), ..) => {
@@ -180,6 +189,19 @@ fn last_attempt(
             format!("A client with a credential is diagnosed by the name of its device. {UNIDENTIFIED}"),
         ),
     }
+}
+
+/// A TLS handshake reports only that a certificate is denied, so this returns a clause that says in which way.
+fn denied_certificates(refused: &v1::ClientEvent, verdicts: Option<Verdicts<'_>>) -> String {
+    let states = verdicts.into_iter().flatten().filter_map(|(_, verdict)| match verdict {
+        AdmissionVerdict::Deny(RejectionCause::Certificate(state))
+            if refused.reason == "certificate denied" =>
+        {
+            Some(format!("; it has a {state} certificate"))
+        }
+        _ => None,
+    });
+    BTreeSet::from_iter(states).into_iter().collect()
 }
 
 #[cfg(test)]
@@ -233,6 +255,18 @@ mod tests {
         ] {
             assert_eq!(cause(State::Active, &verdicts, Default::default()), expected);
         }
+    }
+
+    #[test]
+    fn a_denied_certificate_is_described_although_another_credential_is_valid() {
+        let (kind, reason) = ("refused".to_owned(), "certificate denied".to_owned());
+        let history = vec![v1::ClientEvent { kind, reason, last_ms: NOW - 5_000, ..Default::default() }];
+        let revoked = AdmissionVerdict::Deny(RejectionCause::Certificate(State::Revoked));
+        let verdicts = [token(revoked, None), token(AdmissionVerdict::Allow, None)];
+        assert_eq!(
+            cause(State::Active, &verdicts, v1::Diagnosis { history, ..Default::default() }),
+            "it was refused 5s ago (certificate denied); it has a revoked certificate."
+        );
     }
 
     #[test]
