@@ -74,7 +74,7 @@ pub const GRPC_MESSAGE_MAX: usize = 4 * 1024 * 1024;
 pub const GRPC_PAGE_MAX: usize = 24 * 1024 * 1024;
 
 /// The largest CRL that a replica accepts as an upload or a download, in bytes.
-pub const CRL_BYTES_MAX: usize = 96 * 1024 * 1024;
+pub const CRL_BYTES_MAX: usize = 96 * 1024 * 1024; // limit: crls
 
 /// The maximum number of missing mesh links that a broker node reports. This many is enough to show that the
 /// node is isolated.

@@ -12,7 +12,7 @@ use crate::rejected::RejectedAddresses;
 const STARTS_PER_ROUND: usize = 32;
 /// More waiting clients than this are a *storm*. Handshakes then wait for the later steps, because most would be
 /// wasted. Fewer all get their handshakes, which reveal their tenants and the resources that they need.
-const BURST_MAX: usize = 4_096;
+const BURST_MAX: usize = 4_096; // limit: connections
 /// One handshake starts this often despite congestion, because its client may not need the congested step.
 const TRICKLE_MS: u64 = 20;
 /// The passwords that keep the hashing threads busy, per worker thread.

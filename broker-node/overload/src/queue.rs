@@ -3,13 +3,16 @@
 use std::collections::BTreeMap;
 use std::hash::{DefaultHasher, Hash, Hasher};
 
-/// The longest wait in one queue. A waiting client costs no CPU time, and many clients never retry.
-pub const WAIT_MAX_MS: u64 = 50_000;
+/// The longest wait in one queue of admission control.
+///
+/// A waiting client costs no CPU time, and many clients never retry.
+pub const WAIT_MAX_MS: u64 = 50_000; // limit: connections
 /// The longest wait while no client is served. It is below the usual connect timeout of 10 s, so that clients
 /// learn the reason.
-pub const STALL_MAX_MS: u64 = 8_000;
-/// The maximum number of clients in one queue.
-pub const WAITING_MAX: usize = 16_384;
+pub const STALL_MAX_MS: u64 = 8_000; // limit: connections
+/// The maximum number of clients in one queue of admission control. Beyond it, the oldest client of the
+/// largest tenant is closed, and counted in `connections_shed_total`.
+pub const WAITING_MAX: usize = 16_384; // limit: connections
 /// A wait of this length shows overload.
 const OVERLOAD_WAIT_MS: u64 = 5_000;
 /// So does a client that gives up after at least this long. An earlier one may be a health check.

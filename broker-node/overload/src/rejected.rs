@@ -5,8 +5,8 @@ use std::net::IpAddr;
 
 /// An address displaces any other that has the same slot.
 const SLOTS: usize = 1 << 18;
-/// How long a rejection counts.
-const LIFETIME_S: u32 = 600;
+/// How long an address has a low priority after one of its clients was rejected.
+const LIFETIME_S: u32 = 600; // limit: connections
 
 /// A table of 2 MiB, however many addresses there are.
 #[derive(Debug)]

@@ -12,7 +12,8 @@ use crate::text::describe_topic;
 
 const KEEPALIVE_S: u16 = 60;
 const PING_INTERVAL_MS: u64 = 5_000;
-const CONNACK_TIMEOUT_MS: u64 = 10_000;
+/// The time limit for CONNACK. The bridge then reconnects.
+const CONNACK_TIMEOUT_MS: u64 = 10_000; // limit: bridges
 /// A bridge reconnects after this time without any packet, plus 1 s for each 8 kB of its oldest message.
 const SILENCE_TIMEOUT_MS: u64 = 25_000; // limit: bridges
 /// No PUBLISH is added to this much unwritten output. Acknowledgements may add as much again.

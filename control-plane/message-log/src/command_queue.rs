@@ -8,10 +8,10 @@ use revoq_lease::MonotonicTime;
 use crate::wire::{self, FRAME_BYTES, NodeToLeader};
 use crate::{LogCommand, Position};
 
-/// The maximum number of unanswered commands.
-const COMMANDS_MAX: usize = 4096;
-/// The maximum total size of unanswered commands, in bytes. A single command is always accepted.
-const BYTES_MAX: usize = 8 * 1024 * 1024;
+/// The maximum number of commands that one broker node has in flight to the message log.
+const COMMANDS_MAX: usize = 4096; // limit: waiting
+/// The maximum total size of the commands in flight. A single command is always accepted.
+const BYTES_MAX: usize = 8 * 1024 * 1024; // limit: waiting
 /// The maximum number of commands per frame. The leader does not split a frame, and an entry has a limited
 /// number of positions.
 const FRAME_COMMANDS_MAX: u64 = 500;
@@ -28,8 +28,9 @@ const FRAME_INTERVAL: Duration = Duration::from_millis(2);
 /// How long deferrable commands wait for a frame that is needed anyway.
 const DEFERRAL_MAX: Duration = Duration::from_millis(4);
 
-/// The maximum size of a command, in bytes: a payload of 16 MiB, with room for its topic and properties.
-pub const COMMAND_BYTES_MAX: usize = 17 * 1024 * 1024;
+/// The maximum size of a command, and therefore of a stored message: a payload of 16 MiB, with room for its
+/// topic and properties.
+pub const COMMAND_BYTES_MAX: usize = 17 * 1024 * 1024; // limit: storage
 /// The size of the largest command that every release accepts: the broker's default MQTT packet size limit,
 /// plus metadata.
 pub const COMMAND_BYTES_PORTABLE: usize = 1056 * 1024;

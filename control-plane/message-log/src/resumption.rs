@@ -9,8 +9,9 @@ use std::collections::VecDeque;
 use crate::wire::{self, LeaderToNode, NodeToLeader, ResumePoint};
 use crate::{Effect, Position};
 
-/// The maximum size of a [`ChangeHistory`], in bytes. Beyond it, the oldest entries are dropped.
-pub const HISTORY_BYTES_MAX: usize = 8 * 1024 * 1024;
+/// The maximum size of a replica's history of changed filters and queues. A broker node that has missed more
+/// receives all filters when it reconnects.
+pub const HISTORY_BYTES_MAX: usize = 8 * 1024 * 1024; // limit: storage
 /// This much of an entry includes its time, and the sender and number of its first command.
 const IDENTIFYING_BYTES: usize = 256;
 

@@ -6,8 +6,11 @@
 
 use revoq_mqtt::Topic;
 
-/// The maximum number of filter shapes per tenant. Each message is looked up once per shape.
-pub(crate) const SHAPES_MAX: usize = 256;
+/// The maximum number of filter shapes in a tenant's persistent sessions, webhooks and bridges. A
+/// subscription with a further shape gets 0x97, and a webhook or bridge that needs one is rejected.
+///
+/// Each message is looked up once per shape.
+pub(crate) const SHAPES_MAX: usize = 256; // limit: storage
 
 /// The shape of a filter: a letter for each level, after the prefix of a webhook.
 pub(crate) fn shape(filter: &str) -> String {

@@ -10,8 +10,11 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 /// The number of messages that every session may buffer. Each block adds as many again.
 const BLOCK_MESSAGES: usize = 256;
-/// The bytes that every session may buffer. The last message may exceed any byte limit.
-const BASE_BYTES: usize = 1024 * 1024;
+/// The messages that a broker node buffers for each persistent session. A session that keeps up can borrow
+/// more. One without room reads from a replica instead, which counts as `queue_buffer`.
+///
+/// The last message may exceed any byte limit.
+const BASE_BYTES: usize = 1024 * 1024; // limit: storage
 /// The bytes that each block adds.
 const BLOCK_BYTES: usize = 64 * 1024;
 const NODE_BLOCKS_MAX: usize = 256;

@@ -28,9 +28,12 @@ use super::{
 use crate::access::{ConnectionEntry, DisconnectCause};
 use crate::clock;
 
-/// The maximum total size of unanswered claims, in bytes. The leader holds a claim until this node has confirmed
-/// the client's will, so claims may fill only half of the command queue. A full queue would never drain.
-pub(super) const PENDING_BYTES_MAX: u32 = 4 * 1024 * 1024;
+/// The maximum size of a node's unanswered claims of client IDs, each 2 KiB plus its will. Further
+/// connections wait, which counts as `pending_claims`.
+///
+/// The leader holds a claim until this node has confirmed the client's will, so claims may fill only half of
+/// the command queue. A full queue would never drain.
+pub(super) const PENDING_BYTES_MAX: u32 = 4 * 1024 * 1024; // limit: client-input
 /// The size charged for a claim apart from its client id and will. It limits the number of claims likewise.
 const CLAIM_BYTES: usize = 2048;
 /// A device typically follows its CONNECT with a subscription and a status message.

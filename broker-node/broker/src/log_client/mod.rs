@@ -80,11 +80,14 @@ use state::{CommandWaiter, EncodedCommand, LogClientState, LogGeneration, LogRes
 /// itself detects that the clients are offline.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(1);
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
-/// The maximum number of concurrent reads of sessions and retained messages. Further clients wait here, where
-/// they take none of the HTTP/2 streams that credential lookups need.
-const READS_MAX: usize = 64;
-/// The log has stalled if it responds to no command for this long while clients wait for room.
-const STALL_TIMEOUT: Duration = Duration::from_millis(500);
+/// The maximum number of a broker node's concurrent reads of sessions and retained messages. Further clients
+/// wait.
+///
+/// Waiting here takes none of the HTTP/2 streams that credential lookups need.
+const READS_MAX: usize = 64; // limit: storage
+/// The log has stalled if it responds to no command for this long while clients wait for room. Waiting
+/// packets then move to a buffer of a quarter of `queued_bytes_max`.
+const STALL_TIMEOUT: Duration = Duration::from_millis(500); // limit: waiting
 /// During a stall, commands may take `queued_bytes_max` divided by this value. Replicated sessions have no other
 /// use for that memory.
 const STALL_BUDGET_DIVISOR: usize = 4;

@@ -21,8 +21,9 @@ use crate::{keys, webhook};
 /// The maximum number of shared subscriptions for one message. Each gets a copy with its own position, and all
 /// copies are written by one entry.
 const GROUP_COPIES_MAX: usize = STEP_ROWS;
-/// The maximum total size of those copies, if there are more than [`GROUPS_MAX`].
-const GROUP_COPY_BYTES_MAX: usize = 128 * 1024 * 1024;
+/// The maximum total size of the copies of one message for more than 16 shared subscriptions with persistent
+/// members. Beyond it, or beyond 1,000 copies, the message is refused as for a quota.
+const GROUP_COPY_BYTES_MAX: usize = 128 * 1024 * 1024; // limit: storage
 
 /// `verified` is a session whose claim is known to be current. A publish changes no claim, so consecutive
 /// publishes of one session need only one check.

@@ -13,9 +13,9 @@ use crate::{ClientKey, Position, Process, TAKEOVERS_MAX, Takeover};
 
 /// How long to wait for a previous node that is silent. Without its report, the will is published, and the
 /// client may receive messages again under different packet identifiers.
-const SILENT_TIMEOUT: Duration = Duration::from_millis(250);
+const SILENT_TIMEOUT: Duration = Duration::from_millis(250); // limit: takeover
 /// How long to wait for a previous node that has been heard from since the takeover.
-const RESPONSIVE_TIMEOUT: Duration = Duration::from_secs(1);
+const RESPONSIVE_TIMEOUT: Duration = Duration::from_secs(1); // limit: takeover
 
 /// The claim responses that are being held, and the takeovers that they wait for.
 #[derive(Debug, Default)]

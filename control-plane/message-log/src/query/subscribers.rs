@@ -10,8 +10,8 @@ use crate::records::{FilterShapesRow, QueueRow, SessionRow, SharedSubscriptionRo
 use crate::topics::TopicLevels;
 use crate::{Client, Position, keys};
 
-/// The maximum number of index rows that a search reads, and also the maximum number of sessions.
-const SUBSCRIBER_ROWS_MAX: usize = 300_000;
+/// The maximum number of index rows, and of sessions, that a search for offline subscribers reads.
+const SUBSCRIBER_ROWS_MAX: usize = 300_000; // limit: diagnostics
 
 /// An offline persistent session that subscribes to a topic.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -29,7 +29,11 @@ impl BridgeMetrics {
             "Messages that bridges forwarded, by `direction`: `in` or `out`",
             delivered,
         );
-        registry.register("bridge_skipped", "Messages that bridges discarded, by `direction`", skipped);
+        registry.register(
+            "bridge_skipped",
+            "Messages that bridges set aside or discarded, by `direction`",
+            skipped,
+        );
         registry.register("bridge_failures", "Connections of bridges that failed", failures);
     }
 
