@@ -6,14 +6,13 @@
 use minicbor::{CborLen, Decode, Encode};
 
 use crate::Position;
-use crate::transaction::STEP_ROWS;
 
 /// The maximum number of refused messages that one webhook or bridge sets aside. The oldest are evicted.
 pub const SET_ASIDE_MESSAGES_MAX: u64 = 10_000; // limit: webhooks
 /// Their maximum size, which does not count toward the tenant's quota.
 pub const SET_ASIDE_BYTES_MAX: u64 = 16 * 1024 * 1024; // limit: webhooks
 /// The maximum number of messages that one command sets aside, resends or discards.
-pub const SET_ASIDE_BATCH_MAX: usize = STEP_ROWS;
+pub const SET_ASIDE_BATCH_MAX: usize = 1000;
 
 /// A message to set aside.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]

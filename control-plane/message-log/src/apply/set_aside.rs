@@ -13,9 +13,11 @@ use crate::set_aside::{
     Refusal, RefusalSource, SET_ASIDE_BATCH_MAX, SET_ASIDE_BYTES_MAX, SET_ASIDE_MESSAGES_MAX,
     SetAsideRemoval, SetAsideRow, SetAsideTotals,
 };
-use crate::transaction::LogEntryTransaction;
+use crate::transaction::{LogEntryTransaction, STEP_ROWS};
 use crate::webhook::{WebhookId, WebhookSubscription};
 use crate::{Position, keys};
+
+const _: () = assert!(SET_ASIDE_BATCH_MAX <= STEP_ROWS, "a batch fits in one step");
 
 /// A tenant, and the number of a queue.
 type Queue<'a> = (&'a str, Position);
