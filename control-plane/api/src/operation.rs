@@ -206,8 +206,8 @@ mod tests {
             ]
             .contains(&method)
                 || method.starts_with("List");
-            // Like followed messages, a backlog has payloads that auditors may not see.
-            let is_restricted = action.name().ends_with("Backlogs.List");
+            // Like followed messages, a backlog and the messages set aside have payloads that auditors may not see.
+            let is_restricted = action.name().ends_with("Backlogs.List") || action.name() == "SetAside.List";
             assert_eq!(action.role() == Role::Auditor, reads && !is_restricted, "{action}");
         }
     }

@@ -3,15 +3,17 @@
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use revoq_tests::ProcessFleet;
 use revoq_tests::external::ExternalAuthority;
 use revoq_tests::hosts::proxies::reserve_port;
+use revoq_tests::{ProcessFleet, until};
 use tokio::time::sleep;
 
 use super::clients::{Endpoint, Subscriber, numbered};
 use super::mosquitto::write_leaf;
 use super::peer::{Login, POLICY, Peer, Server};
-use super::{BOTH_WAYS, create, run, start, succeed, wait_for_error, wait_for_status, wait_until_drained};
+use super::{
+    BOTH_WAYS, TIMEOUT, create, run, start, succeed, wait_for_error, wait_for_status, wait_until_drained,
+};
 
 /// Lets the bridge's timer for ending the subscription of a removed rule expire.
 const UNSUBSCRIBE_DELAY: Duration = Duration::from_millis(600);
@@ -27,8 +29,6 @@ async fn a_mistake_is_named_and_loses_nothing(peer: Peer) -> Result<()> {
     std::fs::write(fleet.directory().join("policy"), POLICY)?;
     succeed(&fleet, "policy apply local policy --all --wait").await?;
     create(&fleet, "plant", &peer, BOTH_WAYS).await?;
-    let diagnosis = succeed(&fleet, "device diagnose bridge-plant --output json").await?.out;
-    ensure!(diagnosis.contains("`revoqctl bridge show plant "), "{diagnosis}");
     let correct = format!("bridge update plant {} {BOTH_WAYS}", peer.options());
     expect_refusals(&fleet, &peer, &correct).await?;
 
@@ -42,6 +42,9 @@ async fn a_mistake_is_named_and_loses_nothing(peer: Peer) -> Result<()> {
     for (n, (right, wrong, cause)) in mistakes.into_iter().enumerate() {
         succeed(&fleet, &correct.replace(right, wrong)).await?;
         wait_for_error(&fleet, "plant", cause).await.with_context(|| wrong.to_owned())?;
+        if wrong == closed {
+            expect_pointer_to_the_bridge(&fleet).await?;
+        }
         let (up, down) = (numbered(&format!("up/{n}"), 0..3), numbered(&format!("down/{n}"), 0..3));
         tokio::try_join!(local.publish(&up), peer.endpoint.publish(&down))?;
         succeed(&fleet, &correct).await?;
@@ -49,6 +52,15 @@ async fn a_mistake_is_named_and_loses_nothing(peer: Peer) -> Result<()> {
         wait_until_drained(&fleet, "plant").await?;
     }
     expect_mapping_errors((&fleet, &local), &peer, &mut here, &mut there).await
+}
+
+/// The connection of the bridge's device ends shortly after that to the peer.
+async fn expect_pointer_to_the_bridge(fleet: &ProcessFleet) -> Result<()> {
+    until("the diagnosis of the device points to its bridge", TIMEOUT, async || {
+        let diagnosis = succeed(fleet, "device diagnose bridge-plant --output json").await?.out;
+        Ok(diagnosis.contains("`revoqctl bridge show plant ").then_some(()))
+    })
+    .await
 }
 
 /// Maps topics to a prefix that the destination or the source denies.
