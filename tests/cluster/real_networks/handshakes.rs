@@ -9,31 +9,31 @@ use revoq_tests::process::{OutputFollower, run_with};
 use rustix::process::Signal;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, copy, copy_bidirectional};
 use tokio::net::{TcpListener, TcpStream};
+use tokio::time::timeout;
 
 use super::{ConfiguredBroker, TIMEOUT};
 
 const PUBLISH: [&str; 7] = ["-t", "t", "-n", "-q", "1", "-k", "120"];
 
-/// Starts `mosquitto_pub`, and relays only its `ClientHello`. Returns it with the sockets to it and to the node.
-async fn begin_handshake(broker: &ConfiguredBroker) -> Result<(OutputFollower, TcpStream, TcpStream)> {
+/// Starts `mosquitto_pub`. Returns it with the sockets to it and to the node, between which the caller relays.
+async fn relayed_client(broker: &ConfiguredBroker) -> Result<(OutputFollower, TcpStream, TcpStream)> {
     let relay = TcpListener::bind("127.0.0.1:0").await?;
     let client = OutputFollower::start(broker.mosquitto("mosquitto_pub", relay.local_addr()?).args(PUBLISH))?;
-    let (mut device, mut flight) = (relay.accept().await?.0, vec![0; 16 * 1024]);
-    let hello = device.read(&mut flight).await?;
-    let mut node = TcpStream::connect(broker.at(8883)).await?;
-    node.write_all(&flight[..hello]).await?;
-    Ok((client, device, node))
+    Ok((client, relay.accept().await?.0, TcpStream::connect(broker.at(8883)).await?))
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_slow_handshake_survives_a_flood_of_idle_sockets() -> Result<()> {
     let broker =
         ConfiguredBroker::start("required", "tls_listen = '0.0.0.0:8883'\nhandshakes_max = 8").await?;
-    let (slow, device, node) = begin_handshake(&broker).await?;
+    let (slow, device, node) = relayed_client(&broker).await?;
     let ((mut from_device, mut to_device), (mut from_broker, mut to_broker)) =
         (device.into_split(), node.into_split());
+    let mut flight = vec![0; 16 * 1024];
+    let hello = from_device.read(&mut flight).await?;
+    to_broker.write_all(&flight[..hello]).await?;
     // The device now has the server's flight, and its response is held back.
-    from_broker.peek(&mut [0]).await?;
+    from_broker.peek(&mut flight).await?;
     tokio::spawn(async move { copy(&mut from_broker, &mut to_device).await });
     let mut idle = Vec::new();
     for _ in 0..3 {
@@ -46,8 +46,11 @@ async fn a_slow_handshake_survives_a_flood_of_idle_sockets() -> Result<()> {
         for _ in 0..50 {
             idle.push(TcpStream::connect(broker.at(8883)).await?);
         }
-        let (other, mut device, mut node) = begin_handshake(&broker).await?;
+        let (other, mut device, mut node) = relayed_client(&broker).await?;
         broker.signal(Signal::CONT)?;
+        // The client's `ClientHello` arrives only after idle sockets have competed for its slot.
+        let displaced = idle.len() - 10;
+        let _ = timeout(TIMEOUT, idle[displaced].read(&mut flight)).await?;
         tokio::spawn(async move { copy_bidirectional(&mut device, &mut node).await });
         ensure!(other.wait_for_exit(TIMEOUT).await? == 0, "{}", broker.log());
     }
