@@ -136,8 +136,17 @@ async fn a_change_names_what_it_cuts_off() -> Result<()> {
         ("remove outbound_allow 127.0.0.2", &bridge),
         ("set outbound_allow --default", &all),
     ] {
+        let foreseen = succeed(&lab, &format!("setting {line} --dry-run")).await?.err;
+        ensure!(
+            list(&lab).await?.split(',').count() == 3 && !foreseen.contains("undo"),
+            "{line}: {foreseen}"
+        );
         let warnings = succeed(&lab, &format!("setting {line}")).await?.err;
         let cut: Vec<_> = warnings.lines().filter(|warning| warning.contains("this cuts off")).collect();
+        ensure!(
+            foreseen.lines().filter(|line| line.contains("cuts off")).eq(cut.clone()),
+            "{line}: {foreseen}"
+        );
         let is_named = |name: &&str| cut.iter().any(|warning| warning.contains(*name));
         ensure!(cut.len() == expected.len() && expected.iter().all(is_named), "{line}: {warnings}");
         ensure!(!warnings.contains("hidden"), "the path of a webhook is a secret: {warnings}");

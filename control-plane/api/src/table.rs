@@ -376,6 +376,8 @@ macro_rules! for_each_operation {
                     [Administrator, Tenant(bridge), POST "/bridges"];
                 rpc UpdateBridge as UpdateBridgeWithOptions(BridgeWithOptions) -> ChangeResponse
                     [Administrator, Tenant(bridge), POST "/bridges/{name}"];
+                rpc Rehearse as RehearseAllowList(RehearseAllowListRequest) -> AllowListRehearsal
+                    [Auditor, Cluster, PUT "/settings/{key}"] dry_run;
             }
             SetAside {
                 rpc List as ListSetAside(ListSetAsideRequest) -> SetAsideMessages

@@ -1,6 +1,7 @@
 //! The REST API and the web console. Both call the [operations](revoq_api::Operations), and make no decisions.
 
 mod console;
+mod rehearsal;
 mod rest;
 mod status;
 

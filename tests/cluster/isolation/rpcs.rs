@@ -343,6 +343,7 @@ fn cluster() -> Vec<RpcCase> {
             Refused,
             message!(RehearseSettingRequest, key: "anonymous", value: "refuse"),
         ),
+        rpc("Forwarding.Rehearse", Refused, message!(RehearseAllowListRequest, value: "none")),
         rpc("Tenants.Create", Refused, message!(CreateTenantRequest, name: "third")),
         rpc("Tenants.List", OwnOnly, ()),
     ]

@@ -54,9 +54,10 @@ pub(super) async fn preview(
 ) -> HtmlResult {
     let value = setting_controls::submitted(&key, &query.value, &query.unit);
     let message = v1::RehearseSettingRequest { key: key.clone(), value: value.clone(), limit: CLIENTS_SHOWN };
-    let cut = browser.api().rehearse_setting(browser.caller(), message).await?;
-    let SessionList { total, missing, items: sessions } = cut.into();
+    let (cut, cut_off) = crate::rehearsal::rehearse(browser.api(), browser.caller(), message).await?;
+    let SessionList { total, missing, items: sessions } = cut;
     let warning = anonymous_warning(&browser.broker_settings().await?, &key, &value);
+    let has_warning = warning.is_some() || !cut_off.is_empty();
     let settings = browser.settings().await?;
     let content = html! {
         @if let Some(setting) = settings.iter().find(|setting| setting.key == key) {
@@ -65,13 +66,14 @@ pub(super) async fn preview(
         @if let Some(warning) = &warning { p #anonymous .problem role="alert" { (warning) } }
         p #effect .lead { @if total == 0 { "No sessions" } @else { (parts::counted(total, "session")) } " will be cut." }
         (parts::missing_nodes(&missing))
+        (parts::warnings(&cut_off))
         @if browser.may_set(&key) {
             form .decide method="post" action="/settings" {
                 input type="hidden" name="key" value=(key);
                 input type="hidden" name="value" value=(value);
                 input type="hidden" name="back" value=(query.back);
                 div .actions {
-                    button .primary .danger[total > 0 || warning.is_some()] autofocus[warning.is_none()] { "Apply" }
+                    button .primary .danger[total > 0 || has_warning] autofocus[!has_warning] { "Apply" }
                     a .button href=(local_path(&query.back).unwrap_or("/settings")) { "Cancel" }
                 }
             }

@@ -60,6 +60,8 @@ pub(super) struct SettingDryRun {
     dry_run: bool,
     #[serde(flatten)]
     cut: SessionList,
+    /// For `outbound_allow`, the integrations that the value would cut off.
+    warnings: Vec<String>,
 }
 
 /// Change a setting.
@@ -110,8 +112,8 @@ async fn set(
     }
     if dry_run {
         let message = v1::RehearseSettingRequest { key, value, limit: 0 };
-        let cut = client.api.rehearse_setting(client.caller, message).await?.into();
-        return Ok(Json(SettingResult::DryRun(SettingDryRun { dry_run, cut })));
+        let (cut, warnings) = crate::rehearsal::rehearse(&client.api, client.caller, message).await?;
+        return Ok(Json(SettingResult::DryRun(SettingDryRun { dry_run, cut, warnings })));
     }
     let is_conditional = before.is_some();
     let message = v1::SetSettingRequest { key, value, before };

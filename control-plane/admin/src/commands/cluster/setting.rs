@@ -5,6 +5,7 @@ use clap::{Args, Subcommand};
 use revoq_credentials::settings::control::OUTBOUND_ALLOW;
 use revoq_credentials::settings::is_per_tenant;
 use revoq_proto::v1;
+use revoq_proto::v1::forwarding_client::ForwardingClient;
 use revoq_proto::v1::settings_client::SettingsClient;
 use tonic::Code;
 
@@ -60,6 +61,9 @@ pub struct ListEntryArgs {
     /// IP addresses, networks such as 10.1.0.0/16, or `public`
     #[arg(required = true, value_name = "VALUE")]
     pub values: Vec<String>,
+    /// Name what the new list would cut off, and change nothing
+    #[arg(long, conflicts_with = "wait")]
+    pub dry_run: bool,
     /// Whether to wait for the fence.
     #[command(flatten)]
     pub wait: WaitArgs,
@@ -76,7 +80,7 @@ pub struct SetSettingArgs {
     /// Reset the setting to its default
     #[arg(long, conflicts_with = "value")]
     pub default: bool,
-    /// Show which sessions the new value would cut, and change nothing
+    /// Show which sessions or integrations the new value would cut off, and change nothing
     #[arg(long, conflicts_with = "wait")]
     pub dry_run: bool,
     /// Whether to wait for the fence.
@@ -113,14 +117,7 @@ async fn set(app: &mut CommandContext<'_>, arguments: SetSettingArgs) -> Result<
         return Err(Error::value("value", "", "give a value, or --default to reset the setting"));
     }
     if arguments.dry_run {
-        let request = v1::RehearseSettingRequest { key: arguments.key.clone(), value, limit: 0 };
-        let cut = SessionList::from(api.read(request, rpc!(SettingsClient::rehearse)).await?);
-        sessions::show(app, &cut)?;
-        app.note(&format!("{} would be cut; nothing was changed", plural(cut.total, "session")));
-        if arguments.key == OUTBOUND_ALLOW.key {
-            app.note("a dry run does not check outbound connections; the change itself names those that it cuts off");
-        }
-        return Ok(());
+        return rehearse(app, arguments.key, value).await;
     }
     let tenant = if is_per_tenant(&arguments.key) { app.scope().await? } else { None };
     let within = tenant.map_or_else(String::new, |tenant| format!(" for tenant {tenant}"));
@@ -131,10 +128,27 @@ async fn set(app: &mut CommandContext<'_>, arguments: SetSettingArgs) -> Result<
     changed::show(app, &api, change, arguments.wait, text).await
 }
 
+async fn rehearse(app: &mut CommandContext<'_>, key: String, value: String) -> Result<(), Error> {
+    let (api, is_allow_list) = (app.api()?, key == OUTBOUND_ALLOW.key);
+    let request = v1::RehearseSettingRequest { key, value: value.clone(), limit: 0 };
+    let cut = SessionList::from(api.read(request, rpc!(SettingsClient::rehearse)).await?);
+    sessions::show(app, &cut)?;
+    if is_allow_list {
+        match api.read(v1::RehearseAllowListRequest { value }, rpc!(ForwardingClient::rehearse)).await {
+            Err(Error::Status(status)) if status.code() == Code::Unimplemented => {
+                app.note("this replica's release cannot check which integrations would be cut off");
+            }
+            rehearsal => app.warn(&rehearsal?.warnings),
+        }
+    }
+    app.note(&format!("{} would be cut; nothing was changed", plural(cut.total, "session")));
+    Ok(())
+}
+
 /// Changes a list only if it still has the value that was read, so that no concurrent change is lost.
 async fn edit(
     app: &mut CommandContext<'_>,
-    ListEntryArgs { key, values, wait }: ListEntryArgs,
+    ListEntryArgs { key, values, dry_run, wait }: ListEntryArgs,
     edit: ListEdit,
 ) -> Result<(), Error> {
     let (api, given) = (app.api()?, entries(&values.join(",")));
@@ -150,6 +164,9 @@ async fn edit(
         let mut list = entries(&before);
         edit.apply(&mut list, &given)?;
         let value = if list.is_empty() { OUTBOUND_ALLOW.default.to_owned() } else { list.join(",") };
+        if dry_run {
+            return rehearse(app, key, value).await;
+        }
         let request = v1::SetSettingRequest { key: key.clone(), value: value.clone(), before: Some(before) };
         attempts += 1;
         match api.change(request, rpc!(SettingsClient::set)).await {

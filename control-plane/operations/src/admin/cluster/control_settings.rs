@@ -5,12 +5,21 @@ use revoq_credentials::settings::control::{OUTBOUND_ALLOW, REVOCATION_URL};
 use revoq_credentials::settings::{SettingError, to_replicated_form};
 use revoq_replica::outbound::AllowList;
 
+use crate::admin::authorities::published_crls::base_url;
+
 /// Returns the value to propose for any setting.
 pub(super) fn canonical(key: &str, value: String) -> Result<String, Refusal> {
-    let parsed = match key {
-        _ if key == REVOCATION_URL.key => crate::admin::authorities::published_crls::base_url(&value),
-        _ if key == OUTBOUND_ALLOW.key => value.parse::<AllowList>().map(|list| list.to_string()),
-        _ => return Ok(to_replicated_form(key, value)),
-    };
-    parsed.map_err(|remedy| SettingError { key: key.to_owned(), value, remedy }.into())
+    match key {
+        _ if key == REVOCATION_URL.key => base_url(&value).map_err(|remedy| invalid(key, value, remedy)),
+        _ if key == OUTBOUND_ALLOW.key => Ok(allow_list(value)?.to_string()),
+        _ => Ok(to_replicated_form(key, value)),
+    }
+}
+
+pub(super) fn allow_list(value: String) -> Result<AllowList, Refusal> {
+    value.parse().map_err(|remedy| invalid(OUTBOUND_ALLOW.key, value, remedy))
+}
+
+fn invalid(key: &str, value: String, remedy: String) -> Refusal {
+    SettingError { key: key.to_owned(), value, remedy }.into()
 }

@@ -4,13 +4,19 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use futures_util::{StreamExt as _, stream};
+use revoq_api::{AdminAction, AuthenticatedCaller};
 use revoq_credentials::settings::control::OUTBOUND_ALLOW;
+use revoq_proto::v1;
+use revoq_replica::Error;
 use revoq_replica::outbound::{AllowList, HttpError, parse_url, resolve};
 use revoq_rows::{ReadError, Reader};
 use revoq_state::query;
 use tokio::time::sleep;
 
+use super::control_settings;
 use super::warnings::format_truncated_list;
+use crate::access::AuthorizationProof;
+use crate::admin::AdminOperations;
 
 /// How long the response waits for DNS, and how many names are resolved at once.
 const RESOLVE_TIMEOUT: Duration = Duration::from_secs(2);
@@ -24,59 +30,69 @@ struct Destination {
     host: String,
 }
 
-/// A change that dropped an entry of the allow list.
-pub(super) struct NarrowedAllowList {
-    before: AllowList,
-    after: AllowList,
-    destinations: Vec<Destination>,
+impl AdminOperations {
+    pub(crate) async fn rehearse_allow_list(
+        &self,
+        caller: &AuthenticatedCaller,
+        request: v1::RehearseAllowListRequest,
+    ) -> Result<v1::AllowListRehearsal, Error> {
+        let permit = self.access.permit(caller, AdminAction::RehearseAllowList)?;
+        let proposed = match request.value.is_empty() {
+            true => AllowList::default(),
+            false => control_settings::allow_list(request.value)?,
+        };
+        let reader = self.read(permit).await?;
+        let destinations = at_risk(&reader, &allow_list(&reader)?, &proposed)?;
+        drop(reader);
+        Ok(v1::AllowListRehearsal { warnings: cut_off(&destinations, &proposed).await })
+    }
+
+    /// Returns the warnings for a committed change of the list, the last of which says how to undo it.
+    pub(super) async fn allow_list_warnings(
+        &self,
+        permit: AuthorizationProof<'_>,
+        before: &AllowList,
+    ) -> Result<Vec<String>, Error> {
+        let reader = self.read(permit).await?;
+        let after = allow_list(&reader)?;
+        let destinations = at_risk(&reader, before, &after)?;
+        drop(reader);
+        let mut warnings = cut_off(&destinations, &after).await;
+        if !warnings.is_empty() {
+            warnings.push(format!("to undo the change, run `revoqctl setting add outbound_allow {before}`"));
+        }
+        Ok(warnings)
+    }
 }
 
-impl NarrowedAllowList {
-    /// Returns `None` if the current list has all entries of `before`.
-    pub(super) fn since(
-        reader: &dyn Reader,
-        before: AllowList,
-    ) -> Result<Option<NarrowedAllowList>, ReadError> {
-        let after = allow_list(reader)?;
-        if after.has_entries_of(&before) {
-            return Ok(None);
-        }
-        Ok(Some(NarrowedAllowList { before, after, destinations: destinations(reader)? }))
+/// Returns a warning for each kind of integration whose host the list does not allow.
+async fn cut_off(destinations: &[Destination], list: &AllowList) -> Vec<String> {
+    let allowed = allowed_hosts(destinations, list).await;
+    let mut affected: BTreeMap<_, BTreeSet<_>> = BTreeMap::new();
+    for Destination { kind, name, host } in destinations {
+        let effect = match allowed.get(host) {
+            Some(true) => continue,
+            Some(false) => "this cuts off",
+            None => "DNS gave no address, so this may cut off",
+        };
+        affected.entry((effect, *kind)).or_default().insert(format!("{name} ({host})"));
     }
+    let mut warnings = Vec::new();
+    for ((effect, kind), names) in &affected {
+        warnings.push(format!("{effect} {kind}: {}", format_truncated_list(names.iter())));
+    }
+    warnings
+}
 
-    /// Returns a warning for each kind of integration that the list does not allow, and one that says how to undo
-    /// the change.
-    pub(super) async fn warnings(self) -> Vec<String> {
-        let allowed = self.allowed_hosts().await;
-        let mut affected: BTreeMap<_, BTreeSet<_>> = BTreeMap::new();
-        for Destination { kind, name, host } in &self.destinations {
-            let effect = match allowed.get(host) {
-                Some(true) => continue,
-                Some(false) => "this cuts off",
-                None => "DNS gave no address, so this may cut off",
-            };
-            affected.entry((effect, *kind)).or_default().insert(format!("{name} ({host})"));
-        }
-        let mut warnings = Vec::new();
-        for ((effect, kind), names) in &affected {
-            warnings.push(format!("{effect} {kind}: {}", format_truncated_list(names.iter())));
-        }
-        let undo = format!("to undo the change, run `revoqctl setting add outbound_allow {}`", self.before);
-        warnings.extend((!affected.is_empty()).then_some(undo));
-        warnings
+/// Returns whether each host has an allowed address. A host that was not resolved in time is missing.
+async fn allowed_hosts(destinations: &[Destination], list: &AllowList) -> BTreeMap<String, bool> {
+    let hosts: BTreeSet<String> = destinations.iter().map(|one| one.host.clone()).collect();
+    let mut lookups = Vec::new();
+    for host in hosts {
+        lookups.push(is_allowed(list, host));
     }
-
-    /// Returns whether each host has an allowed address. A host that was not resolved in time is missing.
-    async fn allowed_hosts(&self) -> BTreeMap<String, bool> {
-        let hosts: BTreeSet<String> = self.destinations.iter().map(|one| one.host.clone()).collect();
-        let mut lookups = Vec::new();
-        for host in hosts {
-            lookups.push(is_allowed(&self.after, host));
-        }
-        let results =
-            stream::iter(lookups).buffer_unordered(RESOLVING_MAX).take_until(sleep(RESOLVE_TIMEOUT));
-        results.collect::<Vec<_>>().await.into_iter().flatten().collect()
-    }
+    let results = stream::iter(lookups).buffer_unordered(RESOLVING_MAX).take_until(sleep(RESOLVE_TIMEOUT));
+    results.collect::<Vec<_>>().await.into_iter().flatten().collect()
 }
 
 async fn is_allowed(list: &AllowList, host: String) -> Option<(String, bool)> {
@@ -90,6 +106,15 @@ async fn is_allowed(list: &AllowList, host: String) -> Option<(String, bool)> {
 pub(super) fn allow_list(reader: &dyn Reader) -> Result<AllowList, ReadError> {
     // A value that cannot be parsed allows nothing, and must not prevent its own replacement.
     Ok(query::control_setting(reader, &OUTBOUND_ALLOW)?.parse().unwrap_or_default())
+}
+
+/// Returns all destinations if a change drops an entry of the list, and otherwise none.
+fn at_risk(
+    reader: &dyn Reader,
+    before: &AllowList,
+    after: &AllowList,
+) -> Result<Vec<Destination>, ReadError> {
+    if after.has_entries_of(before) { Ok(Vec::new()) } else { destinations(reader) }
 }
 
 fn destinations(reader: &dyn Reader) -> Result<Vec<Destination>, ReadError> {

@@ -13,7 +13,7 @@ use revoq_replica::brokers::sessions::SessionFilter;
 use revoq_state::cluster::{EventSettingChange, SwitchChange};
 use revoq_state::{AppliedCommand, Operation, query};
 
-use super::outbound::{NarrowedAllowList, allow_list};
+use super::outbound::allow_list;
 use super::{control_settings, warnings};
 use crate::access::AccessTarget;
 use crate::admin::AdminOperations;
@@ -189,9 +189,8 @@ impl AdminOperations {
         let reader = self.read(permit).await?;
         let settings = query::settings(&reader)?;
         let mut warnings = warnings::of_settings(&settings);
-        let narrowed = allowed_before.map(|before| NarrowedAllowList::since(&reader, before)).transpose()?;
-        if let Some(narrowed) = narrowed.flatten() {
-            warnings.extend(narrowed.warnings().await);
+        if let Some(before) = &allowed_before {
+            warnings.extend(self.allow_list_warnings(permit, before).await?);
         }
         if settings.sessions == SessionStorageMode::Node {
             let is_paused =
