@@ -4,15 +4,24 @@ use anyhow::{Context, Result, ensure};
 use revoq_mqtt::Version;
 use revoq_tests::hosts::proxies::reserve_port;
 use revoq_tests::process::OutputFollower;
+use revoq_tests::until;
+use serde_json::Value;
 use tokio::process::Command;
 
 use super::clients::numbered;
 use super::peer::{Login, Peer, PeerKind};
-use super::{TIMEOUT, create, json, start, succeed, wait_for_error, wait_for_set_aside, wait_until_drained};
+use super::{
+    TIMEOUT, create, fleet_config, json, start, start_with, succeed, wait_for_error, wait_for_set_aside,
+    wait_until_drained,
+};
+use crate::rest_client::RestClient;
+use crate::revoqctl::fails;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_message_outside_the_acl_is_set_aside_and_can_be_resent() -> Result<()> {
-    let (fleet, local) = start(1, 1).await?;
+    let mut config = fleet_config(1, 1);
+    config.replica_environment.push(("REVOQ_CONTROL_WEB_LISTEN", "127.0.0.1:0"));
+    let (fleet, local) = start_with(config).await?;
     let mut peer = Peer::start(PeerKind::Mosquitto, Version::V5, Login::Password).await?;
     let mut there = peer.endpoint.subscribe("#").await?;
     create(&fleet, "plant", &peer, "--out up/# --out denied/#").await?;
@@ -26,10 +35,18 @@ async fn a_message_outside_the_acl_is_set_aside_and_can_be_resent() -> Result<()
     let first = listed[0]["id"].as_str().context("an ID")?;
     let rest = json(&fleet, &format!("bridge set-aside plant --after {first}")).await?;
     ensure!(rest["items"][0] == listed[1], "{rest}");
+    fails(&fleet, "bridge delete plant", "set aside").await?;
+    until("the metric", TIMEOUT, || async {
+        Ok((fleet.replica_metric(0, "revoq_control_bridge_set_aside_bytes").await? > 0.0).then_some(()))
+    })
+    .await?;
+    let client = RestClient::administrator(&fleet).await?;
+    ensure!(client.call("GET", "set-aside?bridge=plant").await?["items"] == Value::from(listed.clone()));
 
     peer.stop().await?;
     std::fs::write(peer.directory().join("acl"), "pattern readwrite #\n")?;
     peer.restart().await?;
+    ensure!(client.call("POST", &format!("set-aside/resend?bridge=plant&id={first}")).await?["count"] == 1);
     succeed(&fleet, "bridge resend plant --all").await?;
     there.expect(&["denied/lamp on", "denied/lamp off"]).await?;
     let status = wait_until_drained(&fleet, "plant").await?;

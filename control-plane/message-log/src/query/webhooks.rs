@@ -58,6 +58,8 @@ pub struct WebhookBacklog {
     pub dropped: u64,
     /// The number of messages that were not queued, because of a quota or low disk space.
     pub rejected: u64,
+    /// The skipped messages that can be resent.
+    pub set_aside: SetAsideTotals,
 }
 
 /// Returns the subscription of a webhook.
@@ -198,6 +200,7 @@ pub fn measure(reader: &dyn Reader, subscription: &WebhookSubscription) -> Resul
         // The queue's own count omits expired messages, and includes those that were evicted in flight.
         dropped: (queue.before + unqueued).saturating_sub(progress.delivered + progress.skipped),
         rejected: queue.drops().rejected,
+        set_aside: set_aside_totals(reader, (&id.tenant, subscription.queue))?,
     })
 }
 

@@ -135,6 +135,14 @@ impl AdminOperations {
                     bridge.name, bridge.backlog
                 )));
             }
+            let tenant = v1::DescribeForwardingRequest { tenant: request.tenant.clone() };
+            let details = self.describe_forwarding(caller, tenant).await?.bridges;
+            if details.iter().any(|details| details.name == bridge.name && details.set_aside > 0) {
+                return Err(Error::Precondition(format!(
+                    "bridge {} has messages that are set aside; resend them, or discard them with --force",
+                    bridge.name
+                )));
+            }
             check_receiving(&bridge, "abandon them with --force")?;
         }
         self.change(target.permit, target.operation(BridgeStep::Delete)).await.map(changed)

@@ -12,6 +12,7 @@ type Labels = [(&'static str, &'static str); 1];
 pub(crate) struct BridgeMetrics {
     pub(crate) states: Family<Labels, Gauge>,
     pub(crate) backlog: Gauge,
+    pub(crate) set_aside_bytes: Gauge,
     delivered: Family<Labels, Counter>,
     skipped: Family<Labels, Counter>,
     pub(crate) failures: Counter,
@@ -21,9 +22,14 @@ impl BridgeMetrics {
     pub(super) fn register(&self, registry: &mut Registry) {
         // An alert on an increase needs the series before it.
         self.add([0; 4]);
-        let BridgeMetrics { states, backlog, delivered, skipped, failures } = self.clone();
+        let BridgeMetrics { states, backlog, set_aside_bytes, delivered, skipped, failures } = self.clone();
         registry.register("bridges", "On the message log's leader, the bridges in each `state`", states);
         registry.register("bridge_backlog", "Messages queued for the peers of bridges", backlog);
+        registry.register(
+            "bridge_set_aside_bytes",
+            "Size of the messages that bridges have set aside",
+            set_aside_bytes,
+        );
         registry.register(
             "bridge_delivered",
             "Messages that bridges forwarded, by `direction`: `in` or `out`",

@@ -10,6 +10,7 @@ use prometheus_client::registry::Registry;
 pub(crate) struct WebhookMetrics {
     pub(crate) states: Family<[(&'static str, &'static str); 1], Gauge>,
     pub(crate) backlog: Gauge,
+    pub(crate) set_aside_bytes: Gauge,
     pub(crate) delivered: Counter,
     pub(crate) skipped: Counter,
     pub(crate) failures: Counter,
@@ -18,9 +19,15 @@ pub(crate) struct WebhookMetrics {
 
 impl WebhookMetrics {
     pub(super) fn register(&self, registry: &mut Registry) {
-        let WebhookMetrics { states, backlog, delivered, skipped, failures, waits } = self.clone();
+        let WebhookMetrics { states, backlog, set_aside_bytes, delivered, skipped, failures, waits } =
+            self.clone();
         registry.register("webhooks", "On the message log's leader, the webhooks in each `state`", states);
         registry.register("webhook_backlog", "Messages queued for webhooks", backlog);
+        registry.register(
+            "webhook_set_aside_bytes",
+            "Size of the messages that webhooks have set aside",
+            set_aside_bytes,
+        );
         registry.register("webhook_delivered", "Messages that webhook receivers accepted", delivered);
         registry.register("webhook_skipped", "Messages that webhook receivers rejected", skipped);
         registry.register("webhook_failures", "Webhook requests that failed and are repeated", failures);

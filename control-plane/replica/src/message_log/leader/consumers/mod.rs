@@ -11,7 +11,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use revoq_message_log::LogCommand;
-use revoq_message_log::query::webhooks as log;
+use revoq_message_log::query::webhooks::{self as log, WebhookBacklog};
 use revoq_message_log::set_aside::SET_ASIDE_BATCH_MAX;
 use revoq_message_log::webhook::{WebhookCommand, WebhookId, WebhookSubscription};
 use revoq_state::bridges::Bridge;
@@ -120,7 +120,7 @@ struct Consumer {
     state: WebhookState,
     subscription: Option<WebhookSubscription>,
     is_confirmed: bool,
-    backlog: u64,
+    backlog: WebhookBacklog,
 }
 
 type ConfiguredConsumers = BTreeMap<WebhookId, Consumer>;
@@ -196,16 +196,20 @@ impl Supervisor {
         let counts = &self.context.cluster.state.counts;
         let (bridges, webhooks): (Vec<_>, Vec<_>) =
             configured.values().partition(|consumer| matches!(consumer.config, ConsumerConfig::Bridge(..)));
-        for (consumers, states, backlog) in [
-            (webhooks, &counts.webhooks.states, &counts.webhooks.backlog),
-            (bridges, &counts.bridges.states, &counts.bridges.backlog),
+        for (consumers, states, backlog, set_aside_bytes) in [
+            (webhooks, &counts.webhooks.states, &counts.webhooks.backlog, &counts.webhooks.set_aside_bytes),
+            (bridges, &counts.bridges.states, &counts.bridges.backlog, &counts.bridges.set_aside_bytes),
         ] {
             for state in WebhookState::ALL {
                 let count = consumers.iter().map(|consumer| i64::from(consumer.state == state)).sum();
                 states.get_or_create(&[("state", state.name())]).set(count);
             }
-            let messages: u64 = consumers.iter().map(|consumer| consumer.backlog).sum();
-            backlog.set(i64::try_from(messages).unwrap_or(i64::MAX));
+            let sum = |part: fn(&WebhookBacklog) -> u64| {
+                let total: u64 = consumers.iter().map(|consumer| part(&consumer.backlog)).sum();
+                i64::try_from(total).unwrap_or(i64::MAX)
+            };
+            backlog.set(sum(|backlog| backlog.messages));
+            set_aside_bytes.set(sum(|backlog| backlog.set_aside.bytes));
         }
     }
 }
@@ -225,8 +229,7 @@ fn read(context: &LeaderContext) -> Result<(ConfiguredConsumers, Vec<WebhookId>)
         let WebhookStatus { state, subscription, is_confirmed, backlog, .. } =
             WebhookStatus::read(&credentials, &messages, &webhook)?;
         let (id, config) = (subscription_id(&webhook), ConsumerConfig::Webhook(Box::new(webhook)));
-        configured
-            .insert(id, Consumer { config, state, subscription, is_confirmed, backlog: backlog.messages });
+        configured.insert(id, Consumer { config, state, subscription, is_confirmed, backlog });
     }
     for bridge in query::bridges(&credentials, None)? {
         let BridgeStatus { state, subscription, is_confirmed, backlog, .. } =
@@ -234,8 +237,7 @@ fn read(context: &LeaderContext) -> Result<(ConfiguredConsumers, Vec<WebhookId>)
         let mark = bridges::loop_mark(&credentials, &bridge)?;
         let (id, config) =
             (bridges::subscription_id(&bridge), ConsumerConfig::Bridge(Box::new(bridge), mark));
-        configured
-            .insert(id, Consumer { config, state, subscription, is_confirmed, backlog: backlog.messages });
+        configured.insert(id, Consumer { config, state, subscription, is_confirmed, backlog });
     }
     let mut deleted = log::subscribed(&messages)?;
     deleted.retain(|id| !configured.contains_key(id));
