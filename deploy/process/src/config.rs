@@ -88,15 +88,25 @@ impl<C> Loader<C> {
         }
         let Some(key) = self.keys().find(|key| key.name == name) else {
             // The value is not shown, because the misspelled key may hold a secret.
-            let known = self.keys().map(|key| key.name).collect::<Vec<_>>().join(", ");
-            let tables = self.table_array.map(|name| format!(", and [[{name}]] tables")).unwrap_or_default();
-            let problem = format!("unknown key {name}; valid keys are {known}{tables}");
+            let problem = format!("unknown key {name}; {}", self.alternatives_to(name));
             return Err(Error::InvalidFile(path.to_owned(), problem));
         };
         let origin = path.display().to_string();
         let text = if self.plain_values_only { plain_text(value) } else { Ok(text(value)) };
         let text = text.map_err(|problem| Error::value(&origin, name, value.type_str(), problem))?;
         key.apply(config, &origin, &text)
+    }
+
+    /// Names the key that was probably meant, or else all keys.
+    fn alternatives_to(&self, unknown: &str) -> String {
+        const EDITS_MAX: usize = 2;
+        let distances = self.keys().map(|key| (strsim::osa_distance(key.name, unknown), key.name));
+        if let Some((_, nearest)) = distances.min().filter(|(edits, _)| *edits <= EDITS_MAX) {
+            return format!("did you mean {nearest}?");
+        }
+        let known = self.keys().map(|key| key.name).collect::<Vec<_>>().join(", ");
+        let tables = self.table_array.map(|name| format!(", and [[{name}]] tables")).unwrap_or_default();
+        format!("valid keys are {known}{tables}")
     }
 
     /// Applies each key's flag, or else its variable. `flag` takes a key's name, `environment` a variable's.

@@ -59,7 +59,8 @@ fn the_replica_list_supplies_the_advertised_address() {
 fn errors_name_origin_key_and_value() {
     for (file, expected) in [
         ("listen = 'here'", "FILE: listen = \"here\": expected an IP address and a port"),
-        ("lisen = ':1'", "FILE: unknown key lisen; valid keys are name, data, listen"),
+        ("lisen = ':1'", "FILE: unknown key lisen; did you mean listen?"),
+        ("socket = ':1'", "FILE: unknown key socket; valid keys are name, data, listen"),
         ("name = 'a b'", "FILE: name = \"a b\": "),
         (
             "web_listen = '0.0.0.0:1'",
