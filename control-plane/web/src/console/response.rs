@@ -113,7 +113,10 @@ impl IntoResponse for Problem {
 /// Capitalizes and punctuates an error message. Messages are lower case so that they can be nested.
 pub(super) fn sentence(text: &str) -> String {
     let mut characters = text.chars();
-    let first = characters.next().map(|first| first.to_uppercase().to_string()).unwrap_or_default();
+    // The name of a setting keeps its case.
+    let starts_with_name = text.split(' ').next().is_some_and(|word| word.contains('_'));
+    let first = if starts_with_name { None } else { characters.next() };
+    let first = first.map(|first| first.to_uppercase().to_string()).unwrap_or_default();
     let end = if text.ends_with(['.', '?', '!', ':']) { "" } else { "." };
     format!("{first}{}{end}", characters.as_str())
 }
