@@ -31,7 +31,9 @@ impl fmt::Display for Verification {
             Ok(base) => {
                 write!(f, "the earlier backup {base} and its segments lead to the same rows; {OLDER}")
             }
-            Err(reason) => write!(f, "rows were not compared: {reason}; {OLDER}"),
+            Err(reason) => {
+                write!(f, "the optional comparison with an earlier backup was skipped: {reason}; {OLDER}")
+            }
         }
     }
 }
@@ -51,7 +53,7 @@ pub async fn verify(
     if !source.is_archive() {
         return Ok(Verification {
             point: trial.run(None).await?.0,
-            compared: Err("it is one file".to_owned()),
+            compared: Err("this backup is a single file".to_owned()),
         });
     }
     let (archive, catalog) = source.list().await?;
