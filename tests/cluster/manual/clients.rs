@@ -65,7 +65,7 @@ fn blocks(text: &str) -> impl Iterator<Item = &str> {
     text.split("```").skip(1).step_by(2)
 }
 
-/// What the page says about one language.
+/// The page's example for one language.
 struct Example<'a> {
     file: &'a str,
     invocation: &'a str,

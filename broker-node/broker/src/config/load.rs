@@ -12,7 +12,7 @@ use super::keys::LOADER;
 use super::{Config, Limits, memory, tables};
 use crate::error::Error;
 
-/// What the command line of `revoq-broker` asks for.
+/// The parsed command line of `revoq-broker`.
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct CommandLine {

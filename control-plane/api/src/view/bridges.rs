@@ -73,7 +73,7 @@ pub struct PossibleLoss {
     pub count: u64,
     /// When the count last grew.
     pub last: Timestamp,
-    /// What is counted, and how it can lose messages.
+    /// A description of the counted situation.
     pub description: String,
 }
 

@@ -1,4 +1,4 @@
-//! What bridges and webhooks have in common: the status of a queue, and the messages that are set aside.
+//! The views that bridges and webhooks share: the status of a queue, and the messages that are set aside.
 use revoq_proto::v1;
 use serde::Serialize;
 use utoipa::ToSchema;

@@ -30,7 +30,7 @@ pub(super) struct ImportedBridge {
     connection: Directive,
     /// Lacks the tenant and the rules. It names no device, so that an update never replaces a deleted token.
     request: v1::ConfigureBridgeRequest,
-    /// Has every field, so that an update follows the removal of a line.
+    /// Every field is set, so that importing again resets an option whose line was removed.
     options: v1::BridgeOptions,
     rules: Vec<BridgeRule>,
     /// The device that the cluster assigns by default, which is also the name of its policy.
