@@ -99,9 +99,9 @@ impl<C> Loader<C> {
 
     /// Names the key that was probably meant, or else all keys.
     fn alternatives_to(&self, unknown: &str) -> String {
-        const EDITS_MAX: usize = 2;
+        let edits_max = (unknown.len() / 4).min(2);
         let distances = self.keys().map(|key| (strsim::osa_distance(key.name, unknown), key.name));
-        if let Some((_, nearest)) = distances.min().filter(|(edits, _)| *edits <= EDITS_MAX) {
+        if let Some((_, nearest)) = distances.min().filter(|(edits, _)| *edits <= edits_max) {
             return format!("did you mean {nearest}?");
         }
         let known = self.keys().map(|key| key.name).collect::<Vec<_>>().join(", ");
