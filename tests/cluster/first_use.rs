@@ -191,7 +191,7 @@ async fn approval_lifts_no_suspension() -> Result<()> {
     let factory = ExternalAuthority::root("Pump factory")?;
     trust(&lab, "pumps", &factory, &["--registration", "on-approval"]).await?;
     let mut leaves = HashMap::new();
-    for (name, serial) in ["new", "newer", "used", "unused", "held"].into_iter().zip(1..) {
+    for (name, serial) in ["new", "newer", "used", "unused", "held", "doubted"].into_iter().zip(1..) {
         let leaf = factory.leaf(name, serial)?;
         let is_pending = async || Ok(cause(&lab, &leaf, name).await?.starts_with("awaiting").then_some(()));
         until("the certificate awaits approval", TIMEOUT, is_pending).await?;
@@ -202,7 +202,8 @@ async fn approval_lifts_no_suspension() -> Result<()> {
     succeed(&lab, "certificate approve --device used --wait").await?;
     connect_until_accepted(&lab, 0, &leaves["used"], "used").await?;
     fails(&lab, &format!("certificate approve {}", id("used")), "already accepted").await?;
-    for name in ["used", "unused"] {
+    lab.wait_feature("format-5").await?;
+    for name in ["used", "unused", "doubted"] {
         succeed(&lab, &format!("certificate suspend {} --wait", id(name))).await?;
         fails(&lab, &format!("certificate approve {}", id(name)), "is suspended. Only `reactivate`").await?;
     }
@@ -218,17 +219,17 @@ async fn approval_lifts_no_suspension() -> Result<()> {
         let done = json(&lab, &format!("certificate approve {options}")).await?;
         let approved = done["approved"].as_array().context("a list")?;
         let devices: BTreeSet<_> = approved.iter().filter_map(|one| one["device"].as_str()).collect();
-        ensure!(devices == BTreeSet::from(["new", "newer"]) && done["skipped"] == 3, "{done:#}");
+        ensure!(devices == BTreeSet::from(["new", "newer"]) && done["skipped"] == 4, "{done:#}");
         ensure!(done["fence"]["effective"].as_bool() == is_effective, "{done:#}");
     }
     for name in ["new", "newer"] {
         connect_until_accepted(&lab, 0, &leaves[name], name).await?.ping().await?;
     }
-    for name in ["used", "unused", "held"] {
+    for name in ["used", "unused", "held", "doubted"] {
         ensure!(connect(&lab, 0, &leaves[name], name).await?.is_err(), "{name} is accepted");
     }
     let again = succeed(&lab, "certificate approve --all").await?;
-    ensure!(again.out == "approve 0 certificates, 3 left suspended\n", "{again:?}");
+    ensure!(again.out == "approve 0 certificates, 4 left suspended\n", "{again:?}");
     lab.cluster.shutdown().await;
     Ok(())
 }

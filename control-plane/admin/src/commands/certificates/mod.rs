@@ -47,8 +47,8 @@ pub enum CertificateCommand {
     /// Accept certificates that await approval; suspensions stay in place
     ///
     /// An authority with the registration mode `on-approval` registers each new certificate as suspended. This command
-    /// accepts only those, and skips any whose device, authority or tenant is denied. To turn a certificate down,
-    /// revoke it: suspending it again changes nothing.
+    /// accepts only those, and skips any whose device, authority or tenant is denied. To hold a certificate back,
+    /// suspend it. To turn it down, revoke it.
     Approve(bulk::approve::ApproveCertificatesArgs),
     /// List certificates
     List(ListCertificatesArgs),

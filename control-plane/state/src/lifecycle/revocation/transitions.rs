@@ -137,6 +137,22 @@ pub(crate) fn next(
     })
 }
 
+/// Like [`next`]. A certificate that awaits approval is stored as suspended, but can still be suspended, after which
+/// it no longer awaits approval.
+fn next_of_credential(
+    transaction: &CommandTransaction<'_>,
+    credential: &DeviceCredential,
+    transition: Transition,
+) -> Result<Result<Status, IllegalTransition>, ReadError> {
+    if let (DeviceCredential::Certificate(certificate), Transition::Suspend) = (credential, transition)
+        && certificates::query::awaits_approval(transaction, certificate)?
+        && format::has_format_5(transaction)?
+    {
+        return Ok(Ok(certificate.status));
+    }
+    next(transaction, credential.status(), transition)
+}
+
 fn illegal(subject: &impl ToString, error: IllegalTransition) -> Refusal {
     Refusal::Illegal { subject: subject.to_string(), from: error.from, to: error.to }
 }
@@ -366,7 +382,7 @@ fn change_credentials(
             }
             continue;
         }
-        match next(transaction, credential.status(), transition)? {
+        match next_of_credential(transaction, &credential, transition)? {
             Err(error) if !several => {
                 return Err(illegal(&short_name(&credential), error).into());
             }

@@ -13,6 +13,22 @@ fn frozen_rows(plane: &TestControlPlane) -> usize {
 }
 
 #[test]
+fn a_suspension_ends_the_wait_for_approval() {
+    for is_earlier in [false, true] {
+        let mut plane = if is_earlier { migrated() } else { finalized() };
+        trust(&mut plane, "factory", Some(rule(true)));
+        let new = newcomer(&plane, "pump", 1, "factory", true);
+        register(&mut plane, &new).expect("registers");
+        let is_refused = plane.transition(Selector::Id(new.id), Transition::Suspend).is_err();
+        assert_eq!((is_refused, awaits_approval(&plane, &new)), (is_earlier, is_earlier));
+        assert_eq!(plane.state(&new), State::Suspended);
+        assert!(plane.transition(Selector::Id(new.id), Transition::Suspend).is_err());
+        plane.transition(Selector::Id(new.id), Transition::Reactivate).expect("reactivates");
+        assert_eq!(plane.verdict(&new), AdmissionVerdict::Allow);
+    }
+}
+
+#[test]
 fn only_an_earlier_recovery_applies_the_denials_of_one_supplier_to_another() {
     for is_earlier in [false, true] {
         let (mut plane, own) =
