@@ -170,14 +170,15 @@ fn serves_without_tls(cluster: &Cluster) -> bool {
 /// Formats one line for each listener, and one for the administrator's context.
 fn summary(cluster: &Cluster) -> Result<String> {
     let mut text = String::new();
-    for replica in &cluster.layout().replicas {
-        writeln!(text, "grpc {}", replica.grpc)?;
+    // A configuration file can replace the addresses of the layout.
+    let replicas = || (0..cluster.layout().replicas.len()).filter_map(|n| cluster.replica(n).ok());
+    for replica in replicas() {
+        writeln!(text, "grpc {}", replica.address())?;
     }
-    for console in cluster.layout().replicas.iter().filter_map(|replica| replica.console) {
+    for console in replicas().filter_map(revoq_control::Replica::web_address) {
         writeln!(text, "console {console}")?;
     }
-    let replicas = (0..cluster.layout().replicas.len()).filter_map(|n| cluster.replica(n).ok());
-    for address in replicas.filter_map(revoq_control::Replica::revocation_address) {
+    for address in replicas().filter_map(revoq_control::Replica::revocation_address) {
         writeln!(text, "revocation {address}")?;
     }
     for broker in cluster.brokers() {

@@ -169,14 +169,14 @@ async fn the_files_of_both_programs_say_what_is_served() -> Result<()> {
         "broker.toml",
         "ws_listen = '127.0.0.1:0'\nquic_listen = '127.0.0.1:0'\nconnections_max = 9\n",
     )?;
-    let control = write("control.toml", "cluster = 'attic'\n")?;
+    let control = write("control.toml", "cluster = 'attic'\nweb_listen = '127.0.0.1:0'\n")?;
     let arguments = ["--tcp", "--brokers", "2", "--broker-config", &broker, "--control-config", &control];
     let program = LocalClusterProcess::start(folder, "-n 1024", &arguments).await?;
     let kinds: Vec<&str> = program.ready.iter().map(|(kind, _)| kind.as_str()).collect();
     let each = ["tls", "tcp", "ws", "quic", "http"];
     ensure!(kinds == [&["grpc", "console"][..], &each, &each, &["context"]].concat(), "{kinds:?}");
     for (kind, address) in
-        program.ready.iter().filter(|(kind, _)| ["tls", "tcp", "ws"].contains(&kind.as_str()))
+        program.ready.iter().filter(|(kind, _)| ["console", "tls", "tcp", "ws"].contains(&kind.as_str()))
     {
         let address: SocketAddr = address.parse()?;
         drop(TcpStream::connect(address).await.with_context(|| format!("{kind} at {address}"))?);
