@@ -186,6 +186,25 @@ async fn a_device_awaiting_approval_is_accepted_once_approved() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn deleting_a_renewed_authority_cuts_no_session_and_says_so() -> Result<()> {
+    let (lab, factory) = (InProcessTestCluster::start(1, 1).await?, ExternalAuthority::root("Factory")?);
+    trust(&lab, "old", &factory, &["--registration", "on-first-use"]).await?;
+    let leaf = factory.leaf("pump", 1)?;
+    let mut client = connect_until_accepted(&lab, 0, &leaf, "pump").await?;
+    let alone = succeed(&lab, "authority delete old --dry-run").await?;
+    ensure!(alone.out.contains("1 live session") && !alone.err.contains("takes over"), "{alone:?}");
+    std::fs::write(lab.directory().join("new.pem"), factory.renewed_root_pem("Factory")?)?;
+    succeed(&lab, "authority trust new --certificate new.pem --registration on-first-use").await?;
+    let renewed = succeed(&lab, "authority delete old --dry-run").await?;
+    ensure!(renewed.out.contains("0 live sessions") && renewed.err.contains("takes over"), "{renewed:?}");
+    succeed(&lab, "authority delete old --yes --wait").await?;
+    client.ping().await?;
+    connect_until_accepted(&lab, 0, &leaf, "again").await?;
+    lab.cluster.shutdown().await;
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn approval_lifts_no_suspension() -> Result<()> {
     let lab = InProcessTestCluster::start(1, 1).await?;
     let factory = ExternalAuthority::root("Pump factory")?;

@@ -15,7 +15,7 @@ use revoq_proto::v1;
 use revoq_replica::Error;
 use revoq_replica::blocking::run_blocking;
 use revoq_replica::brokers::sessions::SessionFilter;
-use revoq_state::Operation;
+use revoq_state::{Operation, plan};
 use tracing::warn;
 
 use super::{first_use, successors};
@@ -189,13 +189,21 @@ impl AdminOperations {
                  certificates for its key"
             ));
         }
+        let mut replacement = None;
         if let Some(authority) = &denied {
-            warnings.extend(overlaps::warnings(&self.read(permit).await?, permit, authority)?);
+            let reader = self.read(permit).await?;
+            warnings.extend(overlaps::warnings(&reader, permit, authority)?);
+            if matches!(operation, Operation::Transition { transition: Transition::Delete, .. }) {
+                replacement = plan::replacement(&reader, authority)?;
+            }
         }
+        warnings.extend(replacement.iter().map(|name| {
+            format!("authority {name} has the same subject and key, so it takes over the certificates and their sessions")
+        }));
         let precautions =
             if is_denial { self.precautions_warning(permit, &operation, dry_run).await? } else { None };
         let done = if dry_run {
-            self.dry_run_transition(permit, operation, &mut warnings).await
+            self.dry_run_transition(permit, operation, replacement.is_some(), &mut warnings).await
         } else {
             self.commit_transition(permit, operation, is_denial).await
         };
@@ -268,15 +276,18 @@ impl AdminOperations {
         }
     }
 
+    /// The deletion of an authority that `is_replaced` cuts no session.
     async fn dry_run_transition(
         &self,
         permit: AuthorizationProof<'_>,
         operation: Operation,
+        is_replaced: bool,
         warnings: &mut Vec<String>,
     ) -> Result<TransitionOutcome, Error> {
         let reader = self.read(permit).await?;
         let dry_run_result = self.dry_run_operation(&reader, permit, operation)?;
         let mut filters = dry_run_result.event.as_ref().map(denied_session_filters).unwrap_or_default();
+        filters.retain(|(filter, _)| !(is_replaced && matches!(filter, SessionFilter::Authority(..))));
         successors::count(&reader, dry_run_result.event.as_ref(), &mut filters)?;
         drop(reader);
         let outcome = dry_run_result.result?;

@@ -5,6 +5,8 @@ mod registration;
 mod usage;
 
 pub use first_use::{FirstUseMatch, FirstUsePlanner};
-pub use registration::{CertificatePlacement, CertificatePlacer, place_certificate, revoked_predecessor};
+pub use registration::{
+    CertificatePlacement, CertificatePlacer, place_certificate, replacement, revoked_predecessor,
+};
 pub(crate) use usage::changes_on_use;
 pub use usage::unrecorded_uses;

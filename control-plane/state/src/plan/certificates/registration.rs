@@ -244,11 +244,19 @@ pub fn revoked_predecessor(
     reader: &dyn Reader,
     authority: &Authority,
 ) -> Result<Option<AuthorityName>, ReadError> {
-    let Some(new) = PathCertificate::new(&authority.der) else { return Ok(None) };
+    Ok(same_ca(authority, admission::revoked_and_deleted(reader, &authority.tenant)?))
+}
+
+/// The authority that takes over the certificates of one that is deleted, because both have the same name and key.
+pub fn replacement(reader: &dyn Reader, authority: &Authority) -> Result<Option<AuthorityName>, ReadError> {
+    let mut others = authorities::query::list_authorities(reader, &authority.tenant)?;
+    others.retain(|other| other.name != authority.name);
+    Ok(same_ca(authority, others))
+}
+
+fn same_ca(authority: &Authority, others: Vec<Authority>) -> Option<AuthorityName> {
+    let own = PathCertificate::new(&authority.der)?;
     let is_same =
-        |old: &Authority| PathCertificate::new(&old.der).is_some_and(|old| old.has_subject_of(&new));
-    Ok(admission::revoked_and_deleted(reader, &authority.tenant)?
-        .into_iter()
-        .find(is_same)
-        .map(|old| old.name))
+        |other: &Authority| PathCertificate::new(&other.der).is_some_and(|ca| ca.has_subject_of(&own));
+    others.into_iter().find(is_same).map(|other| other.name)
 }
