@@ -30,7 +30,7 @@ async fn entries_are_added_and_removed_in_any_spelling() -> Result<()> {
         ("remove outbound_allow ::ffff:127.0.0.1 0:0::1/128", "127.1.0.0/16"),
     ] {
         let done = succeed(&lab, &format!("setting {line}")).await?;
-        ensure!(done.out.contains(expected) && !done.err.contains("undo"), "{line}: {done:?}");
+        ensure!(done.out.contains(expected) && !done.err.contains("restore"), "{line}: {done:?}");
         ensure!(list(&lab).await? == expected, "{line}");
     }
     for (line, cause) in [
@@ -138,7 +138,7 @@ async fn a_change_names_what_it_cuts_off() -> Result<()> {
     ] {
         let foreseen = succeed(&lab, &format!("setting {line} --dry-run")).await?.err;
         ensure!(
-            list(&lab).await?.split(',').count() == 3 && !foreseen.contains("undo"),
+            list(&lab).await?.split(',').count() == 3 && !foreseen.contains("restore"),
             "{line}: {foreseen}"
         );
         let warnings = succeed(&lab, &format!("setting {line}")).await?.err;
@@ -151,7 +151,7 @@ async fn a_change_names_what_it_cuts_off() -> Result<()> {
         ensure!(cut.len() == expected.len() && expected.iter().all(is_named), "{line}: {warnings}");
         ensure!(!warnings.contains("hidden"), "the path of a webhook is a secret: {warnings}");
         match warnings
-            .split_once("to undo the change, run `revoqctl ")
+            .split_once("to restore their access, run `revoqctl ")
             .and_then(|(_, rest)| rest.split_once('`'))
         {
             Some((undo, _)) => {

@@ -134,6 +134,8 @@ async fn rehearse(app: &mut CommandContext<'_>, key: String, value: String) -> R
     let cut = SessionList::from(api.read(request, rpc!(SettingsClient::rehearse)).await?);
     sessions::show(app, &cut)?;
     if is_allow_list {
+        let list = if value.is_empty() { OUTBOUND_ALLOW.default } else { value.as_str() };
+        app.note(&format!("{} would be set to {list}", OUTBOUND_ALLOW.key));
         match api.read(v1::RehearseAllowListRequest { value }, rpc!(ForwardingClient::rehearse)).await {
             Err(Error::Status(status)) if status.code() == Code::Unimplemented => {
                 app.note("this replica's release cannot check which integrations would be cut off");

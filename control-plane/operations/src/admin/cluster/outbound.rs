@@ -47,7 +47,7 @@ impl AdminOperations {
         Ok(v1::AllowListRehearsal { warnings: cut_off(&destinations, &proposed).await })
     }
 
-    /// Returns the warnings for a committed change of the list, the last of which says how to undo it.
+    /// Returns the warnings for a committed change of the list, the last of which says how to restore access.
     pub(super) async fn allow_list_warnings(
         &self,
         permit: AuthorizationProof<'_>,
@@ -59,7 +59,8 @@ impl AdminOperations {
         drop(reader);
         let mut warnings = cut_off(&destinations, &after).await;
         if !warnings.is_empty() {
-            warnings.push(format!("to undo the change, run `revoqctl setting add outbound_allow {before}`"));
+            warnings
+                .push(format!("to restore their access, run `revoqctl setting add outbound_allow {before}`"));
         }
         Ok(warnings)
     }
