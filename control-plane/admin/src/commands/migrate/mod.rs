@@ -120,7 +120,12 @@ pub async fn run(app: &mut CommandContext<'_>, command: ImportCommand) -> Result
 
 fn overwrites(path: &Path, content: &str) -> Option<String> {
     let differs = path.exists() && !files::read_text(path).is_ok_and(|old| old == content);
-    differs.then(|| format!("{} exists with other content; give --force, or another --out", path.display()))
+    differs.then(|| {
+        format!(
+            "{} exists with other content; give another --out to keep it, or --force to replace it",
+            path.display()
+        )
+    })
 }
 
 fn confirm(app: &mut CommandContext<'_>, report: &ImportReport<'_>, is_confirmed: bool) -> Result<(), Error> {

@@ -55,7 +55,8 @@ impl ImportReport<'_> {
             self.revision.map_or("is up to date".to_owned(), |at| format!("is imported; revision {at}"));
         format!(
             "tenant {tenant} {state}\n\
-             1. Before you stop mosquitto, run `revoq-broker --check --config {broker_config_file}` \
+             If mosquitto still serves your clients:\n\
+             1. Before you stop it, run `revoq-broker --check --config {broker_config_file}` \
              with each node's other flags\n\
              2. Stop mosquitto, and run the same command without --check\n"
         )
