@@ -54,6 +54,11 @@ impl PathCertificate {
         })
     }
 
+    /// Whether the certificate has an authority key identifier, which tells apart issuers that share a name.
+    pub fn identifies_signer(&self) -> bool {
+        x509::authority_key_identifier(&self.der).is_some()
+    }
+
     /// The certificate, in DER.
     pub fn der(&self) -> &[u8] {
         &self.der

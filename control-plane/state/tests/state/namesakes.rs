@@ -1,12 +1,16 @@
 //! The work of trusting an authority does not grow with other tenants' CAs of the same name.
 
+use std::cell::Cell;
+
 use aws_lc_rs::digest::{SHA1_FOR_LEGACY_USE_ONLY, digest};
 use rcgen::{
     BasicConstraints, CertificateParams, DnType, IsCa, Issuer, KeyIdMethod, KeyPair, PublicKeyData as _,
 };
 use revoq_credentials::*;
+use revoq_rows::{ReadError, Reader};
 use revoq_state::*;
 
+use crate::queries::CountingReader;
 use crate::support::{START, TestControlPlane, add_certificate, authority, certificate, name};
 
 /// How a CA identifies its key in the certificates that it signs.
@@ -15,6 +19,15 @@ enum KeyIds {
     /// As OpenSSL and easy-rsa do.
     Sha1,
     Absent,
+}
+
+/// Which of its CAs a tenant with many devices trusts.
+#[derive(Debug, Clone, Copy, PartialEq)]
+enum Trusted {
+    /// The devices are registered with the intermediate.
+    Root,
+    Issuer,
+    Nothing,
 }
 
 struct Signed {
@@ -42,11 +55,12 @@ fn hierarchy(ids: KeyIds) -> [Signed; 3] {
     [root, intermediate, leaf]
 }
 
-struct Site(TestControlPlane);
+/// A cluster, and the number of rows that [`Site::trust`] has read.
+struct Site(TestControlPlane, usize);
 
 impl Site {
     fn new() -> Site {
-        let mut site = Site(TestControlPlane::new());
+        let mut site = Site(TestControlPlane::new(), 0);
         site.run(Operation::Repair {});
         site.run(Operation::MigrateToFormat4 { has_unknown_brokers: false });
         site
@@ -56,20 +70,27 @@ impl Site {
         self.0.run_unchecked(operation).expect("applies");
     }
 
+    fn read<T>(&mut self, read: impl FnOnce(&dyn Reader) -> Result<T, ReadError>) -> T {
+        let reader = CountingReader(&self.0.store, Cell::new(0));
+        let result = read(&reader).expect("reads");
+        self.1 += reader.1.get();
+        result
+    }
+
     /// Does what `authority trust` does for a tenant's administrator. Returns whether that crosses tenants, and
     /// the links to the authority.
     fn trust(&mut self, tenant: &str, named: &str, ca: &Signed) -> (bool, Vec<plan::MissingAuthorityLink>) {
         let (der, fingerprint) = (ca.der.clone(), Fingerprint::of(&ca.der));
         let authority = Authority { der, fingerprint, sealed_key: None, ..authority(tenant, named) };
-        let crosses = plan::crosses_tenants(&self.0.store, &authority).expect("reads");
+        let crosses = self.read(|reader| plan::crosses_tenants(reader, &authority));
         self.run(Operation::CreateAuthority { authority: authority.clone() });
-        let mut scan = plan::MissingLinkScan::new(&self.0.store, &authority).expect("reads");
+        let mut scan = self.read(|reader| plan::MissingLinkScan::new(reader, &authority));
         let mut all = Vec::new();
-        while let Some(links) = scan.next_page(&self.0.store).expect("reads") {
+        while let Some(links) = self.read(|reader| scan.next_page(reader)) {
             plan::link_operations(&links).into_iter().for_each(|operation| self.run(operation));
             all.extend(links.into_iter().filter(|link| link.leads_to(&authority)));
         }
-        plan::revoked_predecessor(&self.0.store, &authority).expect("reads");
+        self.read(|reader| plan::revoked_predecessor(reader, &authority));
         (crosses, all)
     }
 
@@ -78,6 +99,7 @@ impl Site {
         let x509::ParsedCertificate { fingerprint, serial, issuer, .. } =
             x509::parse(&leaf.der).expect("parses");
         let number = u32::try_from(self.0.revision.0).expect("small");
+        let device = format!("pump-{number}");
         self.run(add_certificate(&NewCertificate {
             fingerprint,
             serial,
@@ -85,8 +107,23 @@ impl Site {
             der: leaf.der.clone(),
             authority: placed.authority,
             registration: Some(placed.registration),
-            ..certificate(tenant, "pump", number, None, START)
+            ..certificate(tenant, &device, number, None, START)
         }));
+    }
+
+    /// Adds a tenant whose devices have a hierarchy of their own.
+    fn add_fleet(&mut self, size: usize, trusted: Trusted, ids: KeyIds) {
+        let [root, intermediate, _] = hierarchy(ids);
+        self.run(Operation::CreateTenant { name: name("fleet") });
+        let chain = Vec::from_iter((trusted == Trusted::Root).then(|| intermediate.der.clone()));
+        match trusted {
+            Trusted::Root => _ = self.trust("fleet", "root", &root),
+            Trusted::Issuer => _ = self.trust("fleet", "sub", &intermediate),
+            Trusted::Nothing => {}
+        }
+        for _ in 0..size {
+            self.register("fleet", &sign("pump", false, Some(&intermediate), ids), &chain);
+        }
     }
 
     /// Adds a tenant with a device, and returns the number of signature checks for trusting its two CAs.
@@ -105,27 +142,70 @@ impl Site {
 fn signature_checks_do_not_depend_on_other_tenants() {
     let mut site = Site::new();
     let checks: Vec<_> = (1..=45).map(|number| site.add_tenant(number, KeyIds::Sha1)).collect();
-    assert!(checks[0] > 0 && checks[1..].iter().all(|count| *count == checks[1]), "{checks:?}");
-    assert!(checks[44] <= 20, "{checks:?}");
+    assert!(checks.iter().all(|count| (1..10).contains(count)), "{checks:?}");
+}
+
+#[test]
+fn the_cost_does_not_depend_on_the_size_of_another_fleet() {
+    // Without key identifiers, only the signature of each certificate tells whose unknown CA has issued it.
+    for (trusted, ids) in [
+        (Trusted::Root, KeyIds::Sha1),
+        (Trusted::Root, KeyIds::Absent),
+        (Trusted::Issuer, KeyIds::Sha1),
+        (Trusted::Issuer, KeyIds::Absent),
+        (Trusted::Nothing, KeyIds::Sha1),
+    ] {
+        let [small, large] = [50, 500].map(|size| {
+            let mut site = Site::new();
+            site.add_fleet(size, trusted, ids);
+            site.1 = 0;
+            (site.add_tenant(1, ids), site.1)
+        });
+        assert_eq!(small, large, "{trusted:?}");
+    }
+}
+
+#[test]
+fn own_certificates_are_linked_beside_a_larger_fleet() {
+    let mut site = Site::new();
+    site.add_fleet(100, Trusted::Root, KeyIds::Sha1);
+    site.run(Operation::CreateTenant { name: name("plant") });
+    let [root, intermediate, leaf] = hierarchy(KeyIds::Sha1);
+    let [named_like_root, direct] =
+        ["Easy-RSA CA", "pump"].map(|subject| sign(subject, false, Some(&root), KeyIds::Sha1));
+    let [.., unrelated] = hierarchy(KeyIds::Sha1);
+    site.register("plant", &leaf, &[intermediate.der]);
+    for certificate in [&named_like_root, &direct, &unrelated] {
+        site.register("plant", certificate, &[]);
+    }
+    let (crosses, links) = site.trust("plant", "root", &root);
+    let mut linked: Vec<_> = links.iter().map(|link| link.fingerprint).collect();
+    let mut expected = [leaf, named_like_root, direct].map(|one| Fingerprint::of(&one.der));
+    linked.sort();
+    expected.sort();
+    assert_eq!((crosses, &linked[..]), (false, &expected[..]));
 }
 
 #[test]
 fn overlaps_are_found_among_namesakes() {
-    for ids in [KeyIds::Sha1, KeyIds::Absent] {
+    for (ids, size) in [(KeyIds::Sha1, 0), (KeyIds::Absent, 0), (KeyIds::Sha1, 100), (KeyIds::Absent, 100)] {
         let mut site = Site::new();
         for number in 1..=3 {
             site.add_tenant(number, ids);
         }
-        // The intermediate is an authority of the other tenant, or was only registered with its leaf.
-        for (case, is_trusted) in [("a", true), ("b", false)] {
+        site.add_fleet(size, Trusted::Root, ids);
+        // What the other tenant has of the intermediate, and which CA is then trusted.
+        for case in ["authority-root", "chain-root", "chain-issuer", "nothing-issuer"] {
             let [root, intermediate, leaf] = hierarchy(ids);
-            if is_trusted {
+            if case.starts_with("authority") {
                 assert!(!site.trust("tenant-1", case, &intermediate).0);
             }
-            site.register("tenant-1", &leaf, &Vec::from_iter((!is_trusted).then_some(intermediate.der)));
-            let (crosses, links) = site.trust("tenant-2", case, &root);
+            let chain = Vec::from_iter(case.starts_with("chain").then(|| intermediate.der.clone()));
+            site.register("tenant-1", &leaf, &chain);
+            let (crosses, links) =
+                site.trust("tenant-2", case, if case.ends_with("root") { &root } else { &intermediate });
             let owners: Vec<_> = links.iter().map(|link| link.owner.as_str()).collect();
-            assert!(crosses && owners == ["tenant-1"], "{case}: {crosses}, {owners:?}");
+            assert!(crosses && owners == ["tenant-1"], "{case}, {size}: {crosses}, {owners:?}");
         }
     }
 }

@@ -160,6 +160,23 @@ pub fn certificates_of_issuer(
     page::list(reader, prefix, size, token, |key, _| row_by_id(reader, &id_from_index_key(key)?).map(Some))
 }
 
+/// For each [CRL partition](revoq_credentials::x509::CrlPartition) of an issuer, the tenant's registered certificate
+/// that expires last. The certificates of a partition have the same authority key identifier, or none.
+pub(crate) fn partition_samples(
+    reader: &dyn Reader,
+    tenant: &TenantName,
+    issuer: &Fingerprint,
+) -> Result<Vec<Certificate>, ReadError> {
+    let (mut from, to) = revoq_rows::prefix(keys::partitions(tenant, issuer));
+    let (length, mut samples) = (from.len() + size_of::<Fingerprint>(), Vec::new());
+    while let Some((mut key, _)) = reader.scan(&from, &to, 1)?.pop() {
+        samples.extend(certificate_by_id(reader, &id_from_index_key(&key)?)?);
+        key.truncate(length);
+        (_, from) = revoq_rows::prefix(key);
+    }
+    Ok(samples)
+}
+
 /// Whether a first-use rule registered the certificate as suspended, and its state has not changed since.
 pub fn awaits_approval(reader: &dyn Reader, certificate: &Certificate) -> Result<bool, ReadError> {
     if certificate.status.state != State::Suspended {

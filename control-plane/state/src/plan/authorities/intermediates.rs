@@ -110,22 +110,31 @@ pub(crate) fn registered_with_subject(
     Ok(new?.union(&old?).cloned().collect())
 }
 
-/// Reads one index entry for each intermediate, however many leaves were registered with it.
+/// The DER of a tenant's registered intermediates under a key prefix.
 pub(super) fn registered(
     reader: &dyn Reader,
     tenant: &TenantName,
     prefix: Vec<u8>,
 ) -> Result<BTreeSet<Vec<u8>>, ReadError> {
     let mut found = BTreeSet::new();
+    for_each(reader, prefix, |owner, der| found.extend((owner == *tenant).then_some(der)))?;
+    Ok(found)
+}
+
+/// Visits the tenant and DER of the intermediates under a key prefix. Reads one index entry for each, however many
+/// leaves were registered with it.
+pub(super) fn for_each(
+    reader: &dyn Reader,
+    prefix: Vec<u8>,
+    mut visit: impl FnMut(TenantName, Vec<u8>),
+) -> Result<(), ReadError> {
     let (mut from, to) = revoq_rows::prefix(prefix);
     while let Some((key, _)) = reader.scan(&from, &to, 1)?.pop() {
-        let (prefix, owner, der) = read(reader, &key)?;
-        if owner == *tenant {
-            found.insert(der);
-        }
+        let (prefix, tenant, der) = read(reader, &key)?;
+        visit(tenant, der);
         (_, from) = revoq_rows::prefix(prefix);
     }
-    Ok(found)
+    Ok(())
 }
 
 /// The intermediate that an index entry names: its key prefix, its tenant and its DER.

@@ -15,10 +15,10 @@ use revoq_rows::{ReadError, Reader};
 
 use super::descendants::descendants;
 use super::intermediates::add_announced;
+use super::searches::{CertificateSearch, searches};
 use super::{all_authorities, companions};
-use crate::certificates::query::IssuerSearchKind;
 use crate::command::Operation;
-use crate::limits::{LINK_MAX, PAGE_SIZE_MAX};
+use crate::limits::LINK_MAX;
 use crate::revocation::query::crls;
 use crate::{authorities, certificates, read};
 
@@ -144,8 +144,8 @@ pub struct MissingLinkScan {
     index: AuthorityIndex,
     /// The authority's certificate, and the known CA certificates below it.
     cas: Vec<PathCertificate>,
-    /// The issuer names still to be searched; the last one is in progress.
-    searches: Vec<(Vec<u8>, IssuerSearchKind)>,
+    /// The remaining searches; the last one is in progress.
+    searches: Vec<CertificateSearch>,
     token: Option<PageToken>,
 }
 
@@ -156,7 +156,7 @@ impl MissingLinkScan {
             |other: &AuthorityView| (&other.tenant, &other.name) == (&authority.tenant, &authority.name);
         let others = authorities::query::all_authorities(reader)?.into_iter().filter(|other| !is_it(other));
         let index = AuthorityIndex::new(others.chain([AuthorityView::from(authority)]));
-        let mut searches = Vec::new();
+        let mut names = Vec::new();
         let announced = crls::announced(reader, &authority.tenant, None)?;
         let announced: Vec<_> = announced.iter().filter_map(|der| PathCertificate::new(der)).collect();
         let top = PathCertificate::new(&authority.der);
@@ -167,14 +167,12 @@ impl MissingLinkScan {
             if (certificate.der() == authority.der
                 || (!is_deleted && !certificate.outline().is_self_issued() && cas.contains(certificate)))
                 && let Ok(parsed) = x509::parse(certificate.der())
-                && !searches.iter().any(|(name, _)| *name == parsed.subject)
+                && !names.contains(&parsed.subject)
             {
-                searches.extend([
-                    (parsed.subject.clone(), IssuerSearchKind::Companion),
-                    (parsed.subject, IssuerSearchKind::Itself),
-                ]);
+                names.push(parsed.subject);
             }
         }
+        let searches = searches(reader, &index, &authority.tenant, (&cas, names))?;
         Ok(MissingLinkScan {
             tenant: authority.tenant.clone(),
             authority: authority.name.clone(),
@@ -197,21 +195,15 @@ impl MissingLinkScan {
         reader: &dyn Reader,
         is_wanted: impl Fn(&Certificate) -> bool,
     ) -> Result<Option<Vec<MissingAuthorityLink>>, ReadError> {
-        let Some((issuer, by)) = self.searches.last() else { return Ok(None) };
-        let page = certificates::query::certificates_of_issuer(
-            reader,
-            issuer,
-            *by,
-            PAGE_SIZE_MAX,
-            self.token.as_ref(),
-        )?;
+        let Some(search) = self.searches.last() else { return Ok(None) };
+        let page = search.page(reader, self.token.as_ref())?;
         let mut links = Vec::new();
         for certificate in page.items.iter().filter(|certificate| is_wanted(certificate)) {
             if !is_linked(reader, certificate, &self.tenant, &self.authority)? {
-                // The search is by name, so it also finds the certificates of other tenants' unrelated CAs.
+                // A search also finds the certificates of unrelated CAs.
                 let may_be_below = |one: &PathCertificate| {
-                    certificate.tenant == self.tenant
-                        || self.cas.iter().any(|ca| self.index.claims_issuer(one, ca))
+                    let mut named = self.cas.iter().filter(|ca| one.outline().issuer == ca.outline().subject);
+                    named.any(|ca| certificate.tenant == self.tenant || self.index.claims_issuer(one, ca))
                 };
                 links.extend(links_if(reader, &self.index, certificate, may_be_below)?);
             }

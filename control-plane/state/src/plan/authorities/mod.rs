@@ -7,6 +7,7 @@ pub(crate) mod intermediates;
 mod issuers;
 pub(crate) mod links;
 mod overlaps;
+mod searches;
 
 use revoq_credentials::PathCertificate;
 use revoq_credentials::authority_path::AuthorityIndex;

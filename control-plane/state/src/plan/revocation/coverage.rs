@@ -56,16 +56,8 @@ fn sample_leaves(
     issuer: &Fingerprint,
     now: Millis,
 ) -> Result<Vec<Vec<u8>>, ReadError> {
-    let (mut from, to) = revoq_rows::prefix(certificates::keys::partitions(tenant, issuer));
-    let (length, mut samples) = (from.len() + size_of::<Fingerprint>(), Vec::new());
-    while let Some((mut key, _)) = reader.scan(&from, &to, 1)?.pop() {
-        let last_to_expire =
-            certificates::query::certificate_by_id(reader, &certificates::query::id_from_index_key(&key)?)?;
-        samples.extend(last_to_expire.filter(|one| now <= one.not_after).map(|one| one.der));
-        key.truncate(length);
-        (_, from) = revoq_rows::prefix(key);
-    }
-    Ok(samples)
+    let samples = certificates::query::partition_samples(reader, tenant, issuer)?;
+    Ok(samples.into_iter().filter(|one| now <= one.not_after).map(|one| one.der).collect())
 }
 
 /// Why the sources with the name of a DER certificate's issuer do not cover it, and which are concerned.
