@@ -128,16 +128,20 @@ impl AdminOperations {
     ) -> Result<v1::ChangeResponse, Error> {
         let target = self.bridge_target(caller, AdminAction::DeleteBridge, &request.tenant, &request.name)?;
         if !request.force {
-            let bridge = self.describe_bridge(&target).await?;
+            let states = self.read_messages(target.permit, NEEDS_LOG).await?;
+            let stored = target.read(&states.credentials)?;
+            let (set_aside, bridge) = run_blocking(move || {
+                let status = BridgeStatus::read(&states.credentials, &states.messages, &stored)?;
+                Ok((status.backlog.set_aside.messages, to_wire(stored, status)))
+            })
+            .await?;
             if bridge.backlog > 0 {
                 return Err(Error::Precondition(format!(
                     "bridge {} has a backlog of {}; wait until it is delivered, or discard it with --force",
                     bridge.name, bridge.backlog
                 )));
             }
-            let tenant = v1::DescribeForwardingRequest { tenant: request.tenant.clone() };
-            let details = self.describe_forwarding(caller, tenant).await?.bridges;
-            if details.iter().any(|details| details.name == bridge.name && details.set_aside > 0) {
+            if set_aside > 0 {
                 return Err(Error::Precondition(format!(
                     "bridge {} has messages that are set aside; resend them, or discard them with --force",
                     bridge.name
