@@ -8,13 +8,14 @@ use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use futures_util::future::try_join_all;
 use rcgen::{KeyPair, PublicKeyData as _};
 use revoq_tests::external::ExternalAuthority;
-use revoq_tests::{ClusterAccess, InProcessTestCluster};
+use revoq_tests::{ClusterAccess, FleetConfig, InProcessTestCluster, ProcessFleet};
 use serde_json::json;
 use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader};
 use tokio::net::{TcpListener, TcpStream};
 
 use crate::lifecycle::crls::write;
-use crate::revoqctl::{self, fails, succeed};
+use crate::rest_client::RestClient;
+use crate::revoqctl::{self, fails, stdout, succeed};
 
 async fn list(cluster: &ClusterAccess) -> Result<String> {
     let setting = revoqctl::json(cluster, "setting get outbound_allow").await?;
@@ -163,5 +164,20 @@ async fn a_change_names_what_it_cuts_off() -> Result<()> {
         lab.set("outbound_allow", "127.0.0.1,127.0.0.2,127.0.0.3").await?;
     }
     lab.cluster.shutdown().await;
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_dry_run_over_rest_names_what_it_would_cut_off() -> Result<()> {
+    let settings = vec![("message_access", "allow"), ("outbound_allow", "127.0.0.1")];
+    let mut config = FleetConfig { settings, ..FleetConfig::sized(1, 1) };
+    config.replica_environment.push(("REVOQ_CONTROL_WEB_LISTEN", "127.0.0.1:0"));
+    let (fleet, url) = (ProcessFleet::start(config).await?, serve(Vec::new()).await?);
+    succeed(&fleet, &format!("webhook create hook --filter data/# --url {url}")).await?;
+    let token = stdout(&fleet, "api-token create ci --role auditor").await?;
+    let client = RestClient::new(&fleet, &stdout(&fleet, "console").await?, &token)?;
+    let preview = client.call("DELETE", "settings/outbound_allow?dry_run=true").await?;
+    ensure!(preview["warnings"].to_string().contains("webhooks: default/hook"), "{preview}");
+    ensure!(list(&fleet).await? == "127.0.0.1/32");
     Ok(())
 }

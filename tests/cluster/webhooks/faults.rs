@@ -193,6 +193,10 @@ async fn messages_that_fail_the_receiver_are_set_aside_and_can_be_resent() -> Re
     let receiver = Receiver::start(&fleet, &[&address]).await?;
     wait_for_status(&fleet, |now| now["state"] == "active" && now["set_aside"] == 3 && now["backlog"] == 0)
         .await?;
+    until("the metric", TIMEOUT, || async {
+        Ok((fleet.replica_metric(0, "revoq_control_webhook_set_aside_bytes").await? > 0.0).then_some(()))
+    })
+    .await?;
     let listed = crate::revoqctl::json(&fleet, "webhook set-aside hook").await?;
     for (n, reason) in ["500", "closed connection", "422"].into_iter().enumerate() {
         ensure!(listed["items"][n]["reason"].to_string().contains(reason), "{listed}");
