@@ -128,8 +128,8 @@ impl AdminOperations {
     ) -> Result<v1::ChangeResponse, Error> {
         let target = self.bridge_target(caller, AdminAction::DeleteBridge, &request.tenant, &request.name)?;
         if !request.force {
+            let stored = target.read(&self.read(target.permit).await?)?;
             let states = self.read_messages(target.permit, NEEDS_LOG).await?;
-            let stored = target.read(&states.credentials)?;
             let (set_aside, bridge) = run_blocking(move || {
                 let status = BridgeStatus::read(&states.credentials, &states.messages, &stored)?;
                 Ok((status.backlog.set_aside.messages, to_wire(stored, status)))
