@@ -55,8 +55,16 @@ fn check(hosts: &[String], method: &Method, headers: &HeaderMap) -> Result<(), P
     if origin.is_some_and(|origin| is_own_origin(hosts, &host, &origin, text(FETCH_SITE))) {
         return Ok(());
     }
-    let text = "Cross-site request rejected. Nothing was changed. If the console is behind a proxy, add the \
-                proxy's host name and port to `console_hosts` in the configuration of each replica.";
+    let remedy = match text(header::ORIGIN) {
+        None => {
+            "The request has no `Origin` header. A proxy must pass it on, and a script should use the REST API."
+        }
+        Some(_) => {
+            "If the console is behind a proxy, add the proxy's host name and port to `console_hosts` in the \
+             configuration of each replica."
+        }
+    };
+    let text = format!("Cross-site request rejected. Nothing was changed. {remedy}");
     Err(Problem::new(StatusCode::FORBIDDEN, text))
 }
 
