@@ -4,7 +4,7 @@ mod authority;
 pub(super) mod backup;
 mod keys;
 pub mod node;
-mod open;
+pub(super) mod open;
 mod reclaim;
 mod resize;
 mod segments;

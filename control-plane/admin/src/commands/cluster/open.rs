@@ -50,6 +50,10 @@ struct OpenClusterResult {
     warnings: Vec<String>,
 }
 
+/// Broker nodes without a view wait while the others report the denials that the recovery lost.
+pub(in crate::commands) const DEVICES_CAN_CONNECT: &str =
+    "devices can connect once the broker nodes are ready, which can take about 15 s";
+
 impl OpenClusterResult {
     fn summary(&self) -> String {
         let time = self.time.as_ref().map(|time| format!(" of {time}")).unwrap_or_default();
@@ -59,7 +63,7 @@ impl OpenClusterResult {
             (true, true) => {
                 "any later change is lost, so a credential that was denied later may be valid again"
             }
-            (true, false) => "the cluster is open, and devices can connect",
+            (true, false) => &format!("the cluster is open, and {DEVICES_CAN_CONNECT}"),
         };
         format!("recovered up to revision {}{time}{digest}\n{outcome}\n", self.revision)
     }

@@ -12,6 +12,7 @@ use tonic::{Code, Status};
 use crate::api::{ControlPlaneClient, rpc};
 use crate::app::CommandContext;
 use crate::commands::audit::export::MergedExports;
+use crate::commands::cluster::open::DEVICES_CAN_CONNECT;
 use crate::error::Error;
 use crate::output::rows;
 use crate::progress::ProgressIndicator;
@@ -254,7 +255,7 @@ impl AuditReplayResult {
     fn text(&self) -> String {
         let until = format!("the lost cluster's audit log is replayed up to entry {}", self.until);
         if self.finished {
-            return format!("{until}; devices can connect\n");
+            return format!("{until}; {DEVICES_CAN_CONNECT}\n");
         }
         if self.unfinished.is_empty() && self.submitted > self.until {
             return format!("{until}; replay the later entries next\n");
