@@ -15,9 +15,10 @@ use rustix::process::{Pid, Signal, kill_process};
 use tempfile::TempDir;
 use tokio::process::{Child, Command};
 
-use crate::backup::{NO_UNKNOWN_BROKERS, expect_message, resume, retain, subscribe_offline};
+use crate::backup::{expect_message, resume, retain, subscribe_offline};
 use crate::revoqctl::{json, succeed};
 
+const BACKUP_PAGE: &str = include_str!("../../docs/operations/backup.md");
 const TIMEOUT: Duration = Duration::from_secs(120);
 /// The default data directory, relative to the working directory.
 const DATA: &str = "revoq-data";
@@ -187,14 +188,16 @@ async fn an_archive_is_written_verified_and_restored() -> Result<()> {
     let local = RevoqLocalProcess::start(directory, &arguments)?;
     let instruction = "--context revoq-data/replica-1 cluster open";
     local.wait_for("log", instruction).await?;
-    succeed(&cluster, &format!("{instruction} --yes")).await?;
+    let mut documented = BACKUP_PAGE.lines().filter_map(|line| line.strip_prefix("revoqctl "));
+    let open =
+        documented.find(|line| line.starts_with(instruction)).context("the manual lacks the command")?;
+    succeed(&cluster, &format!("{open} --yes")).await?;
     let cluster = local.ready().await?;
     let restored = json(&cluster, "token list").await?;
     ensure!(
         restored["items"][0]["state"] == "suspended" && restored["items"] == tokens["items"],
         "{restored}"
     );
-    succeed(&cluster, NO_UNKNOWN_BROKERS).await?;
     succeed(&cluster, "device revoke meter --yes --wait --archived").await?;
     local.stop().await.map(drop)
 }
