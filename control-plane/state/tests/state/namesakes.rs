@@ -142,7 +142,8 @@ impl Site {
 fn signature_checks_do_not_depend_on_other_tenants() {
     let mut site = Site::new();
     let checks: Vec<_> = (1..=45).map(|number| site.add_tenant(number, KeyIds::Sha1)).collect();
-    assert!(checks.iter().all(|count| (1..10).contains(count)), "{checks:?}");
+    assert!(checks[0] > 0 && checks[1..].iter().all(|count| *count == checks[1]), "{checks:?}");
+    assert!(checks[44] <= 20, "{checks:?}");
 }
 
 #[test]

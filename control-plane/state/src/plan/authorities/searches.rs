@@ -8,18 +8,18 @@ use std::collections::BTreeSet;
 
 use revoq_credentials::authority_path::{AuthorityIndex, IssuerMatching};
 use revoq_credentials::ids::PageToken;
-use revoq_credentials::{Certificate, PathCertificate, TenantName, x509};
+use revoq_credentials::{Certificate, PathCertificate, Tenant, TenantName, x509};
 use revoq_rows::{ReadError, Reader};
 
 use super::intermediates;
 use crate::certificates::query::IssuerSearchKind;
 use crate::keys::table;
 use crate::limits::PAGE_SIZE_MAX;
-use crate::read::{Page, successor};
+use crate::read::{Page, rows, successor};
 use crate::revocation::query::crls;
 use crate::{authorities, certificates, format, tenants};
 
-/// Examining this many certificates of unrelated tenants costs about as much as ruling those tenants out.
+/// The number of certificates of unrelated tenants that a search by name may examine in each index.
 const NAMESAKES_MAX: u64 = 32;
 
 /// A range of certificates to examine.
@@ -55,8 +55,7 @@ pub(super) fn searches(
     (cas, names): (&[PathCertificate], Vec<Vec<u8>>),
 ) -> Result<Vec<CertificateSearch>, ReadError> {
     if format::has_format_4(reader)? && outnumber(reader, &names, &BTreeSet::from([tenant.clone()]))? {
-        let mut related = related_tenants(reader, index, cas)?;
-        related.insert(tenant.clone());
+        let related = related_tenants(reader, index, tenant, cas)?;
         if outnumber(reader, &names, &related)? {
             return Ok(related.into_iter().map(CertificateSearch::Tenant).collect());
         }
@@ -85,8 +84,8 @@ fn outnumber(
     };
     for (mut from, to) in names.iter().flat_map(indexes).map(revoq_rows::prefix) {
         let mut left = usize::try_from(most + 1).unwrap_or(usize::MAX);
-        while let rows @ [.., (last, _)] = reader.scan(&from, &to, left.min(PAGE_SIZE_MAX))?.as_slice() {
-            (from, left) = (successor(last), left - rows.len());
+        while let entries @ [.., (last, _)] = reader.scan(&from, &to, left.min(PAGE_SIZE_MAX))?.as_slice() {
+            (from, left) = (successor(last), left - entries.len());
             if left == 0 {
                 return Ok(true);
             }
@@ -95,48 +94,47 @@ fn outnumber(
     Ok(false)
 }
 
-/// The tenants that may have a certificate below one of `cas`.
+/// Returns `own`, and the other tenants that may have a certificate below one of `cas`.
 ///
 /// If a certificate has an authority, then its tenant knows its whole path, so the tenant's CA certificates decide.
-/// Of the other certificates, one stands for all that identify the same signer. As in
-/// [`descendants`](super::descendants::descendants), an overlap can therefore go unreported if an authority key
+/// The other certificates are sampled by their authority key identifier. As in
+/// [`descendants`](super::descendants::descendants), an overlap can therefore go unreported if that
 /// identifier is false. The same holds for a certificate without an authority whose subject equals its issuer.
 fn related_tenants(
     reader: &dyn Reader,
     index: &AuthorityIndex,
+    own: &TenantName,
     cas: &[PathCertificate],
 ) -> Result<BTreeSet<TenantName>, ReadError> {
     let is_related = |certificate: &PathCertificate| {
         cas.iter().any(|ca| {
             ca.has_subject_of(certificate)
                 || (index.claims_issuer(certificate, ca)
-                    && IssuerMatching::Verified.accepts(certificate, &ca.outline().public_key))
+                    && IssuerMatching::Possible.accepts(certificate, &ca.outline().public_key))
         })
     };
     let is_related_der = |der: &[u8]| PathCertificate::new(der).is_some_and(|parsed| is_related(&parsed));
     let trusted = index.nodes().iter().filter(|node| node.certificate.iter().any(is_related));
-    let mut related: BTreeSet<_> = trusted.map(|node| node.authority.tenant.clone()).collect();
+    let mut related: BTreeSet<_> = trusted.map(|node| &node.authority.tenant).chain([own]).cloned().collect();
     intermediates::for_each(reader, table(authorities::keys::INTERMEDIATES), |tenant, der| {
-        related.extend(is_related_der(&der).then_some(tenant));
+        if !related.contains(&tenant) && is_related_der(&der) {
+            related.insert(tenant);
+        }
     })?;
     let names: BTreeSet<_> = cas.iter().map(|ca| ca.outline().subject).collect();
-    let mut token = None;
-    loop {
-        let page = tenants::query::list_tenants(reader, PAGE_SIZE_MAX, token.as_ref())?;
-        for tenant in page.items.into_iter().map(|tenant| tenant.name) {
-            let mut is_found = crls::announced(reader, &tenant, None)?.iter().any(|der| is_related_der(der));
-            if !reader.scan_prefix(certificates::keys::of_authority(&tenant, None), 1)?.is_empty() {
-                for name in &names {
-                    let samples = certificates::query::partition_samples(reader, &tenant, name)?;
-                    let mut samples = samples.iter().filter_map(|sample| PathCertificate::new(&sample.der));
-                    is_found |= samples.any(|sample| !sample.identifies_signer() || is_related(&sample));
-                }
+    for Tenant { name: tenant, .. } in rows(reader, table(tenants::keys::TENANTS), usize::MAX)? {
+        if related.contains(&tenant) {
+            continue;
+        }
+        let mut is_found = crls::announced(reader, &tenant, None)?.iter().any(|der| is_related_der(der));
+        if !reader.scan_prefix(certificates::keys::of_authority(&tenant, None), 1)?.is_empty() {
+            for name in &names {
+                let samples = certificates::query::partition_samples(reader, &tenant, name)?;
+                let mut samples = samples.iter().filter_map(|sample| PathCertificate::new(&sample.der));
+                is_found |= samples.any(|sample| !sample.identifies_signer() || is_related(&sample));
             }
-            related.extend(is_found.then_some(tenant));
         }
-        token = page.next;
-        if token.is_none() {
-            return Ok(related);
-        }
+        related.extend(is_found.then_some(tenant));
     }
+    Ok(related)
 }
