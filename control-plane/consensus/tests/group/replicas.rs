@@ -131,6 +131,7 @@ async fn a_dead_leader_is_replaced_and_rejoins() -> Result<()> {
     let dead = replicas.remove(at).kill().await;
     propose(&replicas[0], "after=1").await?;
     leader(&replicas).await?;
+    wait_for_convergence(&replicas).await?;
     ensure!(replicas[1].value("before")? == Some("=29".to_owned()));
     replicas.push(dead.start().await?);
     leader(&replicas).await?;
