@@ -334,6 +334,7 @@ impl Broker {
         // Flush first: once the control plane knows that this node is leaving, the other nodes close their
         // links.
         self.node.mesh.until_all_acked().await;
+        self.node.mesh.settle_offers().await;
         self.node.log_client.until_idle().await;
         self.farewell.cancel();
         if let Some(watch) = self.watch.take() {

@@ -2,8 +2,11 @@
 //! messages.
 
 use std::collections::BTreeSet;
+use std::num::NonZeroU16;
 
+use anyhow::Context as _;
 use futures_util::stream::{self, Stream, StreamExt as _, TryStreamExt as _};
+use revoq_mqtt::Version;
 use revoq_tests::{FleetConfig, TestClusterHost};
 
 use super::*;
@@ -99,6 +102,67 @@ async fn start_fleet(brokers: usize) -> Result<(ProcessFleet, DeviceWithCertific
     fleet.wait_feature("complete-delivery").await?;
     let device = fleet.issue("device").await?;
     Ok((fleet, device))
+}
+
+/// Receives until each of these jobs has arrived. Others may arrive too.
+async fn expect_jobs(member: &mut MqttTestClient, jobs: impl Iterator<Item = usize>) -> Result<()> {
+    let mut missing: BTreeSet<String> = jobs.map(|job| job.to_string()).collect();
+    while !missing.is_empty() {
+        let job = next(member).await.with_context(|| format!("{missing:?} did not arrive"))?;
+        missing.remove(&job);
+    }
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn messages_that_a_clean_member_holds_outlive_the_node_of_their_publisher() -> Result<()> {
+    let (fleet, device) = start_fleet(3).await?;
+    fleet.wait_linked().await?;
+    let (mut persistent, _) = connect_persistent(&fleet, 2, &device, "persistent").await?;
+    persistent.subscribe(GROUP).await?;
+    let mut clean = fleet.connect(2, &device, "clean").await?;
+    clean.subscribe(GROUP).await?;
+    let mut witness = fleet.connect(2, &device, "witness").await?;
+    witness.subscribe("jobs/+").await?;
+    for (node, jobs) in [(0, 0..20), (1, 20..40)] {
+        let mut publisher = fleet.connect(node, &device, &format!("publisher{node}")).await?;
+        for job in jobs {
+            publisher.publish_acknowledged("jobs/1", &job.to_string()).await?;
+        }
+    }
+    expect_jobs(&mut witness, 0..40).await?;
+
+    // A node that stops cannot learn later that a member has left, so it stores the messages first.
+    fleet.broker_process(0).terminate(LEADER_TIMEOUT).await?;
+    fleet.broker_process(1).kill().await?;
+    fleet.wait_metric(2, "revoq_broker_mesh_links", "", 0.0).await?;
+    let mut received = BTreeSet::new();
+    while received.iter().filter(|job| **job < 20).count() < 20 {
+        received.insert(next(&mut persistent).await?.parse::<usize>()?);
+    }
+    drop(clean);
+    expect_jobs(&mut persistent, (20..40).filter(|job| !received.contains(job))).await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn messages_that_overflow_a_clean_member_go_to_another_member() -> Result<()> {
+    let broker_environment = vec![("REVOQ_BROKER_QUEUE_MESSAGES_MAX", "10")];
+    let fleet = ProcessFleet::start(FleetConfig { broker_environment, ..FleetConfig::sized(1, 1) }).await?;
+    fleet.set("sessions", "replicated").await?;
+    fleet.wait_message_log().await?;
+    let device = fleet.issue("device").await?;
+    let (mut persistent, _) = connect_persistent(&fleet, 0, &device, "persistent").await?;
+    persistent.subscribe(GROUP).await?;
+    let mut connect = Connect::new(Version::V5, "stalled".parse()?);
+    connect.properties.receive_max = Some(NonZeroU16::MIN);
+    let mut stalled = fleet.connect_with(0, &device, connect).await?;
+    stalled.subscribe(GROUP).await?;
+    let mut publisher = fleet.connect(0, &device, "publisher").await?;
+    for job in 0..60 {
+        publisher.publish_acknowledged("jobs/1", &job.to_string()).await?;
+    }
+    stalled.disconnected(ReasonCode::QuotaExceeded).await?;
+    expect_jobs(&mut persistent, 0..60).await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -8,13 +8,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::Stream;
-use revoq_credentials::TenantName;
-
-use revoq_message::Message;
 use revoq_message_log::webhook::is_webhook_filter;
 use revoq_message_log::{
-    COMMAND_BYTES_PORTABLE, FrameDecoder, LeaderToNode, LogCommand, NodeToLeader, Position,
-    SharedPublishCommand, StreamResumption,
+    COMMAND_BYTES_PORTABLE, FrameDecoder, LeaderToNode, NodeToLeader, Position, StreamResumption,
 };
 use revoq_mqtt::PACKET_SIZE_MAX;
 use revoq_proto::client::ControlChannel;
@@ -29,7 +25,7 @@ use tonic::transport::Channel;
 use super::{LogClient, LogCommandResult};
 use crate::access::DisconnectCause;
 use crate::clock::{self, ClockReading, duration_millis};
-use crate::mesh::{SharedSubscriptionStore, log_filter_notice, log_group_notice};
+use crate::mesh::{log_filter_notice, log_group_notice};
 use crate::receive_progress::{ObservedChannel, ReceiveProgress};
 
 const BACKOFF_MIN: Duration = Duration::from_millis(20);
@@ -217,19 +213,6 @@ impl LogClient {
         if entry.is_some_and(|entry| entry.cut(reason)) {
             self.metrics.cuts.of(reason).inc();
         }
-    }
-}
-
-impl SharedSubscriptionStore for LogClient {
-    fn store_for_group(&self, tenant: &TenantName, message: &Message, group: u64) {
-        let message = self.epoch.encode(message);
-        let share = SharedPublishCommand {
-            tenant: tenant.as_str(),
-            message: &message,
-            groups: vec![group],
-            routed_groups: None,
-        };
-        self.submit_no_wait(&LogCommand::PublishShared(share));
     }
 }
 

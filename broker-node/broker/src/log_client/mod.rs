@@ -10,8 +10,8 @@
 //!
 //! - [`LogClient::command`] submits a command and returns its result. Commands are sent to the current leader
 //!   in order, and resent until it responds.
-//! - [`LogClient::is_wanted`] tells whether persistent sessions may want a message. While the node has no
-//!   lease on the interest of persistent sessions, those sessions are assumed to want every message.
+//! - [`publishing`] decides whether the log must store a message. While the node has no lease on the interest
+//!   of persistent sessions, those sessions are assumed to want every message.
 //! - [`SessionClaim`] is a local connection's claim on a client id in the log.
 //! - [`QueueReader`] reads the messages of a locally connected session from the log.
 
@@ -43,10 +43,8 @@ use arc_swap::ArcSwap;
 use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
 use revoq_credentials::{SessionStorageMode, View};
-use revoq_lease::{LeaseFreshness, LeaseState};
-use revoq_message::Message;
+use revoq_lease::LeaseFreshness;
 use revoq_message_log::{LogCommand, Outcome, Position};
-use revoq_mqtt::QoS;
 use revoq_proto::client::ControlChannel;
 use revoq_session::QueuedMemoryTracker;
 use tokio::sync::{Notify, Semaphore, oneshot, watch};
@@ -54,12 +52,12 @@ use tokio::time::Instant;
 use tokio_util::task::TaskTracker;
 
 use crate::access::DisconnectCause;
-use crate::clock::{self, ClusterEpoch};
+use crate::clock::ClusterEpoch;
 use crate::mesh::Mesh;
 use crate::metrics::Metrics;
 use crate::overload::LoadShedder;
 use crate::receive_progress::ReceiveProgress;
-use crate::router::{NodeMessageRouter, TenantRouter};
+use crate::router::NodeMessageRouter;
 use batches::BatchedReads;
 use bursts::BurstBudget;
 pub(crate) use claims::{ClaimError, ClaimRequest, ResumedSession, SessionClaim, WillReport};
@@ -355,7 +353,7 @@ impl LogClient {
     /// Whether the interest table is valid and complete.
     #[cfg(test)]
     pub(crate) fn is_current(&self) -> bool {
-        self.freshness.state(clock::now()) == LeaseState::Fresh && self.mesh.is_log_interest_complete()
+        self.has_lease() && self.mesh.is_log_interest_complete()
     }
 
     /// Resolves when the log has responded to every command, or after `SHUTDOWN_TIMEOUT`. Used at shutdown.
@@ -365,15 +363,5 @@ impl LogClient {
         while !(self.deferred.is_empty() && self.state.lock().is_idle()) && Instant::now() < end {
             tokio::time::sleep(POLL_INTERVAL).await;
         }
-    }
-
-    /// Whether persistent sessions may want a message. The table is read before the lease is checked: if a
-    /// subscription is missing from the table, the log does not confirm it until this node's lease has
-    /// expired.
-    pub(crate) fn is_wanted(&self, tenant: &str, space: &TenantRouter, message: &Message) -> bool {
-        message.qos() > QoS::AtMostOnce
-            && (space.is_wanted_by_log(message)
-                || self.webhooks.wants(tenant, message.topic())
-                || self.freshness.state(clock::now()) != LeaseState::Fresh)
     }
 }

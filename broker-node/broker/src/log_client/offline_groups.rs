@@ -134,7 +134,7 @@ impl LogClient {
         let guard = Some(DeliveryGuard(Arc::new(guard)));
         if !self.router.for_tenant(tenant).offer_to_members(group, &message, guard) {
             if is_removed_first {
-                self.store_for_group(tenant, &message, group);
+                drop(self.store_for_group(tenant, &message, group));
             }
             return None;
         }

@@ -5,6 +5,9 @@
 //! | wanted by no persistent session in the log | immediately | no | once queued |
 //! | wanted by a persistent session in the log | immediately | yes | once stored |
 //! | retained in the log, or QoS 2 from a persistent session in the log | once stored | yes | once stored |
+//!
+//! If no member on a broker node accepts a message for a shared subscription, routing submits it to the log for
+//! that group. The acknowledgement waits for that response too.
 
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
@@ -16,7 +19,7 @@ use revoq_mqtt::{QoS, ReasonCode};
 use revoq_session::{Message, PublishAckToken};
 
 use super::LogCommandResult;
-use crate::mesh::LogGroups;
+use crate::mesh::{GroupOwners, GroupStoreResponse};
 use crate::router::{PublisherIdentity, Retention, TenantRouter};
 
 const FULL: &str =
@@ -32,8 +35,8 @@ pub(crate) struct PendingPublish {
     pub(crate) message: Arc<Message>,
     pub(crate) token: Option<PublishAckToken>,
     pub(crate) stage: PublishStage,
-    /// The shared subscriptions for which the log stores the message.
-    pub(crate) groups: LogGroups,
+    /// Present if the log can store the message. Otherwise routing selects the owners.
+    pub(crate) owners: Option<GroupOwners>,
 }
 
 /// The storage state of a message that has not been routed yet.
@@ -68,7 +71,7 @@ pub(crate) enum PublishAcknowledgement {
 }
 
 impl PublishAcknowledgement {
-    pub(crate) fn new(log_result: LogCommandResult, is_wanted: bool) -> PublishAcknowledgement {
+    fn new(log_result: LogCommandResult, is_wanted: bool) -> PublishAcknowledgement {
         match log_result.outcome {
             Outcome::Published(is_stored) => PublishAcknowledgement::accepted(is_stored || is_wanted),
             Outcome::TakenOver if log_result == LogCommandResult::LOG_REPLACED => {
@@ -81,7 +84,19 @@ impl PublishAcknowledgement {
         }
     }
 
-    pub(crate) fn accepted(has_subscribers: bool) -> PublishAcknowledgement {
+    /// Waits until the log has stored an accepted message for one more group. A message that `is_committed`
+    /// cannot be refused, because the log has already recorded its exchange. The log counts that drop.
+    async fn after(self, response: GroupStoreResponse, is_committed: bool) -> PublishAcknowledgement {
+        let PublishAcknowledgement::Accepted(reason) = self else { return self };
+        let Some(outcome) = response.await else { return PublishAcknowledgement::LogReplaced };
+        if is_committed && !matches!(outcome, Outcome::Published(_)) {
+            return self;
+        }
+        let log_result = LogCommandResult { position: Position::START, outcome };
+        PublishAcknowledgement::new(log_result, reason == ReasonCode::Success)
+    }
+
+    fn accepted(has_subscribers: bool) -> PublishAcknowledgement {
         PublishAcknowledgement::Accepted(if has_subscribers {
             ReasonCode::Success
         } else {
@@ -121,7 +136,9 @@ impl PendingPublish {
         router: &TenantRouter,
         from: PublisherIdentity,
     ) -> (PendingAcknowledgement, bool) {
-        let PendingPublish { message, token, stage, groups } = self;
+        let PendingPublish { message, token, stage, owners } = self;
+        let is_committed =
+            matches!(stage, PublishStage::Logged(Some(result)) if result.position != Position::START);
         let (retention, is_queued, log_result) = match stage {
             PublishStage::OnNode(retention) => (retention, false, None),
             PublishStage::Logged(Some(LogCommandResult {
@@ -138,7 +155,7 @@ impl PendingPublish {
                 (Retention::InLog(Position::START), false, Some(log_result))
             }
         };
-        let published = router.route((&message, retention), &groups, from);
+        let published = router.route((&message, retention), owners, from);
         if published.is_refused {
             return (
                 PendingAcknowledgement::Now(PublishAcknowledgement::Accepted(ReasonCode::QuotaExceeded)),
@@ -149,7 +166,8 @@ impl PendingPublish {
         // QoS 2 does not wait for room at other nodes: if the connection ended before the acknowledgement,
         // the client would publish the message again.
         let room = published.room.filter(|_| token.is_some() && message.qos() == QoS::AtLeastOnce);
-        if log_result.is_none() && room.is_none() {
+        let stored = published.stored;
+        if log_result.is_none() && stored.is_empty() && room.is_none() {
             return (
                 PendingAcknowledgement::Now(PublishAcknowledgement::accepted(is_wanted)),
                 published.is_forwarded,
@@ -160,6 +178,9 @@ impl PendingPublish {
             if let Some(log_result) = log_result {
                 let log_result = log_result.await.unwrap_or(LogCommandResult::LOG_REPLACED);
                 acknowledgement = PublishAcknowledgement::new(log_result, is_wanted);
+            }
+            for response in stored {
+                acknowledgement = acknowledgement.after(response, is_committed).await;
             }
             if let Some(room) = room {
                 room.await;

@@ -1,22 +1,23 @@
 //! Submits published messages to the message log, if it must store them.
 
+use std::future::poll_fn;
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::FutureExt;
 use revoq_credentials::TenantName;
 use revoq_lease::LeaseState;
-use revoq_message_log::{LogCommand, Outcome, Position, PublishCommand};
+use revoq_message_log::{LogCommand, Outcome, Position, PublishCommand, SharedPublishCommand};
 use revoq_mqtt::{PacketId, QoS, ReasonCode};
 use revoq_session::{Message, PublishAckToken};
 use tokio::time::timeout;
 
 use super::pending_publish::PendingLogResult;
 use super::{
-    LogClient, LogCommandResult, PendingPublish, PublishAcknowledgement, PublishStage, SessionClaim,
+    LogClient, LogCommandResult, PendingAcknowledgement, PendingPublish, PublishStage, SessionClaim,
 };
 use crate::clock;
-use crate::mesh::LogGroups;
+use crate::mesh::{GroupOwners, GroupStoreResponse, SharedSubscriptionStore};
 use crate::metrics::GaugeGuard;
 use crate::router::{PublisherIdentity, Retention, TenantRouter};
 
@@ -33,24 +34,25 @@ impl SessionClaim {
         token: Option<PublishAckToken>,
         must_retain: bool,
     ) -> PendingPublish {
-        let groups = self.log_client().select_groups(router, &message, from.key);
+        let log_client = self.log_client();
+        let owners = log_client.select_owners(router, &message, from.key);
+        let store = || self.store(&message, token, owners.as_ref(), must_retain);
         let stage = if message.retain() || (message.qos() == QoS::ExactlyOnce && self.is_persistent()) {
-            PublishStage::LogFirst(self.store(&message, token, &groups, must_retain))
+            PublishStage::LogFirst(store())
         } else {
-            self.log_client().offer_to_webhooks(self.tenant(), &message);
-            let is_wanted =
-                !groups.is_empty() || self.log_client().is_wanted(self.tenant(), router, &message);
-            PublishStage::RouteFirst(is_wanted.then(|| self.store(&message, token, &groups, must_retain)))
+            log_client.offer_to_webhooks(self.tenant(), &message);
+            let is_wanted = log_client.must_queue(self.tenant(), router, &message, owners.as_ref());
+            PublishStage::RouteFirst(is_wanted.then(store))
         };
-        PendingPublish { message, token, stage, groups }
+        PendingPublish { message, token, stage, owners }
     }
 
-    /// Stores a message, also for members of the shared subscriptions in `groups`.
+    /// Stores a message, also for the shared subscriptions that `owners` assigns to the log.
     fn store(
         &self,
         message: &Message,
         token: Option<PublishAckToken>,
-        groups: &LogGroups,
+        owners: Option<&GroupOwners>,
         must_retain: bool,
     ) -> PendingLogResult {
         if token.is_none() {
@@ -65,9 +67,9 @@ impl SessionClaim {
             session,
             packet_id: packet_id.map_or(0, PacketId::get),
             message: &self.log_client().epoch.encode(message),
-            groups: groups.selected.clone(),
+            groups: owners.map(GroupOwners::of_log).unwrap_or_default(),
             claimant: is_fenced.then(|| (self.client(), self.claim)),
-            routed_groups: groups.routed.clone(),
+            routed_groups: owners.and_then(GroupOwners::skipped_by_log),
             must_retain: must_retain.then_some(true),
         }));
         if token.is_none() {
@@ -83,15 +85,41 @@ impl SessionClaim {
 }
 
 impl LogClient {
-    /// Returns the shared subscriptions for which the log should store a message.
+    /// Selects the first owner of each shared subscription. Returns `None` for QoS 0, which the log never stores
+    /// for a member.
     #[inline]
-    pub(super) fn select_groups(
+    pub(super) fn select_owners(
         &self,
         router: &TenantRouter,
         message: &Message,
         publisher: u64,
-    ) -> LogGroups {
-        router.groups_for_log(message, publisher, || self.freshness.state(clock::now()) == LeaseState::Fresh)
+    ) -> Option<GroupOwners> {
+        (message.qos() > QoS::AtMostOnce)
+            .then(|| router.select_owners(message, publisher, || self.has_lease()))
+    }
+
+    /// Whether the log must queue a message for anyone. The table is read before the lease is checked: if a
+    /// subscription is missing from the table, the log does not confirm it until this node's lease has expired.
+    #[inline]
+    fn must_queue(
+        &self,
+        tenant: &str,
+        router: &TenantRouter,
+        message: &Message,
+        owners: Option<&GroupOwners>,
+    ) -> bool {
+        owners.is_some_and(|owners| {
+            owners.includes_log()
+                || router.is_wanted_by_log(message)
+                || self.webhooks.wants(tenant, message.topic())
+                || !self.has_lease()
+        })
+    }
+
+    /// Whether the interest table has every acknowledged subscription of a persistent session.
+    #[inline]
+    pub(super) fn has_lease(&self) -> bool {
+        self.freshness.state(clock::now()) == LeaseState::Fresh
     }
 
     /// Publishes a message that did not come from a client, as if from a client without a persistent session.
@@ -99,43 +127,65 @@ impl LogClient {
     /// Returns the acknowledgement's reason code once the message is accepted. That may take long if the log
     /// must store the message and has no leader.
     pub(crate) async fn publish(&self, tenant: &TenantName, message: Arc<Message>) -> Option<ReasonCode> {
-        let (tenant_router, from) = (self.router.for_tenant(tenant), PublisherIdentity::default());
-        tenant_router.copy_to_taps(&message, None);
-        if !self.is_enabled() {
-            let published =
-                tenant_router.route((&message, Retention::OnNodeOrRefuse), &LogGroups::default(), from);
-            if published.is_refused {
-                return Some(ReasonCode::QuotaExceeded);
-            }
-            return PublishAcknowledgement::accepted(published.is_wanted).reason();
-        }
-        let groups = self.select_groups(&tenant_router, &message, from.key);
-        let mut log_result =
-            LogCommandResult { position: Position::START, outcome: Outcome::Published(false) };
-        if message.retain() || !groups.is_empty() || self.is_wanted(tenant.as_str(), &tenant_router, &message)
-        {
-            self.ensure_started();
-            let stored = self.epoch.encode(&message);
-            let publish = PublishCommand {
-                tenant: tenant.as_str(),
-                session: None,
-                packet_id: 0,
-                message: &stored,
-                groups: groups.selected.clone(),
-                claimant: None,
-                routed_groups: groups.routed.clone(),
-                must_retain: message.retain().then_some(true),
-            };
-            log_result = self.command(&LogCommand::Publish(publish)).await.ok()?;
+        let (router, from) = (self.router.for_tenant(tenant), PublisherIdentity::default());
+        router.copy_to_taps(&message, None);
+        let (stage, owners) = if self.is_enabled() {
+            let owners = self.select_owners(&router, &message, from.key);
+            (self.store_anonymous(tenant.as_str(), &router, &message, owners.as_ref()), owners)
         } else {
-            log_result.outcome = Outcome::Published(self.offer_to_webhooks(tenant.as_str(), &message));
+            (PublishStage::OnNode(Retention::OnNodeOrRefuse), None)
+        };
+        let mut publish = PendingPublish { message, token: None, stage, owners };
+        poll_fn(|cx| publish.poll_ready(cx)).await;
+        match publish.route(&router, from).0 {
+            PendingAcknowledgement::Now(acknowledgement) => acknowledgement.reason(),
+            PendingAcknowledgement::Later(acknowledgement) => acknowledgement.await.reason(),
         }
+    }
 
-        let is_accepted = matches!(log_result.outcome, Outcome::Published(_));
-        let is_wanted = is_accepted
-            && tenant_router
-                .route((&message, Retention::InLog(log_result.position)), &groups, from)
-                .is_wanted;
-        PublishAcknowledgement::new(log_result, is_wanted).reason()
+    /// Submits a message that has no session, if the log must store it. It is routed only after the log has
+    /// accepted it.
+    fn store_anonymous(
+        &self,
+        tenant: &str,
+        router: &TenantRouter,
+        message: &Message,
+        owners: Option<&GroupOwners>,
+    ) -> PublishStage {
+        if !message.retain() && !self.must_queue(tenant, router, message, owners) {
+            let outcome = Outcome::Published(self.offer_to_webhooks(tenant, message));
+            return PublishStage::Logged(Some(LogCommandResult { position: Position::START, outcome }));
+        }
+        self.ensure_started();
+        let log_result = self.command(&LogCommand::Publish(PublishCommand {
+            tenant,
+            session: None,
+            packet_id: 0,
+            message: &self.epoch.encode(message),
+            groups: owners.map(GroupOwners::of_log).unwrap_or_default(),
+            claimant: None,
+            routed_groups: owners.and_then(GroupOwners::skipped_by_log),
+            must_retain: message.retain().then_some(true),
+        }));
+        PublishStage::LogFirst(
+            log_result.map(|result| Some(result.unwrap_or(LogCommandResult::LOG_REPLACED))).boxed(),
+        )
+    }
+}
+
+impl SharedSubscriptionStore for LogClient {
+    fn may_have_unknown_groups(&self) -> bool {
+        self.is_enabled() && !self.has_lease()
+    }
+
+    fn store_for_group(&self, tenant: &TenantName, message: &Message, group: u64) -> GroupStoreResponse {
+        let log_result = self.command(&LogCommand::PublishShared(SharedPublishCommand {
+            tenant: tenant.as_str(),
+            message: &self.epoch.encode(message),
+            groups: vec![group],
+            routed_groups: None,
+        }));
+        let is_response = |result: &LogCommandResult| *result != LogCommandResult::LOG_REPLACED;
+        log_result.map(move |result| Some(result.ok().filter(is_response)?.outcome)).boxed()
     }
 }

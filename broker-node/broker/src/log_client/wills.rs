@@ -8,7 +8,6 @@ use revoq_credentials::admission::will::WillDenial;
 use revoq_message_log::{LogCommand, Position, SharedPublishCommand};
 
 use super::LogClient;
-use crate::mesh::SharedSubscriptionStore as _;
 use crate::router::{PublisherIdentity, Retention};
 
 impl LogClient {
@@ -23,19 +22,19 @@ impl LogClient {
         }
 
         let tenant_router = self.router.for_tenant(&tenant);
-        let groups = self.select_groups(&tenant_router, &will, 0);
-        groups.selected.iter().for_each(|group| self.store_for_group(&tenant, &will, *group));
-        if let Some(routed) = &groups.routed {
+        // The log has already queued the will for every other persistent session.
+        let owners = self.select_owners(&tenant_router, &will, 0);
+        if let Some(owners) = owners.as_ref().filter(|owners| owners.includes_log()) {
             self.submit_no_wait(&LogCommand::PublishShared(SharedPublishCommand {
                 tenant: tenant.as_str(),
                 message: &self.epoch.encode(&will),
-                groups: Vec::new(),
-                routed_groups: Some([routed.as_slice(), groups.selected.as_slice()].concat()),
+                groups: owners.of_log(),
+                routed_groups: owners.skipped_by_log(),
             }));
         }
         let will = Arc::new(will);
         tenant_router.copy_to_taps(&will, None);
-        tenant_router.route((&will, Retention::InLog(position)), &groups, PublisherIdentity::default());
+        tenant_router.route((&will, Retention::InLog(position)), owners, PublisherIdentity::default());
     }
 
     /// Confirms wills once every node has them. The log then lets their clients connect again.

@@ -1,18 +1,14 @@
 //! The interest of persistent sessions whose messages are queued in the message log. It shares the interest
 //! table with other nodes, as if the log were one more node.
 
-use std::sync::Weak;
 use std::sync::atomic::Ordering;
 
-use revoq_credentials::TenantName;
 use revoq_message::Message;
-use revoq_message_log::{GROUPS_MAX, Position};
-use revoq_mqtt::{QoS, TopicFilter};
-use revoq_routing::{
-    FilterKey, InterestNotice, MemberSelectionInput, QosClasses, SharedGroupMemberCounts, stable_hash,
-};
+use revoq_message_log::Position;
+use revoq_mqtt::TopicFilter;
+use revoq_routing::{FilterKey, InterestNotice, QosClasses, SharedGroupMemberCounts, stable_hash};
 
-use super::{HashedTenantName, LOCAL_SLOT, Mesh, OfferedMessage};
+use super::{HashedTenantName, Mesh};
 
 /// The message log's slot in the interest table.
 pub(super) const LOG_SLOT: u8 = u8::MAX;
@@ -54,95 +50,7 @@ pub(crate) fn log_group_notice(
     })
 }
 
-/// Divides the shared subscriptions that match a message between the log and the other owners.
-#[derive(Default)]
-pub(crate) struct LogGroups {
-    /// The known groups that the log serves.
-    pub(crate) selected: Vec<u64>,
-    /// Present if the interest table may lack groups. The log then serves all groups except these.
-    pub(crate) routed: Option<Vec<u64>>,
-}
-
-impl LogGroups {
-    /// Whether the log certainly serves no group.
-    pub(crate) fn is_empty(&self) -> bool {
-        self.selected.is_empty() && self.routed.is_none()
-    }
-
-    /// Whether the log serves a group.
-    pub(crate) fn contains(&self, group: u64) -> bool {
-        self.routed.as_ref().map_or_else(|| self.selected.contains(&group), |routed| !routed.contains(&group))
-    }
-}
-
-/// Accepts messages that no other owner of a shared subscription has accepted.
-pub(crate) trait SharedSubscriptionStore: Send + Sync {
-    /// Stores a message for a member of `group` whose session is in the message log.
-    fn store_for_group(&self, tenant: &TenantName, message: &Message, group: u64);
-}
-
 impl Mesh {
-    /// Registers the client of the message log.
-    pub(crate) fn set_group_store(&self, group_store: Weak<dyn SharedSubscriptionStore>) {
-        // It is set once for the life of the process.
-        let _ = self.group_store.set(group_store);
-    }
-
-    /// Passes a message to the log, for a member of a shared subscription.
-    pub(super) fn offer_to_log(&self, offered: &OfferedMessage) -> bool {
-        let group_store = self.group_store.get().and_then(Weak::upgrade);
-        group_store.is_some_and(|group_store| {
-            group_store.store_for_group(&offered.tenant, &offered.message, offered.group);
-            true
-        })
-    }
-
-    /// Returns the shared subscriptions for which the log should store a message, either because it is the
-    /// log's turn or because there is no other owner.
-    pub(crate) fn groups_for_log(
-        &self,
-        tenant_key: &HashedTenantName,
-        message: &Message,
-        draw: MemberSelectionInput,
-        has_lease: impl FnOnce() -> bool,
-    ) -> LogGroups {
-        let mut groups = LogGroups::default();
-        if message.qos() == QoS::AtMostOnce {
-            return groups;
-        }
-        // The table must not change between the check of its lease and its use.
-        let others = self.others.read();
-        if self.is_log_announcing.load(Ordering::Relaxed) || !has_lease() {
-            groups.routed = Some(Vec::new());
-        } else if !others.has_groups(LOG_SLOT) {
-            return groups;
-        }
-        let topic_and_qos = (message.topic(), message.qos());
-        others.each_group(tenant_key.key, message.topic(), |group| {
-            let mut owners = self.owners(group, topic_and_qos, draw);
-            let Some(first) = owners.next() else { return };
-            // Until its upgrade is complete, the log ignores further groups, so these prefer any other owner.
-            let is_reachable = |slot| slot == LOCAL_SLOT || self.is_linked(slot);
-            if first == LOG_SLOT && (groups.selected.len() < GROUPS_MAX || !owners.any(is_reachable)) {
-                groups.selected.push(group.id());
-            } else if let Some(routed) = &mut groups.routed {
-                routed.push(group.id());
-            }
-        });
-        groups
-    }
-
-    /// Whether this node has members of a shared subscription, and no linked node with a lower id has any.
-    pub(crate) fn is_first_owner(&self, tenant: &TenantName, filter: &TopicFilter) -> bool {
-        let Some(inner) = filter.inner() else { return false };
-        let (key, others) =
-            (FilterKey::new(stable_hash(tenant.as_str().as_bytes()), &inner), self.others.read());
-        let Some(group) = others.group(key, stable_hash(filter.as_bytes())) else { return false };
-        let owners =
-            group.owners(QoS::AtLeastOnce).filter(|slot| *slot == LOCAL_SLOT || self.is_linked(*slot));
-        owners.min_by_key(|slot| self.node_at(*slot)) == Some(LOCAL_SLOT)
-    }
-
     /// Called before the log announces the interest of persistent sessions. Until the announcement is
     /// complete (see [`Mesh::complete_log_interest`]), they are assumed to want every message.
     pub(crate) fn begin_log_interest(&self) {

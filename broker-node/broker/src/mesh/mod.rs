@@ -7,6 +7,7 @@
 //! - [`outbox`] and [`link`] queue outgoing items and track acknowledgements.
 //! - [`wire`] defines the encoding.
 //! - [`Mesh`] tells the router which nodes want a message and which must learn of a subscription.
+//! - [`owners`] decides who gets the messages of shared subscriptions.
 //! - [`gateway`] connects and accepts, and [`driver`] reads the streams.
 
 mod capacity;
@@ -16,6 +17,7 @@ mod link;
 mod log_interest;
 mod offers;
 mod outbox;
+mod owners;
 mod peer;
 mod receipt;
 #[cfg(test)]
@@ -35,10 +37,10 @@ use parking_lot::{Mutex, RwLock};
 use revoq_credentials::{Fingerprint, NodeId, Peer as PeerRecord, TenantName};
 use revoq_message::Message;
 use revoq_message_log::Position;
-use revoq_mqtt::{QoS, Topic, TopicFilter};
+use revoq_mqtt::{QoS, TopicFilter};
 use revoq_proto::v1::MeshFrame;
 use revoq_routing::{
-    HashSeeds, InterestNotice, MemberSelectionInput, OwnInterest, PeerInterest, QosClasses, SharedGroup,
+    HashSeeds, InterestNotice, MemberSelectionInput, OwnInterest, PeerInterest, QosClasses,
     SharedSubscriptionStrategy, stable_hash,
 };
 use tokio::sync::oneshot;
@@ -51,11 +53,12 @@ pub(crate) use capacity::must_wait;
 pub(crate) use gateway::{MeshGateway, MeshGatewayDependencies};
 use link::InterestAnnouncement;
 use log_interest::LOG_SLOT;
-pub(crate) use log_interest::{LogGroups, SharedSubscriptionStore, log_filter_notice, log_group_notice};
+pub(crate) use log_interest::{log_filter_notice, log_group_notice};
 pub(crate) use offers::OfferedMessage;
 use offers::OutstandingOffers;
 pub(crate) use outbox::{ForwardedMessage, SharedSubscriptionOffer};
-use outbox::{MeshItem, OFFERS_MAX, OfferId, OutboxFull};
+use outbox::{MeshItem, OFFERS_MAX, OfferId};
+pub(crate) use owners::{GroupOwners, GroupStoreResponse, NewOwner, SharedSubscriptionStore};
 pub(crate) use peer::MeshPeer;
 pub(crate) use receipt::OfferReceipt;
 pub(crate) use tls::MeshCredentials;
@@ -76,6 +79,7 @@ const INTEREST_ACK_TIMEOUT: Duration = Duration::from_millis(250); // limit: mes
 const BACKPRESSURE_TIMEOUT: Duration = Duration::from_millis(250); // limit: mesh
 /// The longest that a stopping node waits for its peers to acknowledge its last messages.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// Handles messages and refused offers from other nodes.
 pub(crate) trait MeshInboundHandler: Send + Sync {
@@ -203,7 +207,7 @@ impl Mesh {
     }
 
     /// Whether there is no other node.
-    pub(crate) fn is_alone(&self) -> bool {
+    fn is_alone(&self) -> bool {
         self.peers.load().iter().all(Option::is_none)
     }
 
@@ -251,184 +255,78 @@ impl Mesh {
         }
     }
 
-    /// Sends a message to every peer with a matching subscriber, and to one owner of each shared subscription
-    /// except those in `log_groups`, which the log serves. `offer_locally` offers the message to a group's
-    /// local members. For the position, see [`ForwardedMessage`].
+    /// Sends a message to every peer with a matching subscriber, and offers it to the nodes among `owners`.
+    /// Without `owners`, it selects a node for each shared subscription. `offer_locally` offers the message to a
+    /// group's local members. For the position, see [`ForwardedMessage`].
     pub(crate) fn publish(
         &self,
         tenant_key: &HashedTenantName,
         (message, position): (&Arc<Message>, Position),
-        log_groups: &LogGroups,
+        owners: Option<GroupOwners>,
         draw: MemberSelectionInput,
-        mut offer_locally: impl FnMut(u64) -> bool,
+        offer_locally: impl Fn(u64) -> bool,
     ) -> ForwardOutcome {
-        let mut nodes: Vec<PeerRoute> = Vec::new();
-        let (topic, mut sent) = (message.topic(), ForwardOutcome::default());
-        let others = self.others.read();
-        others.each_node(tenant_key.key, topic, message.qos(), |slot| {
-            if slot == LOG_SLOT {
-                return;
-            }
-            nodes.push(PeerRoute { slot, is_for_non_shared: true, offers: Vec::new() });
-        });
-        let topic_and_qos = (topic, message.qos());
-        others.each_group(tenant_key.key, topic, |group| {
-            if log_groups.contains(group.id()) {
-                sent.groups.push(group.id());
-                return;
-            }
-            let mut owners = self.owners(group, topic_and_qos, draw).filter(|slot| *slot != LOG_SLOT);
-            let owner = owners.find(|slot| *slot != LOCAL_SLOT || offer_locally(group.id()));
-            if owner.is_some() {
-                sent.groups.push(group.id());
-            }
-            match owner {
-                Some(LOCAL_SLOT) => sent.taken += 1,
-                Some(slot) => {
-                    let offer = self.offer(tenant_key, message, group.id(), draw.publisher, vec![slot]);
-                    PeerRoute::to(&mut nodes, slot).offers.push(offer);
+        let (mut nodes, mut sent) = (Vec::new(), ForwardOutcome::default());
+        let owners = if self.is_alone() {
+            owners.unwrap_or_default()
+        } else {
+            let others = self.others.read();
+            others.each_node(tenant_key.key, message.topic(), message.qos(), |slot| {
+                if slot != LOG_SLOT {
+                    nodes.push(PeerRoute { slot, is_for_non_shared: true, offers: Vec::new() });
                 }
-                None => {}
-            }
-        });
-        drop(others);
-        let (peers, mut room) = (self.peers.load(), Vec::new());
-        for PeerRoute { slot, is_for_non_shared, offers } in nodes {
-            let Some(Some(peer)) = peers.get(usize::from(slot)) else { continue };
-            let publish = ForwardedMessage {
-                tenant: tenant_key.name.clone(),
-                message: message.clone(),
-                is_for_non_shared,
-                offers,
-                position,
+            });
+            owners.unwrap_or_else(|| self.first_owners(&others, tenant_key, message, draw, false))
+        };
+        for (group, slot) in owners.of_nodes() {
+            let publisher = draw.publisher;
+            let offered = || {
+                let (tenant, message) = (tenant_key.name.clone(), message.clone());
+                OfferedMessage { tenant, message, group, publisher, tried: vec![slot] }
             };
-            if let Ok(until) = self.send(peer, &publish, &mut sent.refused) {
+            if slot != LOCAL_SLOT {
+                let offer = match message.qos() {
+                    QoS::AtMostOnce => SharedSubscriptionOffer { group, publisher, id: OfferId::default() },
+                    QoS::AtLeastOnce | QoS::ExactlyOnce => self.offers.lock().add(offered()),
+                };
+                PeerRoute::to(&mut nodes, slot).offers.push(offer);
+            } else if offer_locally(group) {
+                sent.taken += 1;
+            } else {
+                sent.refused.push(offered());
+            }
+        }
+        let mut room = Vec::new();
+        for PeerRoute { slot, is_for_non_shared, offers } in nodes {
+            let (tenant, message) = (tenant_key.name.clone(), message.clone());
+            let publish = ForwardedMessage { tenant, message, is_for_non_shared, offers, position };
+            if let Some(until) = self.send(slot, &publish, &mut sent.refused) {
                 sent.nodes += 1;
                 room.extend(until);
             }
         }
-        sent.room = wait_all(BACKPRESSURE_TIMEOUT, room);
-        sent
+        ForwardOutcome { owners, room: wait_all(BACKPRESSURE_TIMEOUT, room), ..sent }
     }
 
-    fn offer(
-        &self,
-        tenant_key: &HashedTenantName,
-        message: &Arc<Message>,
-        group: u64,
-        publisher: u64,
-        tried: Vec<u8>,
-    ) -> SharedSubscriptionOffer {
-        if message.qos() == QoS::AtMostOnce {
-            return SharedSubscriptionOffer { group, publisher, id: OfferId::default() };
-        }
-        let (tenant, message) = (tenant_key.name.clone(), message.clone());
-        self.offers.lock().add(OfferedMessage { tenant, message, group, publisher, tried })
-    }
-
-    /// Enqueues a message for a peer. If the queue is full, its offers are added to `refused`.
+    /// Enqueues a message for a peer, and returns what its publisher should wait for. If the peer is gone or its
+    /// queue is full, returns `None` and adds the message's offers to `refused`.
     fn send(
         &self,
-        peer: &MeshPeer,
+        slot: u8,
         publish: &ForwardedMessage,
         refused: &mut Vec<OfferedMessage>,
-    ) -> Result<Option<oneshot::Receiver<()>>, OutboxFull> {
-        let sent = peer.sending.lock().publish(publish, &self.epoch, || clock::tick(clock::now()));
-        if sent.is_err() {
+    ) -> Option<Option<oneshot::Receiver<()>>> {
+        // The offers are already recorded, so a later removal of the peer finds them.
+        if let Some(Some(peer)) = self.peers.load().get(usize::from(slot)) {
+            let sent = peer.sending.lock().publish(publish, &self.epoch, || clock::tick(clock::now()));
+            if let Ok(room) = sent {
+                return Some(room);
+            }
             self.metrics.mesh.lost[publish.message.qos() as usize].inc();
-            let mut open = self.offers.lock();
-            refused.extend(publish.offers.iter().filter_map(|offer| open.settle(offer.id, false)));
         }
-        sent
-    }
-
-    /// Offers a message to the next owner of its group. `offer_locally` offers it to the local members.
-    /// Returns `false` if no owner accepts it.
-    pub(crate) fn offer_again(
-        &self,
-        mut offered: OfferedMessage,
-        mut offer_locally: impl FnMut(u64) -> bool,
-    ) -> bool {
-        loop {
-            let Some(slot) = self.next_owner(&offered) else { return false };
-            offered.tried.push(slot);
-            if slot == LOCAL_SLOT {
-                if offer_locally(offered.group) {
-                    return true;
-                }
-                continue;
-            }
-            if slot == LOG_SLOT {
-                return self.offer_to_log(&offered);
-            }
-            let Some(peer) = self.peer(slot) else { continue };
-            let (tenant, message) = (offered.tenant.clone(), offered.message.clone());
-            let offers = vec![self.offers.lock().add(offered)];
-            let mut refused = Vec::new();
-            let publish = ForwardedMessage {
-                tenant,
-                message,
-                is_for_non_shared: false,
-                offers,
-                position: Position::START,
-            };
-            if self.send(&peer, &publish, &mut refused).is_ok() {
-                return true;
-            }
-            let Some(again) = refused.pop() else { return false };
-            offered = again;
-        }
-    }
-
-    fn next_owner(&self, offered: &OfferedMessage) -> Option<u8> {
-        let (topic, key) = (offered.message.topic(), stable_hash(offered.tenant.as_str().as_bytes()));
-        let draw = MemberSelectionInput { publisher: offered.publisher, random: rand::random() };
-        let mut next = None;
-        self.others.read().each_group(key, topic, |group| {
-            if group.id() == offered.group {
-                next = self
-                    .owners(group, (topic, offered.message.qos()), draw)
-                    .find(|slot| !offered.tried.contains(slot));
-            }
-        });
-        next
-    }
-
-    /// Returns the owners of a group in the order in which they are tried. Peers without a link come last,
-    /// because messages for them are only queued, and such peers may never return. The log comes just before
-    /// those peers if all the group's members in the log are offline.
-    fn owners<'a>(
-        &'a self,
-        group: &'a SharedGroup,
-        (topic, qos): (&Topic, QoS),
-        draw: MemberSelectionInput,
-    ) -> impl Iterator<Item = u8> + use<'a> {
-        let order = group.order(self.strategy, LOCAL_SLOT, (topic, qos), draw, |slot| self.node_at(slot));
-        let order = order.filter(move |slot| *slot != LOG_SLOT || qos > QoS::AtMostOnce);
-        let is_reachable = |slot: &u8| matches!(*slot, LOCAL_SLOT | LOG_SLOT) || self.is_linked(*slot);
-        let reachable = order.clone().filter(is_reachable);
-        let offline_log_members = (qos > QoS::AtMostOnce && group.has(LOG_SLOT)).then_some(LOG_SLOT);
-        // The last part lists the linked peers again, because a link may open in the meantime.
-        reachable.chain(offline_log_members).chain(order.filter(|slot| *slot != LOCAL_SLOT))
-    }
-
-    fn is_linked(&self, slot: u8) -> bool {
-        let peers = self.peers.load();
-        peers
-            .get(usize::from(slot))
-            .and_then(Option::as_ref)
-            .is_some_and(|peer| peer.sending.lock().is_open())
-    }
-
-    /// Returns the id of the node in a slot. Slots are local, whereas ids let all nodes make the same choice.
-    fn node_at(&self, slot: u8) -> u64 {
-        let peers = self.peers.load();
-        let peer = peers.get(usize::from(slot)).and_then(Option::as_ref);
-        peer.map_or(self.node.0, |peer| peer.listed.node.0)
-    }
-
-    fn peer(&self, slot: u8) -> Option<Arc<MeshPeer>> {
-        self.peers.load().get(usize::from(slot)).cloned().flatten()
+        let mut open = self.offers.lock();
+        refused.extend(publish.offers.iter().filter_map(|offer| open.settle(offer.id, false)));
+        None
     }
 
     /// Handles an incoming frame.
@@ -608,13 +506,12 @@ fn wait_all(limit: Duration, all: Vec<oneshot::Receiver<()>>) -> Option<PeerAckF
 pub(crate) struct ForwardOutcome {
     /// The number of peers that the message was sent to.
     pub(crate) nodes: usize,
-    /// The groups for which an owner was found.
-    pub(crate) groups: Vec<u64>,
-    /// The number of those groups whose owner is this node.
+    pub(crate) owners: GroupOwners,
+    /// The number of groups in which a local member accepted the message.
     pub(crate) taken: u64,
     /// See the router's `PublishOutcome::room`.
     pub(crate) room: Option<PeerAckFuture>,
-    /// Offers that did not fit in their owner's queue and must be offered again.
+    /// The offers that their first owner refused. The caller must [hand them over](Mesh::hand_over).
     pub(crate) refused: Vec<OfferedMessage>,
 }
 

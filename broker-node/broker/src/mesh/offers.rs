@@ -9,11 +9,12 @@ use std::sync::Arc;
 use revoq_credentials::TenantName;
 use revoq_message::Message;
 use revoq_mqtt::QoS;
+use revoq_routing::{PeerInterest, SharedGroup, stable_hash};
 
 use super::outbox::{OfferId, SharedSubscriptionOffer};
 
 /// The maximum number of unacknowledged messages of shared subscriptions, across all peers. Further ones are
-/// still sent, but are lost if the member leaves.
+/// still sent, but are lost if the peer fails.
 const OUTSTANDING_MAX: usize = 200_000; // limit: mesh
 
 /// A message offered to a shared subscription.
@@ -33,6 +34,15 @@ impl OfferedMessage {
     /// An offer that the local members did not accept.
     pub(crate) fn refused_locally(tenant: TenantName, message: Arc<Message>, group: u64) -> OfferedMessage {
         OfferedMessage { tenant, message, group, publisher: 0, tried: vec![super::LOCAL_SLOT] }
+    }
+
+    /// Calls `read` with the message's group, if it is in the table.
+    pub(super) fn with_group(&self, table: &PeerInterest, mut read: impl FnMut(&SharedGroup)) {
+        table.each_group(stable_hash(self.tenant.as_str().as_bytes()), self.message.topic(), |group| {
+            if group.id() == self.group {
+                read(group);
+            }
+        });
     }
 }
 
@@ -61,6 +71,15 @@ impl OutstandingOffers {
         self.open.remove(&id.0).filter(|_| !is_taken)
     }
 
+    pub(super) fn is_empty(&self) -> bool {
+        self.open.is_empty()
+    }
+
+    /// Removes the QoS 1 offers, which may be delivered twice, and returns them in their original order.
+    pub(super) fn take_repeatable(&mut self) -> Vec<OfferedMessage> {
+        in_order(self.open.extract_if(|_, offered| offered.message.qos() == QoS::AtLeastOnce).collect())
+    }
+
     /// Removes the unacknowledged offers that were made to a peer process that has gone.
     ///
     /// Returns the messages to offer to other owners, in their original order, and the number of lost
@@ -84,7 +103,11 @@ impl OutstandingOffers {
                 lost += 1;
             }
         }
-        again.sort_unstable_by_key(|(id, _)| *id);
-        (again.into_iter().map(|(_, offered)| offered).collect(), lost)
+        (in_order(again), lost)
     }
+}
+
+fn in_order(mut offers: Vec<(u64, OfferedMessage)>) -> Vec<OfferedMessage> {
+    offers.sort_unstable_by_key(|(id, _)| *id);
+    offers.into_iter().map(|(_, offered)| offered).collect()
 }

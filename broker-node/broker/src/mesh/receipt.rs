@@ -42,9 +42,14 @@ impl OfferReceipt {
         DeliveryGuard(self.0)
     }
 
-    /// Records that no local member accepts the message.
-    pub(crate) fn refuse(&self) {
-        self.0.is_refused.store(true, Ordering::Relaxed);
+    /// Returns the message to the peer, which looks for another owner. Fails if the peer's process is gone or has
+    /// no link, and this node then remains responsible for the message.
+    #[must_use]
+    pub(crate) fn refuse(&self) -> bool {
+        let PendingOfferResponse { peer, process, is_refused, .. } = &*self.0;
+        let is_reachable = *process == peer.process() && peer.sending.lock().is_open();
+        is_refused.store(is_reachable, Ordering::Relaxed);
+        is_reachable
     }
 }
 

@@ -24,8 +24,8 @@ use crate::access::{ConnectionEntry, DisconnectCause, EnqueueResult};
 use crate::clock;
 use crate::config::Limits;
 use crate::mesh::{
-    ForwardedMessage, HashedTenantName, LogGroups, Mesh, MeshPeer, OfferReceipt, OfferedMessage,
-    PeerAckFuture, SharedSubscriptionOffer,
+    ForwardedMessage, GroupOwners, GroupStoreResponse, HashedTenantName, Mesh, MeshPeer, NewOwner,
+    OfferReceipt, OfferedMessage, PeerAckFuture, SharedSubscriptionOffer,
 };
 use crate::metrics::Metrics;
 
@@ -55,6 +55,9 @@ pub(crate) struct PublishOutcome {
     pub(crate) is_forwarded: bool,
     /// Resolves when the queues to other nodes have room again. The publisher should wait for it.
     pub(crate) room: Option<PeerAckFuture>,
+    /// The log's responses for the shared subscriptions whose other owners refused the message. The publisher
+    /// must wait for them.
+    pub(crate) stored: Vec<GroupStoreResponse>,
 }
 
 /// Where a message is stored if it has the RETAIN flag.
@@ -261,27 +264,27 @@ impl TenantRouter {
 
     /// Routes a message that is not submitted to the message log.
     pub(crate) fn publish(&self, message: &Arc<Message>, from: PublisherIdentity) -> PublishOutcome {
-        self.route((message, Retention::OnNode), &LogGroups::default(), from)
+        self.route((message, Retention::OnNode), None, from)
     }
 
-    /// Returns the shared subscriptions for which the message log should store a message.
-    pub(crate) fn groups_for_log(
+    /// See [`Mesh::select_owners`].
+    pub(crate) fn select_owners(
         &self,
         message: &Message,
         publisher: u64,
         has_lease: impl FnOnce() -> bool,
-    ) -> LogGroups {
+    ) -> GroupOwners {
         let draw = MemberSelectionInput { publisher, random: rand::random() };
-        self.context.mesh.groups_for_log(&self.name, message, draw, has_lease)
+        self.context.mesh.select_owners(&self.name, message, draw, has_lease)
     }
 
     /// Delivers one copy of a message to each subscriber. On return, it is in the local queues and in the
     /// queues to other nodes. If the message was submitted to the message log, the log delivers it to
-    /// persistent sessions and to the shared subscriptions in `log_groups`.
+    /// persistent sessions and to the shared subscriptions that `owners` assigns to it.
     pub(crate) fn route(
         &self,
         (message, retention): (&Arc<Message>, Retention),
-        log_groups: &LogGroups,
+        owners: Option<GroupOwners>,
         from: PublisherIdentity,
     ) -> PublishOutcome {
         let DeliveryContext { metrics, mesh, .. } = &*self.context;
@@ -293,30 +296,24 @@ impl TenantRouter {
             return PublishOutcome { is_refused: true, ..PublishOutcome::default() };
         };
         let mut delivered = self.deliver(&inner, (message, position), from.target);
-        if mesh.is_alone() {
-            delivered += self.deliver_to_groups(&inner, message, draw, |group| !log_groups.contains(group));
-            drop(inner);
-            self.count_delivered(delivered);
-            return PublishOutcome { is_wanted: delivered > 0, ..PublishOutcome::default() };
-        }
-        let mut sent = mesh.publish(&self.name, (message, position), log_groups, draw, |group| {
+        let sent = mesh.publish(&self.name, (message, position), owners, draw, |group| {
             self.deliver_to_group(&inner, group, message, draw, None)
         });
-        // Also try the groups that have no connected member on any node.
+        // The remaining groups have only offline members, or no other node exists.
         delivered +=
-            sent.taken + self.deliver_to_groups(&inner, message, draw, |group| !sent.groups.contains(&group));
+            sent.taken + self.deliver_to_groups(&inner, message, draw, |group| !sent.owners.contains(group));
         drop(inner);
+        let (mut is_forwarded, mut stored) = (sent.nodes > 0, Vec::new());
+        for owner in sent.refused.into_iter().filter_map(|refused| self.hand_over(refused)) {
+            match owner {
+                NewOwner::Local => delivered += 1,
+                NewOwner::Peer => is_forwarded = true,
+                NewOwner::Log(response) => stored.push(response),
+            }
+        }
         self.count_delivered(delivered);
-        for refused in std::mem::take(&mut sent.refused) {
-            self.offer_again(refused);
-        }
-        let is_forwarded = sent.nodes > 0;
-        PublishOutcome {
-            is_refused: false,
-            is_wanted: delivered > 0 || is_forwarded,
-            is_forwarded,
-            room: sent.room,
-        }
+        let is_wanted = delivered > 0 || is_forwarded;
+        PublishOutcome { is_refused: false, is_wanted, is_forwarded, room: sent.room, stored }
     }
 
     /// Copies a locally published message to the administrators who watch it.
@@ -345,23 +342,22 @@ impl TenantRouter {
         let inner = self.inner.read();
         let mut delivered =
             if publish.is_for_non_shared { self.deliver(&inner, (message, position), None) } else { 0 };
+        let mut refused = Vec::new();
         for SharedSubscriptionOffer { group, publisher, id } in &publish.offers {
             let draw = MemberSelectionInput { publisher: *publisher, random: rand::random() };
             let receipt = OfferReceipt::new(from, *id);
-            if self.deliver_to_group(
-                &inner,
-                *group,
-                message,
-                draw,
-                receipt.clone().map(OfferReceipt::into_guard),
-            ) {
+            let guard = receipt.clone().map(OfferReceipt::into_guard);
+            if self.deliver_to_group(&inner, *group, message, draw, guard) {
                 delivered += 1;
-            } else if let Some(receipt) = receipt {
-                receipt.refuse();
+            } else if message.qos() > QoS::AtMostOnce {
+                refused.push((*group, receipt));
             }
         }
         drop(inner);
         self.count_delivered(delivered);
+        for (group, receipt) in refused {
+            self.refuse(group, message, receipt.as_ref());
+        }
     }
 
     /// Whether, as far as this node knows, a persistent session in the log wants this QoS 1 or 2 message.
@@ -500,29 +496,31 @@ impl TenantRouter {
     /// Passes an undelivered message to another member of its group, on this node or another.
     pub(crate) fn transfer(&self, delivery: &Delivery) {
         let (Some(group), message) = (delivery.group(), delivery.message()) else { return };
-
-        if self.offer_to_members(group, message, delivery.guard().cloned()) {
-            return;
-        }
-        match OfferReceipt::of(delivery) {
-            // The node where the message was published looks for another owner.
-            Some(receipt) => receipt.refuse(),
-            None => self.offer_again(OfferedMessage::refused_locally(
-                self.name.name.clone(),
-                message.clone(),
-                group,
-            )),
+        if !self.offer_to_members(group, message, delivery.guard().cloned()) {
+            self.refuse(group, message, OfferReceipt::of(delivery).as_ref());
         }
     }
 
-    /// Offers a message to the group's members on another node, falling back to a local offline member.
+    /// Gives up a message that no local member accepts. If possible, the node that offered it looks for another
+    /// owner, because it knows which ones were tried.
+    fn refuse(&self, group: u64, message: &Arc<Message>, receipt: Option<&OfferReceipt>) {
+        if !receipt.is_some_and(OfferReceipt::refuse) {
+            self.offer_again(OfferedMessage::refused_locally(self.name.name.clone(), message.clone(), group));
+        }
+    }
+
+    /// Hands over a message that has already been acknowledged, or counts it as dropped.
     pub(crate) fn offer_again(&self, offered: OfferedMessage) {
-        let (message, group) = (offered.message.clone(), offered.group);
-        let draw = MemberSelectionInput { publisher: offered.publisher, random: rand::random() };
-        let offer_locally = |group| self.deliver_to_group(&self.inner.read(), group, &message, draw, None);
-        if !self.context.mesh.offer_again(offered, offer_locally) && !offer_locally(group) {
+        if self.hand_over(offered).is_none() {
             self.context.metrics.dropped.inc();
         }
+    }
+
+    fn hand_over(&self, offered: OfferedMessage) -> Option<NewOwner> {
+        let (message, group) = (offered.message.clone(), offered.group);
+        let draw = MemberSelectionInput { publisher: offered.publisher, random: rand::random() };
+        let offer_locally = || self.deliver_to_group(&self.inner.read(), group, &message, draw, None);
+        self.context.mesh.hand_over(offered, offer_locally)
     }
 
     /// Returns a callback that offers the message to a group member. An offline member accepts only on the

@@ -58,8 +58,13 @@ impl DeliverySink for SessionSink<'_> {
     #[inline]
     fn deliver(&mut self, delivery: Delivery) {
         self.session.handle_delivery(self.now, &delivery);
-        if self.session.is_closed() {
-            // The session's queue is full, so this message and all that follow are dropped.
+        if !self.session.is_closed() {
+            return;
+        }
+        // The session's queue is full, so it takes neither this message nor those that follow.
+        if delivery.is_transferable() {
+            self.router.transfer(&delivery);
+        } else {
             self.router.metrics().dropped.inc();
         }
     }

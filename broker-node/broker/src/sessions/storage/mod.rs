@@ -17,7 +17,6 @@ use revoq_session::{
 
 use crate::clock;
 use crate::log_client::{PendingPublish, PublishStage, ReadAheadBudget, SessionClaim, StorageResponse};
-use crate::mesh::LogGroups;
 use crate::router::{PublisherIdentity, Retention, TenantRouter};
 pub(super) use replicated::ReplicatedStorage;
 
@@ -187,12 +186,7 @@ impl SessionStorage for LocalStorage {
         must_retain: bool,
     ) -> PendingPublish {
         let retention = if must_retain { Retention::OnNodeOrRefuse } else { Retention::OnNode };
-        PendingPublish {
-            message,
-            token,
-            stage: PublishStage::OnNode(retention),
-            groups: LogGroups::default(),
-        }
+        PendingPublish { message, token, stage: PublishStage::OnNode(retention), owners: None }
     }
 
     fn retained_sources(&self, _filter: &TopicFilter, version: u64) -> [Option<RetainedSource>; 2] {
