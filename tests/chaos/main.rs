@@ -24,9 +24,11 @@
 //! | A replica's data is lost | It rejoins from a snapshot while changes continue | `disks::a_wiped_replica_…` |
 //! | A binary lacks a feature that the cluster uses | It is rejected, and the cluster is unaffected | `released::…` |
 //! | Replicas are replaced and all processes restart, under load and with a backlog | Every acknowledged message is delivered, memory and disk stay bounded, and revocations are confirmed | `soak::…` |
+//! | None, but subscribers join and leave under load | No acknowledged message is lost, also in shared subscriptions with clean and persistent members | `churn::…` |
 //! | None | Idle processes rarely wake up | `quiet::…` |
 //! | A wall clock is wrong | Nothing is pruned or expires early, and revocations succeed. Leases use monotonic clocks | `clocks::…`, unit tests of `revoq_lease::LeaseFreshness` |
 
+mod churn;
 mod clocks;
 mod crash;
 mod cut_off;
