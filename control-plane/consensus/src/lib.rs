@@ -21,6 +21,8 @@ mod digest;
 mod error;
 mod features;
 mod force_recover;
+#[cfg(test)]
+mod format_test;
 mod group;
 mod journal;
 mod log;
