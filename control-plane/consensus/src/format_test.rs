@@ -3,15 +3,17 @@
 //! Every release has written these bytes, and must be able to read them. Never change one.
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Debug;
+use std::io;
 
 use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, TransferLeaderError,
-    TransferLeaderRequest, TransferLeaderResponse, VoteRequest, VoteResponse,
+    AppendEntriesRequest, SnapshotResponse, TransferLeaderError, TransferLeaderRequest,
+    TransferLeaderResponse, VoteRequest, VoteResponse,
 };
 use openraft::{BasicNode, EntryPayload};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
+use crate::format::{AppendResponse, Format, SnapshotHeader};
 use crate::store::StateMachineMetadata;
 use crate::types::{
     LogEntry, LogId, Membership, OpaquePayload, SnapshotMeta, TypeConfig, Vote, decode, encode,
@@ -53,7 +55,23 @@ fn command() -> LogEntry {
 
 /// Asserts that `value` is encoded as the concatenation of `parts`, and decoded from it.
 #[track_caller]
-fn pin<T: Serialize + DeserializeOwned + Debug>(value: &T, parts: &[&[u8]]) {
+fn pin<T: Format + Debug>(value: &T, parts: &[&[u8]]) {
+    pin_with(value, parts, T::encode, T::decode);
+}
+
+/// Like [`pin`], for a type of our own.
+#[track_caller]
+fn pin_own<T: Serialize + DeserializeOwned + Debug>(value: &T, parts: &[&[u8]]) {
+    pin_with(value, parts, encode, decode);
+}
+
+#[track_caller]
+fn pin_with<T: Debug>(
+    value: &T,
+    parts: &[&[u8]],
+    encode: fn(&T) -> io::Result<Vec<u8>>,
+    decode: fn(&[u8]) -> io::Result<T>,
+) {
     let bytes = parts.concat();
     assert_eq!(hex::encode(encode(value).expect("encoded")), hex::encode(&bytes), "{value:?}");
     let decoded: T = decode(&bytes).expect("decoded");
@@ -79,8 +97,8 @@ fn the_state_keeps_its_bytes() {
     pin(&Membership::new(Some(log_id()), members()), &[b"\x92", LOG_ID, MEMBERS]);
     pin(&Membership::default(), &[b"\x92", NIL, b"\x92\x90\x80"]);
     let state = StateMachineMetadata { applied: Some(log_id()), digest: [7; 32], changes_floor: 9 };
-    pin(&state, &[b"\x93", LOG_ID, b"\xdc\x00\x20", &[7; 32], b"\x09"]);
-    pin(&StateMachineMetadata::default(), &[b"\x93", NIL, b"\xdc\x00\x20", &[0; 32], b"\x00"]);
+    pin_own(&state, &[b"\x93", LOG_ID, b"\xdc\x00\x20", &[7; 32], b"\x09"]);
+    pin_own(&StateMachineMetadata::default(), &[b"\x93", NIL, b"\xdc\x00\x20", &[0; 32], b"\x00"]);
 }
 
 #[test]
@@ -96,12 +114,11 @@ fn appends_keep_their_bytes() {
         &request(Some(log_id()), vec![command()], None),
         &[b"\x94", LEADER, LOG_ID, b"\x91\x92", LATER_LOG_ID, b"\x81\xa6Normal\xc4\x02\x00\xff", NIL],
     );
-    type Response = AppendEntriesResponse<TypeConfig>;
-    pin(&Response::Success, &[b"\xa7Success"]);
-    pin(&Response::PartialSuccess(Some(log_id())), &[b"\x81\xaePartialSuccess", LOG_ID]);
-    pin(&Response::PartialSuccess(None), &[b"\x81\xaePartialSuccess", NIL]);
-    pin(&Response::Conflict, &[b"\xa8Conflict"]);
-    pin(&Response::HigherVote(candidate()), &[b"\x81\xaaHigherVote", CANDIDATE]);
+    pin_own(&AppendResponse::Success, &[b"\xa7Success"]);
+    pin_own(&AppendResponse::PartialSuccess(Some(log_id())), &[b"\x81\xaePartialSuccess", LOG_ID]);
+    pin_own(&AppendResponse::PartialSuccess(None), &[b"\x81\xaePartialSuccess", NIL]);
+    pin_own(&AppendResponse::Conflict, &[b"\xa8Conflict"]);
+    pin_own(&AppendResponse::HigherVote(candidate()), &[b"\x81\xaaHigherVote", CANDIDATE]);
 }
 
 #[test]
@@ -131,8 +148,8 @@ fn leadership_transfers_keep_their_bytes() {
 fn snapshots_keep_their_bytes() {
     let last_membership = Membership::new(Some(log_id()), members());
     let meta = SnapshotMeta { last_log_id: Some(later_log_id()), last_membership };
-    pin(
-        &(3_u64, leader(), meta),
+    pin_own(
+        &SnapshotHeader { node: 3, vote: leader(), meta },
         &[b"\x93\x03", LEADER, b"\x93", LATER_LOG_ID, b"\x92", LOG_ID, MEMBERS, b"\xa0"],
     );
     pin(&SnapshotResponse::<TypeConfig>::new(leader()), &[b"\x91", LEADER]);

@@ -21,6 +21,7 @@ mod digest;
 mod error;
 mod features;
 mod force_recover;
+mod format;
 #[cfg(test)]
 mod format_test;
 mod group;

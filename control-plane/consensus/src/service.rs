@@ -16,11 +16,12 @@ use tokio_stream::StreamExt as _;
 use tonic::{Request, Response, Status, Streaming};
 
 use crate::config::MESSAGE_SIZE_MAX;
+use crate::format::{Format, SnapshotHeader};
 use crate::group::Group;
 use crate::group::forward::MembershipChange;
 use crate::network::channels::ANY_NODE;
 use crate::snapshot::{Snapshot, SnapshotData, receive};
-use crate::types::{SnapshotMeta, TypeConfig, Vote, decode, encode};
+use crate::types::{TypeConfig, decode, encode};
 use crate::{DiskStall, Error};
 
 /// A follower that waits for a call sends empty replies at this interval. Otherwise the leader would send a ping,
@@ -106,7 +107,7 @@ impl IncomingAppends {
         let (group, Kind::Append) = self.service.admit(&call)? else {
             return Err(Status::invalid_argument("Raft.Append accepts only KIND_APPEND; use Raft.Call"));
         };
-        let request: AppendEntriesRequest<TypeConfig> = decode_request(&call.payload)?;
+        let request: AppendEntriesRequest<TypeConfig> = decode_raft(&call.payload)?;
         drop(call);
         let last = request.entries.last().map(|entry| entry.log_id).or(request.prev_log_id);
         self.committed =
@@ -186,26 +187,26 @@ impl Group {
         if !matches!(response, AppendEntriesResponse::HigherVote(_)) {
             *self.inner.last_append.lock() = Instant::now();
         }
-        encode(&response).map(Bytes::from).map_err(internal)
+        response.encode().map(Bytes::from).map_err(internal)
     }
 
     async fn call(&self, kind: Kind, payload: Bytes) -> Result<Bytes, Status> {
         let raft = self.raft();
         let reply = match kind {
             Kind::Append => {
-                let request = decode_request(&payload)?;
+                let request = decode_raft(&payload)?;
                 drop(payload);
                 return self.append(request).await;
             }
             Kind::Vote | Kind::PreVote => {
                 self.check_disk()?;
-                encode(&self.handle_vote(kind, decode_request(&payload)?).await.map_err(stopped)?)
+                self.handle_vote(kind, decode_raft(&payload)?).await.map_err(stopped)?.encode()
             }
             Kind::Propose | Kind::ReadIndex if self.disk_stall().is_some() => {
                 encode(&Err::<(), _>(Error::NoLeader))
             }
             Kind::TransferLeader => {
-                encode(&raft.handle_transfer_leader(decode_request(&payload)?).await.map_err(stopped)?)
+                raft.handle_transfer_leader(decode_raft(&payload)?).await.map_err(stopped)?.encode()
             }
             Kind::Propose => encode(&self.propose_local(payload).await.map_err(Error::for_peer)),
             Kind::ReadIndex => encode(&self.read_index().await.map_err(Error::for_peer)),
@@ -226,7 +227,7 @@ impl Group {
     }
 
     async fn snapshot(&self, header: &[u8], chunks: Streaming<RaftSnapshotChunk>) -> Result<Bytes, Status> {
-        let (node, vote, meta): (u64, Vote, SnapshotMeta) = decode_request(header)?;
+        let SnapshotHeader { node, vote, meta } = decode_request(header)?;
         self.check_target(node)?;
         let chunks = chunks.map(|chunk| {
             let chunk = chunk.map_err(io::Error::other)?;
@@ -238,7 +239,7 @@ impl Group {
         self.transfers().count(|counts| counts.received += 1);
         let snapshot = Snapshot { meta, snapshot: SnapshotData::Files(files) };
         let response = self.raft().install_full_snapshot(vote, snapshot).await.map_err(stopped)?;
-        encode(&response).map(Bytes::from).map_err(internal)
+        response.encode().map(Bytes::from).map_err(internal)
     }
 
     /// Refuses work that would pile up in memory behind a stalled disk.
@@ -268,6 +269,10 @@ fn is_local(error: &io::Error) -> bool {
 
 fn decode_request<T: serde::de::DeserializeOwned>(payload: &[u8]) -> Result<T, Status> {
     decode(payload).map_err(|e| Status::invalid_argument(e.to_string()))
+}
+
+fn decode_raft<T: Format>(payload: &[u8]) -> Result<T, Status> {
+    T::decode(payload).map_err(|e| Status::invalid_argument(e.to_string()))
 }
 
 fn stalled(stall: &DiskStall) -> Status {

@@ -1,4 +1,4 @@
-//! The type configuration for openraft, and its serialization.
+//! The type configuration for openraft, and the encoding of values.
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::io;

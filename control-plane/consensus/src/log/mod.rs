@@ -16,11 +16,10 @@ use rocksdb::{Range, WriteBatch};
 
 use crate::Error;
 use crate::config::APPEND_BYTES_MAX;
+use crate::format::Format as _;
 use crate::reader::{upper_bound, walk};
 use crate::store::{GroupStore, state_meta};
-use crate::types::{
-    LogEntry, LogId, TypeConfig, Vote, decode, encode, encode_with_entries, encoded_bytes_hint, io_error,
-};
+use crate::types::{LogEntry, LogId, TypeConfig, Vote, encode_with_entries, encoded_bytes_hint, io_error};
 use cache::LogCache;
 use gaps::first_gap;
 use size::LogSize;
@@ -46,7 +45,7 @@ const ESTIMATE_SEGMENTS: u64 = 64;
 
 impl LogStore {
     pub(crate) fn open(store: Arc<GroupStore>) -> Result<Self, Error> {
-        let vote = Arc::new(RwLock::new(store.meta(VOTE)?));
+        let vote = Arc::new(RwLock::new(store.raft_meta(VOTE)?));
         let log = Self {
             store,
             vote,
@@ -69,7 +68,7 @@ impl LogStore {
     /// Estimates the size of the existing log from RocksDB's index, without reading entries. Unflushed
     /// entries are not counted.
     fn estimate_size(&self) -> io::Result<()> {
-        if let Some(purged) = self.store.meta::<LogId>(PURGED)? {
+        if let Some(purged) = self.store.raft_meta::<LogId>(PURGED)? {
             self.log_size.purge(purged.index);
         }
         let first = self.log_size.first_retained();
@@ -88,7 +87,7 @@ impl LogStore {
     /// Checks that the log has no gaps and that the state reaches the log's first entry, and describes any
     /// problem. This detects lost files that RocksDB itself did not notice.
     fn find_damage(&self) -> io::Result<Option<String>> {
-        let purged = self.store.meta::<LogId>(PURGED)?.map(|id| id.index);
+        let purged = self.store.raft_meta::<LogId>(PURGED)?.map(|id| id.index);
         let applied = self.store.with_state(state_meta)?.index();
         if let Some(purged) = purged.filter(|purged| *purged > applied) {
             return Ok(Some(format!("the state ends at index {applied}, but the log begins after {purged}")));
@@ -100,7 +99,7 @@ impl LogStore {
     fn last(&self) -> io::Result<Option<LogId>> {
         let mut rows = self.store.db().raw_iterator_cf(&self.store.log_family()?);
         rows.seek_to_last();
-        let last = rows.value().map(decode::<LogEntry>).transpose()?;
+        let last = rows.value().map(LogEntry::decode).transpose()?;
         rows.status().map_err(io_error)?;
         Ok(last.map(|entry| entry.log_id))
     }
@@ -122,7 +121,7 @@ impl LogStore {
         let mut added = Vec::new();
         for entry in entries {
             (self.on_append)(&entry);
-            let row = encode_with_entries(&entry, std::slice::from_ref(&entry))?;
+            let row = encode_with_entries(&entry.to_layout(), std::slice::from_ref(&entry))?;
             batch.put_cf(&family, key(entry.log_id.index), &row);
             added.push((entry, row.len()));
         }
@@ -144,7 +143,7 @@ impl LogStore {
         let mut entries = Vec::new();
         if to == from + 1 {
             let value = self.store.db().get_pinned_cf(&family, key(from)).map_err(io_error)?;
-            entries.extend(value.map(|bytes| decode::<LogEntry>(&bytes)).transpose()?);
+            entries.extend(value.map(|bytes| LogEntry::decode(&bytes)).transpose()?);
             return Ok(entries);
         }
         let mut bytes = 0;
@@ -154,7 +153,7 @@ impl LogStore {
         walk(rows, &key(from), |_, value| {
             bytes += value.len();
             if entries.is_empty() || bytes <= bytes_max {
-                entries.push(decode::<LogEntry>(value)?);
+                entries.push(LogEntry::decode(value)?);
             }
             Ok(bytes < bytes_max)
         })?;
@@ -226,7 +225,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
     type LogReader = Self;
 
     async fn get_log_state(&mut self) -> io::Result<LogState<TypeConfig>> {
-        let last_purged_log_id = self.store.meta(PURGED)?;
+        let last_purged_log_id = self.store.raft_meta(PURGED)?;
         let last_log_id = self.last()?.or(last_purged_log_id);
         Ok(LogState { last_purged_log_id, last_log_id })
     }
@@ -238,7 +237,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
     async fn save_vote(&mut self, vote: &Vote) -> io::Result<()> {
         {
             let mut batch = WriteBatch::default();
-            batch.put_cf(&self.store.meta_family()?, VOTE, encode(vote)?);
+            batch.put_cf(&self.store.meta_family()?, VOTE, vote.encode()?);
             self.write(batch)?;
         }
         *self.vote.write() = Some(*vote);
@@ -247,14 +246,14 @@ impl RaftLogStorage<TypeConfig> for LogStore {
 
     async fn save_committed(&mut self, committed: Option<LogId>) -> io::Result<()> {
         // This write waits for the next flush. If the write is lost, the older commit index is still correct.
-        let value = encode(&committed)?;
+        let value = committed.encode()?;
         let written = self.store.db().put_cf(&self.store.meta_family()?, COMMITTED, value);
         // Record the error, because only the first disk error names the cause.
         written.map_err(|error| self.store.shared.database.failed(error))
     }
 
     async fn read_committed(&mut self) -> io::Result<Option<LogId>> {
-        Ok(self.store.meta::<Option<LogId>>(COMMITTED)?.flatten())
+        Ok(self.store.raft_meta::<Option<LogId>>(COMMITTED)?.flatten())
     }
 
     async fn append<I>(&mut self, entries: I, callback: IOFlushed<TypeConfig>) -> io::Result<()>
@@ -284,7 +283,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
             .await
             .map_err(io::Error::other)??;
         let mut batch = WriteBatch::default();
-        batch.put_cf(&self.store.meta_family()?, PURGED, encode(&log_id)?);
+        batch.put_cf(&self.store.meta_family()?, PURGED, log_id.encode()?);
         // Start at 0, because deleting files may delete the tombstones of earlier purges.
         self.remove(&mut batch, 0, log_id.index + 1)?;
         self.write(batch)?;

@@ -19,19 +19,18 @@ use openraft::raft::{
 };
 use openraft::{BasicNode, OptionalSend, RPCTypes, RaftNetworkFactory, RaftNetworkV2};
 use revoq_proto::v1::raft_call::Kind;
-use serde::Serialize;
-use serde::de::DeserializeOwned;
 use tokio::time::{Instant, sleep, sleep_until};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Code;
 use tracing::{info, warn};
 
 use crate::config::APPEND_RATE_MIN;
+use crate::format::{Format, SnapshotHeader};
 use crate::log::size::LogSize;
 use crate::snapshot::{self, Snapshot, SnapshotData, SnapshotTransfers};
 use crate::store::GroupStore;
 use crate::store::disk_stall::StallDetector;
-use crate::types::{TypeConfig, Vote, decode, encode, encode_with_entries};
+use crate::types::{TypeConfig, Vote, encode, encode_with_entries};
 use append_stream::AppendStream;
 use channels::{CallError, ReplicaChannels, TrafficClass};
 
@@ -103,14 +102,14 @@ pub(crate) struct PeerClient {
 }
 
 impl PeerClient {
-    async fn call<Req: Serialize, Resp: DeserializeOwned>(
+    async fn call<Req: Format, Resp: Format>(
         &self,
         kind: Kind,
         action: RPCTypes,
         request: &Req,
         timeout: Duration,
     ) -> Result<Resp, RPCError<TypeConfig>> {
-        let payload = encode(request).map_err(|e| NetworkError::new(&e))?;
+        let payload = request.encode().map_err(|e| NetworkError::new(&e))?;
         let response =
             self.channels.call(&self.address, self.target, self.class, kind, payload, timeout).await;
         response.map_err(|e| self.rpc_error(&e, action)).and_then(|bytes| parse(&bytes))
@@ -157,7 +156,8 @@ impl PeerClient {
     ) -> Result<SnapshotResponse<TypeConfig>, RPCError<TypeConfig>> {
         let probed = self.channels.probe(&self.address, self.target, PROBE_TIMEOUT).await;
         probed.map_err(|e| self.rpc_error(&e, RPCTypes::InstallSnapshot))?;
-        let header = encode(&(self.target, vote, &snapshot.meta)).map_err(|e| NetworkError::new(&e))?;
+        let header = SnapshotHeader { node: self.target, vote, meta: snapshot.meta.clone() };
+        let header = encode(&header).map_err(|e| NetworkError::new(&e))?;
         let mut client = self
             .channels
             .client(&self.address, self.class)
@@ -215,7 +215,8 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
             let reason = "the entries are about to be purged, so the replica needs a snapshot";
             return Err(NetworkError::new(&io::Error::other(reason)).into());
         }
-        let payload = encode_with_entries(&rpc, &rpc.entries).map_err(|e| NetworkError::new(&e))?;
+        let payload =
+            encode_with_entries(&rpc.to_layout(), &rpc.entries).map_err(|e| NetworkError::new(&e))?;
         drop(rpc);
         let transfer = Duration::from_millis(payload.len() as u64 * 1000 / APPEND_RATE_MIN);
         let timeout = option.hard_ttl() + transfer;
@@ -290,6 +291,6 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
     }
 }
 
-fn parse<Resp: DeserializeOwned>(bytes: &Bytes) -> Result<Resp, RPCError<TypeConfig>> {
-    decode(bytes).map_err(|e: io::Error| NetworkError::new(&e).into())
+fn parse<Resp: Format>(bytes: &Bytes) -> Result<Resp, RPCError<TypeConfig>> {
+    Resp::decode(bytes).map_err(|e| NetworkError::new(&e).into())
 }

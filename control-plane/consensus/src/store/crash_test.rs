@@ -15,6 +15,7 @@ use tempfile::TempDir;
 
 use super::{Budget, DB_DIR, DiskUsage, Store, StoreTuning, WATERMARK_FILE};
 use crate::Error;
+use crate::format::Format as _;
 use crate::log::LogStore;
 use crate::storage_suite::temp_dir;
 use crate::types::{LogEntry, LogId, OpaquePayload, Vote};
@@ -65,7 +66,7 @@ impl LiveStore {
         for index in self.entries..self.entries + entries {
             let mut batch = rocksdb::WriteBatch::default();
             let family = database.db.cf_handle("log.1").expect("the log family exists");
-            batch.put_cf(&family, index.to_be_bytes(), crate::types::encode(&entry(index)).expect("encoded"));
+            batch.put_cf(&family, index.to_be_bytes(), entry(index).encode().expect("encoded"));
             database.write(batch).expect("the write succeeds");
         }
         database.db.flush_wal(false).expect("the flush succeeds");
@@ -332,7 +333,7 @@ async fn a_store_without_a_watermark_is_upgraded_once() {
         let families = ["log.1", "meta.1", "state.1.0"].map(|name| (name, tuning.family_options(name)));
         let db = super::Db::open_cf_with_opts(&all, &db_dir, families).expect("the database opens");
         let family = db.cf_handle("log.1").expect("the log family exists");
-        let value = crate::types::encode(&entry(0)).expect("encoded");
+        let value = entry(0).encode().expect("encoded");
         db.put_cf(&family, 0_u64.to_be_bytes(), value).expect("written");
         db.flush_wal(true).expect("durable");
     }

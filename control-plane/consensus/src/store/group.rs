@@ -16,6 +16,7 @@ use super::write_back::WriteBackBuffer;
 use super::{ColumnFamilyHandle, Db, StoreResources};
 use crate::Error;
 use crate::digest::Digest;
+use crate::format::{self, Format};
 use crate::journal::Journal;
 use crate::types::{LogId, Membership, SnapshotMeta, decode, encode, io_error};
 
@@ -31,6 +32,7 @@ const GENERATION: &[u8] = b"generation";
 /// The metadata of a state, written with every batch.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct StateMachineMetadata {
+    #[serde(with = "format::field")]
     pub(crate) applied: Option<LogId>,
     pub(crate) digest: Digest,
     /// Change rows up to this index have been compacted.
@@ -171,6 +173,11 @@ impl GroupStore {
         value.map(|bytes| decode(&bytes)).transpose()
     }
 
+    /// Reads a row of `meta` that holds one of Raft's values.
+    pub(crate) fn raft_meta<T: Format>(&self, key: &[u8]) -> io::Result<Option<T>> {
+        self.meta(key)?.map(T::from_layout).transpose()
+    }
+
     /// Flushes the state unless it is already durable up to `index`.
     pub(crate) fn flush_state(&self, index: u64) -> io::Result<()> {
         if self.flushed.load(Ordering::Acquire) >= index {
@@ -257,7 +264,7 @@ pub(crate) fn state_meta(db: &Db, family: &ColumnFamilyHandle<'_>) -> io::Result
 /// Reads the last membership applied to the state in `family`.
 pub(crate) fn membership(db: &Db, family: &ColumnFamilyHandle<'_>) -> io::Result<Membership> {
     let value = db.get_pinned_cf(family, MEMBERSHIP).map_err(io_error)?;
-    value.map_or_else(|| Ok(Membership::default()), |bytes| decode(&bytes))
+    value.map_or_else(|| Ok(Membership::default()), |bytes| Membership::decode(&bytes))
 }
 
 /// Returns the key that [`state_meta`] reads, for reading from a snapshot.
@@ -279,7 +286,7 @@ pub(crate) fn put_membership(
     family: &ColumnFamilyHandle<'_>,
     membership: &Membership,
 ) -> io::Result<()> {
-    batch.put_cf(family, MEMBERSHIP, encode(membership)?);
+    batch.put_cf(family, MEMBERSHIP, membership.encode()?);
     Ok(())
 }
 
