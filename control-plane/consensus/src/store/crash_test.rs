@@ -322,6 +322,34 @@ async fn an_unreadable_store_reports_how_to_replace_it() {
 }
 
 #[tokio::test]
+async fn only_a_synced_manifest_is_required() {
+    let mut live = LiveStore::open();
+    live.append().await;
+    let (database, before) = (&live.store.shared.database, live.image());
+    database.db.flush_cf(&database.db.cf_handle("log.1").expect("the family exists")).expect("flushed");
+    database.maintain();
+    database.maintain();
+    let (image, watermark) = (live.image(), Path::new(WATERMARK_FILE));
+    let with_current_watermark = |image: &CrashImage| {
+        image.with(watermark, |bytes| *bytes = fs::read(live.dir.path().join(watermark)).expect("read"))
+    };
+    let reverted = with_current_watermark(&before).start().await.expect_err("the flush is missing");
+    assert!(reverted.to_string().contains("its manifest is out of date"), "{reverted}");
+
+    // The manifest moves on, but no fsync of it succeeds, so a power loss reverts it.
+    let db_dir = live.dir.path().join(DB_DIR);
+    std::os::unix::fs::symlink("/dev/null", db_dir.join("MANIFEST-999999")).expect("linked");
+    fs::write(db_dir.join("CURRENT"), "MANIFEST-999999\n").expect("written");
+    database.maintain();
+    database.maintain();
+    let started = with_current_watermark(&image).start().await;
+    assert!(matches!(started, Ok(1)), "after maintenance: {started:?}");
+    drop(live.store.group(GROUP));
+    let started = with_current_watermark(&image).start().await;
+    assert!(matches!(started, Ok(1)), "after opening a group: {started:?}");
+}
+
+#[tokio::test]
 async fn a_store_without_a_watermark_is_upgraded_once() {
     let dir = temp_dir();
     let db_dir = dir.path().join(DB_DIR);

@@ -37,8 +37,6 @@ pub(crate) struct RocksDbHandle {
     /// The sequence number of the last write.
     written: AtomicU64,
     watermark: DurabilityWatermark,
-    /// The manifest at the previous check.
-    manifest: Mutex<RocksDbManifestPosition>,
     /// The fault that stopped all writes, if any.
     fault: watch::Sender<Option<Error>>,
     _lock: File,
@@ -60,7 +58,6 @@ impl RocksDbHandle {
             write_lock: Mutex::new(()),
             written: AtomicU64::new(written),
             watermark,
-            manifest: Mutex::default(),
             fault: watch::channel(None).0,
             _lock: lock,
             _closed: closed,
@@ -91,7 +88,7 @@ impl RocksDbHandle {
 
     /// Performs background maintenance. Called about once a second, off the write path.
     pub(super) fn maintain(&self) {
-        if let Err(error) = self.watermark.sync().and_then(|()| self.watch_manifest()) {
+        if let Err(error) = self.watermark.sync().and_then(|()| self.record_manifest()) {
             self.report(error.to_string());
         }
         match self.db.property_int_value(properties::BACKGROUND_ERRORS) {
@@ -116,22 +113,13 @@ impl RocksDbHandle {
         }
     }
 
-    /// Updates the watermark with the manifest as the previous check saw it. Anything added to the manifest
-    /// since then may not be on disk yet.
-    fn watch_manifest(&self) -> io::Result<()> {
-        let now = RocksDbManifestPosition::in_use(&self.dir.join(DB_DIR))?;
-        let before = std::mem::replace(&mut *self.manifest.lock(), now);
-        if before == RocksDbManifestPosition::default() {
-            Ok(())
-        } else {
-            self.watermark.record_manifest(before)
-        }
-    }
-
-    /// Records the current manifest in the watermark. Call it only after a manifest change that is known to
-    /// be on disk.
+    /// Syncs the manifest and records it in the watermark, if it has changed. Blocks.
     pub(super) fn record_manifest(&self) -> io::Result<()> {
-        self.watermark.record_manifest(RocksDbManifestPosition::in_use(&self.dir.join(DB_DIR))?)
+        let db_dir = self.dir.join(DB_DIR);
+        if RocksDbManifestPosition::in_use(&db_dir)? == self.watermark.manifest() {
+            return Ok(());
+        }
+        self.watermark.record_manifest(RocksDbManifestPosition::synced(&db_dir)?)
     }
 
     /// Records a disk fault, which stops the store's groups. Only the first fault is kept.

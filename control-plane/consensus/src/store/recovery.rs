@@ -1,4 +1,5 @@
 //! Opens the database, and fails if acknowledged writes are missing.
+use std::fs::File;
 use std::path::Path;
 
 use rocksdb::DEFAULT_COLUMN_FAMILY_NAME;
@@ -21,6 +22,9 @@ pub(super) fn open(
     if recorded.is_none() && !present {
         // Create the watermark first, so that a database without a watermark must be from an earlier release.
         create(dir, DurablePoint::default())?;
+        // The store's directory is new too, and must be durable before a write in it is acknowledged.
+        let parent = File::open(dir.join("..")).and_then(|parent| parent.sync_all());
+        parent.map_err(|error| Error::disk(dir, error.to_string()))?;
     }
     let required = recorded.unwrap_or_default();
     if !present && required.writes > 0 {
@@ -55,7 +59,7 @@ pub(super) fn open(
         );
     }
     // By now the recovered writes are in SST files, and the manifest has been rewritten.
-    let manifest = RocksDbManifestPosition::in_use(&db_dir).map_err(|error| unreadable(dir, &error))?;
+    let manifest = RocksDbManifestPosition::synced(&db_dir).map_err(|error| unreadable(dir, &error))?;
     let watermark = create(dir, DurablePoint { writes: last, manifest })?;
     Ok((db, last, watermark))
 }

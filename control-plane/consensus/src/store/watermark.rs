@@ -4,7 +4,8 @@
 //! normal after a crash. Only a record outside the log can tell them apart. The watermark is written after
 //! each fdatasync of the log and is synced later, so it never claims more than the log holds: killing the
 //! process leaves the watermark intact, and a power loss can only revert it to an older value. The watermark
-//! also records the manifest, which lists all other files, so that a truncated manifest is detected too.
+//! also records the manifest, which lists all other files, so that a truncated manifest is detected too. It
+//! is likewise recorded only after an fdatasync.
 use std::fs::{File, OpenOptions};
 use std::io::{self, ErrorKind, Write as _};
 use std::os::unix::fs::FileExt as _;
@@ -40,17 +41,33 @@ pub(super) struct RocksDbManifestPosition {
 impl RocksDbManifestPosition {
     /// Returns the manifest that the database in `db_dir` currently uses.
     pub(super) fn in_use(db_dir: &Path) -> io::Result<Self> {
-        // RocksDB may replace the manifest between reading its name and reading its size.
+        Ok(Self::open(db_dir)?.0)
+    }
+
+    /// Like [`RocksDbManifestPosition::in_use`], but returns only once a power loss cannot revert the result.
+    ///
+    /// RocksDB's threads change the manifest at any time, and a change is visible long before a slow disk has it.
+    pub(super) fn synced(db_dir: &Path) -> io::Result<Self> {
+        let (position, manifest) = Self::open(db_dir)?;
+        manifest.sync_data()?;
+        // RocksDB switches to a new manifest by renaming a file to `CURRENT`.
+        File::open(db_dir)?.sync_all()?;
+        Ok(position)
+    }
+
+    fn open(db_dir: &Path) -> io::Result<(Self, File)> {
+        // RocksDB may replace the manifest between reading its name and opening it.
         Self::named_in_current(db_dir).or_else(|_| Self::named_in_current(db_dir))
     }
 
-    fn named_in_current(db_dir: &Path) -> io::Result<Self> {
+    fn named_in_current(db_dir: &Path) -> io::Result<(Self, File)> {
         let name = std::fs::read_to_string(db_dir.join("CURRENT"))?;
         let name = name.trim_end();
         let number = name.strip_prefix("MANIFEST-").and_then(|number| number.parse().ok());
         let number = number
             .ok_or_else(|| io::Error::new(ErrorKind::InvalidData, "CURRENT does not name a manifest"))?;
-        Ok(Self { number, size: std::fs::metadata(db_dir.join(name))?.len() })
+        let manifest = File::open(db_dir.join(name))?;
+        Ok((Self { number, size: manifest.metadata()?.len() }, manifest))
     }
 }
 
@@ -93,6 +110,11 @@ impl DurabilityWatermark {
     /// loss.
     pub(super) fn record_writes(&self, writes: u64) -> io::Result<()> {
         self.update(|point| point.writes = writes)
+    }
+
+    /// Returns the manifest of the last record.
+    pub(super) fn manifest(&self) -> RocksDbManifestPosition {
+        self.state.lock().0.manifest
     }
 
     /// Records `manifest`, which must be on disk.
