@@ -109,17 +109,17 @@ impl Config {
         let response_ms = millis(self.response_timeout());
         let config = openraft::Config {
             cluster_name: format!("group-{}", self.group),
-            // `run_timers` replaces the tick. The next three values, which must increase, are then only the
-            // timeouts of a heartbeat, of a vote request, and of the leader's contact with a quorum.
+            // `run_timers` replaces both timers. The three values after them, which must increase, are then only
+            // the timeouts of a heartbeat, of a vote request, and of the leader's contact with a quorum.
             enable_tick: false,
+            enable_elect: false,
             heartbeat_interval: response_ms - 2,
             election_timeout_min: response_ms - 1,
             election_timeout_max: response_ms,
-            // Heartbeats from a leader without a quorum would keep the followers that it reaches from voting.
+            // Requests from a leader without a quorum would keep the followers that it reaches from voting.
             quorum_loss_probe_interval: Some(response_ms.saturating_mul(2)),
             install_snapshot_timeout: millis(SNAPSHOT_STALL_TIMEOUT),
             max_payload_entries: 1024,
-            replication_lag_threshold: self.snapshot_logs.saturating_mul(2).max(1),
             // Only `run_compaction` triggers snapshots and purges.
             snapshot_policy: SnapshotPolicy::Never,
             max_in_snapshot_log_to_keep: u64::MAX,
@@ -127,9 +127,8 @@ impl Config {
             // flushes rather than their sum.
             broadcast_submitted_on_append: Some(true),
             enable_pre_vote: Some(true),
-            backoff: "20ms 50ms 100ms ...500ms".to_owned(),
-            // A restarted leader must win a new election, because its state may be older than responses that
-            // it has already sent.
+            backoff: Some("20ms 50ms 100ms ...500ms".to_owned()),
+            // A restarted leader would campaign at once, without a pre-vote, and could depose its successor.
             enable_leader_restore: Some(false),
             ..openraft::Config::default()
         };

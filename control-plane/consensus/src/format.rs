@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 
 use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, TransferLeaderError,
+    AppendEntriesRequest, AppendError, AppendResult, SnapshotResponse, TransferLeaderError,
     TransferLeaderRequest, TransferLeaderResponse, VoteRequest, VoteResponse,
 };
 use openraft::{BasicNode, EntryPayload};
@@ -221,24 +221,31 @@ pub(crate) enum AppendResponse {
     HigherVote(#[serde(with = "field")] Vote),
 }
 
-impl Format for AppendEntriesResponse<TypeConfig> {
-    type Layout = AppendResponse;
-
-    fn to_layout(&self) -> AppendResponse {
-        match *self {
-            Self::Success => AppendResponse::Success,
-            Self::PartialSuccess(matching) => AppendResponse::PartialSuccess(matching),
-            Self::Conflict => AppendResponse::Conflict,
-            Self::HigherVote(vote) => AppendResponse::HigherVote(vote),
+impl AppendResponse {
+    /// Drops the hint of a conflict, so the leader finds the last matching entry by binary search.
+    pub(crate) fn new(result: &AppendResult<TypeConfig>) -> Self {
+        match result {
+            Ok(_) => Self::Success,
+            Err(AppendError::Conflict { .. }) => Self::Conflict,
+            Err(AppendError::HigherVote(vote)) => Self::HigherVote(*vote),
         }
     }
 
-    fn from_layout(layout: AppendResponse) -> io::Result<Self> {
-        Ok(match layout {
-            AppendResponse::Success => Self::Success,
-            AppendResponse::PartialSuccess(matching) => Self::PartialSuccess(matching),
-            AppendResponse::Conflict => Self::Conflict,
-            AppendResponse::HigherVote(vote) => Self::HigherVote(vote),
+    /// Returns the result of a request for the entries after `previous`, up to `last`.
+    pub(crate) fn into_result(
+        self,
+        previous: Option<LogId>,
+        last: Option<LogId>,
+    ) -> io::Result<AppendResult<TypeConfig>> {
+        Ok(match self {
+            Self::Success => Ok(last),
+            Self::PartialSuccess(matching) => Ok(matching),
+            Self::Conflict => {
+                let impossible =
+                    || io::Error::other("the replica reported a conflict before the first entry");
+                Err(AppendError::Conflict { log_id: previous.ok_or_else(impossible)?, hint: None })
+            }
+            Self::HigherVote(vote) => Err(AppendError::HigherVote(vote)),
         })
     }
 }
@@ -258,13 +265,14 @@ impl Format for VoteRequest<TypeConfig> {
         VoteRequestLayout {
             vote: self.vote.to_layout(),
             last_log_id: self.last_log_id.to_layout(),
-            is_transfer: self.leadership_transfer,
+            is_transfer: self.leadership_transfer_from.is_some(),
         }
     }
 
     fn from_layout(layout: VoteRequestLayout) -> io::Result<Self> {
         let (vote, last_log_id) = (Vote::from_layout(layout.vote)?, Format::from_layout(layout.last_log_id)?);
-        Ok(Self { vote, last_log_id, leadership_transfer: layout.is_transfer })
+        // The layout does not name that leader. `Group::handle_vote` replaces this placeholder.
+        Ok(Self { vote, last_log_id, leadership_transfer_from: layout.is_transfer.then_some(vote) })
     }
 }
 

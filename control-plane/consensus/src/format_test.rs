@@ -125,7 +125,7 @@ fn appends_keep_their_bytes() {
 fn elections_keep_their_bytes() {
     let mut request = VoteRequest::<TypeConfig>::new(candidate(), None);
     pin(&request, &[b"\x93", CANDIDATE, NIL, b"\xc2"]);
-    (request.last_log_id, request.leadership_transfer) = (Some(log_id()), true);
+    (request.last_log_id, request.leadership_transfer_from) = (Some(log_id()), Some(candidate()));
     pin(&request, &[b"\x93", CANDIDATE, LOG_ID, b"\xc3"]);
     let granted = VoteResponse::<TypeConfig>::new(candidate(), Some(log_id()), true);
     pin(&granted, &[b"\x93", CANDIDATE, b"\xc3", LOG_ID]);

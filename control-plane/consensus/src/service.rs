@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use futures_util::stream::{self, BoxStream};
-use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse};
+use openraft::raft::AppendEntriesRequest;
 use revoq_proto::v1::raft_call::Kind;
 use revoq_proto::v1::raft_server::{Raft, RaftServer};
 use revoq_proto::v1::{RaftCall, RaftReply, RaftSnapshotChunk};
@@ -16,7 +16,7 @@ use tokio_stream::StreamExt as _;
 use tonic::{Request, Response, Status, Streaming};
 
 use crate::config::MESSAGE_SIZE_MAX;
-use crate::format::{Format, SnapshotHeader};
+use crate::format::{AppendResponse, Format, SnapshotHeader};
 use crate::group::Group;
 use crate::group::forward::MembershipChange;
 use crate::network::channels::ANY_NODE;
@@ -109,7 +109,7 @@ impl IncomingAppends {
         };
         let request: AppendEntriesRequest<TypeConfig> = decode_raft(&call.payload)?;
         drop(call);
-        let last = request.entries.last().map(|entry| entry.log_id).or(request.prev_log_id);
+        let last = request.last_log_id();
         self.committed =
             (last > request.leader_commit).then(|| request.leader_commit.map_or(0, |id| id.index));
         self.group.insert(group.clone()).append(request).await.map(Some)
@@ -181,13 +181,13 @@ impl Group {
         }
         let response = tokio::select! {
             biased;
-            response = self.raft().append_entries(request) => response.map_err(stopped)?,
+            result = self.raft().append_entries(request) => AppendResponse::new(&result.map_err(stopped)?),
             stall = self.inner.disk.stalled() => return Err(stalled(&stall)),
         };
-        if !matches!(response, AppendEntriesResponse::HigherVote(_)) {
+        if !matches!(response, AppendResponse::HigherVote(_)) {
             *self.inner.last_append.lock() = Instant::now();
         }
-        response.encode().map(Bytes::from).map_err(internal)
+        encode(&response).map(Bytes::from).map_err(internal)
     }
 
     async fn call(&self, kind: Kind, payload: Bytes) -> Result<Bytes, Status> {

@@ -1,5 +1,6 @@
 //! Publishes the current leader to the users of a group.
 use openraft::ServerState;
+use openraft::alias::WatchReceiverOf;
 use openraft::async_runtime::WatchReceiver as _;
 use openraft::metrics::RaftServerMetrics;
 use tokio::sync::watch;
@@ -8,24 +9,42 @@ use super::Leadership;
 use crate::store::disk_stall::StallDetector;
 use crate::types::TypeConfig;
 
-/// Derives the leadership watch from openraft's metrics until the replica stops.
+/// A watch of a replica's vote, role and membership. It closes when openraft's task exits.
+pub(super) type RoleWatch = watch::Receiver<RaftServerMetrics<TypeConfig>>;
+
+/// Follows openraft's server metrics, except for the time of the leader's last request, which would wake every
+/// watcher for every request.
+pub(super) fn watch_role(
+    mut metrics: WatchReceiverOf<TypeConfig, RaftServerMetrics<TypeConfig>>,
+) -> RoleWatch {
+    let role = |metrics: &RaftServerMetrics<TypeConfig>| RaftServerMetrics {
+        last_leader_contact: None,
+        ..metrics.clone()
+    };
+    let (sender, receiver) = watch::channel(role(&metrics.borrow_watched()));
+    tokio::spawn(async move {
+        while metrics.changed().await.is_ok() {
+            let now = role(&metrics.borrow_watched());
+            publish(&sender, now);
+        }
+    });
+    receiver
+}
+
+/// Derives the leadership watch until the replica stops.
 pub(super) fn watch_leadership(
     node: u64,
     disk: StallDetector,
-    mut metrics: openraft::alias::WatchReceiverOf<TypeConfig, RaftServerMetrics<TypeConfig>>,
+    mut role: RoleWatch,
 ) -> watch::Receiver<Leadership> {
     let (sender, receiver) = watch::channel(Leadership::default());
     tokio::spawn(async move {
         let mut is_stalled = false;
         loop {
-            let now = leadership(node, &metrics.borrow_watched(), is_stalled);
-            sender.send_if_modified(|known| {
-                let changed = *known != now;
-                *known = now;
-                changed
-            });
+            let now = leadership(node, &role.borrow_and_update(), is_stalled);
+            publish(&sender, now);
             tokio::select! {
-                changed = metrics.changed() => if changed.is_err() { break },
+                changed = role.changed() => if changed.is_err() { break },
                 stall = disk.stalled(), if !is_stalled => {
                     tracing::warn!("{stall}");
                     is_stalled = true;
@@ -40,6 +59,15 @@ pub(super) fn watch_leadership(
         sender.send_modify(|known| *known = Leadership { term: known.term, ..Leadership::default() });
     });
     receiver
+}
+
+/// Wakes the watchers only if the value has changed.
+fn publish<T: PartialEq>(sender: &watch::Sender<T>, now: T) {
+    sender.send_if_modified(|known| {
+        let changed = *known != now;
+        *known = now;
+        changed
+    });
 }
 
 fn leadership(node: u64, metrics: &RaftServerMetrics<TypeConfig>, is_stalled: bool) -> Leadership {

@@ -14,7 +14,7 @@ use crate::Error;
 use crate::config::{LEARNER_RESPONSE_TIMEOUT, MEMBERSHIP_TIMEOUT};
 use crate::types::{TypeConfig, encode};
 
-/// The delay between retries while another membership change is in progress.
+/// The delay between retries while another membership change, or a new leader's first entry, is uncommitted.
 const RETRY_DELAY: Duration = Duration::from_millis(50);
 
 async fn with_timeout<T>(work: impl Future<Output = Result<T, Error>>) -> Result<T, Error> {
@@ -179,7 +179,7 @@ impl Group {
             match self.raft().change_membership(change.clone(), false).await {
                 Ok(_) => return Ok(()),
                 Err(RaftError::APIError(ClientWriteError::ChangeMembershipError(
-                    ChangeMembershipError::InProgress(_),
+                    ChangeMembershipError::InProgress(_) | ChangeMembershipError::UncommittedLeaderLog(_),
                 ))) => sleep(RETRY_DELAY).await,
                 Err(error) => return Err(write_error(error)),
             }

@@ -43,7 +43,7 @@ use crate::types::TypeConfig;
 use compaction::run_compaction;
 use compare::run_comparison;
 use election::ElectionTimer;
-use leadership::watch_leadership;
+use leadership::{RoleWatch, watch_leadership, watch_role};
 use shutdown::{check_not_diverged, supervise};
 use timers::run_timers;
 
@@ -208,6 +208,7 @@ impl Group {
         let mut log = LogStore::open(Arc::clone(&rows))?;
         let (vote, log_size) = (log.read_vote().await?, Arc::clone(log.log_size()));
         let disk = store.stall_detector(config.response_timeout() + DISK_STALL_MARGIN);
+        let (ended, closing) = (watch::channel(None).0, watch::channel(false).0);
         let network = NetworkFactory {
             node: config.node,
             commit_notice_delay: config.commit_notice_delay,
@@ -216,10 +217,11 @@ impl Group {
             disk: disk.clone(),
             log_size: Arc::clone(&log_size),
             transfers: Arc::clone(&shared_state.transfers),
+            closing: closing.subscribe(),
         };
         let mut states = StateMachine::open(Arc::clone(&shared_state), Arc::clone(&machine))?;
         states.replay(&mut log).await?;
-        states.prefetch_from(&mut log);
+        states.follow(&mut log);
         // An interrupted `Survivor::restart` can leave nothing but this replica's vote for itself.
         let was_initialized = vote.is_some_and(|vote| vote.leader_id.voted_for != config.node)
             || log.get_log_state().await?.last_log_id.is_some()
@@ -231,9 +233,9 @@ impl Group {
         machine.restored(state.applied(), &state).map_err(|e| Error::Storage(e.to_string()))?;
         drop(state);
         shared_state.start_publishing();
-        let leadership = watch_leadership(config.node, disk.clone(), raft.server_metrics());
+        let role = watch_role(raft.server_metrics());
+        let leadership = watch_leadership(config.node, disk.clone(), role.clone());
         raft.run();
-        let (ended, closing) = (watch::channel(None).0, watch::channel(false).0);
         let (differing, last_append) = (Mutex::default(), Mutex::new(Instant::now()));
         let election =
             ElectionTimer::new(&config, Instant::now(), vote.map_or(0, |vote| vote.leader_id.term));
@@ -254,14 +256,14 @@ impl Group {
             awaited: watch::channel(0).0,
         };
         let group = Self { inner: Arc::new(Opaque::new(inner)) };
-        group.spawn_tasks(fault);
+        group.spawn_tasks(role, fault);
         group.elect_if_sole_voter().await.map_err(|e| Error::Stopped(e.to_string()))?;
         Ok(group)
     }
 
-    fn spawn_tasks(&self, fault: watch::Receiver<Option<Error>>) {
-        tokio::spawn(supervise(Arc::downgrade(&self.inner), fault));
-        self.spawn_until_closed(run_timers(Arc::downgrade(&self.inner)));
+    fn spawn_tasks(&self, role: RoleWatch, fault: watch::Receiver<Option<Error>>) {
+        tokio::spawn(supervise(Arc::downgrade(&self.inner), role.clone(), fault));
+        self.spawn_until_closed(run_timers(Arc::downgrade(&self.inner), role));
         self.spawn_until_closed(run_comparison(Arc::downgrade(&self.inner), self.config().compare));
         let (log_size, interval) = (Arc::clone(&self.inner.log_size), self.compaction_interval());
         self.spawn_until_closed(run_compaction(Arc::downgrade(&self.inner), log_size, interval));

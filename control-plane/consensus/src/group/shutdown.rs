@@ -5,6 +5,7 @@ use openraft::errors::Fatal;
 use rocksdb::WriteBatch;
 use tokio::sync::watch;
 
+use super::leadership::RoleWatch;
 use super::{Group, WeakGroup};
 use crate::Error;
 use crate::store::GroupStore;
@@ -101,10 +102,13 @@ pub(crate) fn check_not_diverged(store: &GroupStore) -> Result<(), Error> {
 }
 
 /// Stops the replica when openraft stops or the disk fails.
-pub(crate) async fn supervise(group: WeakGroup, mut fault: watch::Receiver<Option<Error>>) {
-    // Both watches close when openraft's task exits, but only the first changes with every entry.
-    let watches = Group::upgrade(&group).map(|group| (group.raft().metrics(), group.raft().server_metrics()));
-    let Some((metrics, mut server_metrics)) = watches else { return };
+pub(super) async fn supervise(
+    group: WeakGroup,
+    mut role: RoleWatch,
+    mut fault: watch::Receiver<Option<Error>>,
+) {
+    // The metrics change with every entry, so `role` signals that openraft's task has exited.
+    let Some(metrics) = Group::upgrade(&group).map(|group| group.raft().metrics()) else { return };
     let mut task_exited = false;
     loop {
         // openraft's task reports a fatal state before an orderly exit. If the task ends without reporting
@@ -118,7 +122,7 @@ pub(crate) async fn supervise(group: WeakGroup, mut fault: watch::Receiver<Optio
         }
         drop(group);
         tokio::select! {
-            changed = server_metrics.changed() => task_exited = changed.is_err(),
+            changed = role.changed() => task_exited = changed.is_err(),
             changed = fault.changed() => if changed.is_err() { return },
         }
     }

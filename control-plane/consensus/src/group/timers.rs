@@ -1,4 +1,4 @@
-//! Sends heartbeats and starts elections, in place of openraft's timer.
+//! Sends heartbeats and starts elections, in place of openraft's timers.
 //!
 //! openraft uses its heartbeat interval and election timeouts as response timeouts too, so it cannot both detect
 //! a dead leader quickly and wait for a slow peer. It is configured for the slow peer, and
@@ -7,7 +7,6 @@ use std::hash::{BuildHasher as _, RandomState};
 use std::time::{Duration, Instant};
 
 use openraft::ServerState;
-use openraft::async_runtime::WatchReceiver as _;
 use openraft::errors::Fatal;
 use openraft::metrics::RaftServerMetrics;
 use openraft::raft::{TransferLeaderRequest, VoteRequest, VoteResponse};
@@ -16,6 +15,7 @@ use revoq_proto::v1::raft_call::Kind;
 use tokio::time::sleep;
 
 use super::election::ElectionTimer;
+use super::leadership::RoleWatch;
 use super::{Group, WeakGroup};
 use crate::network::channels::ANY_NODE;
 use crate::types::{Membership, TypeConfig, Vote};
@@ -25,11 +25,10 @@ use crate::types::{Membership, TypeConfig, Vote};
 const STEP_DOWN_DELAY: Duration = Duration::from_millis(250);
 
 /// Runs until the replica stops.
-pub(super) async fn run_timers(group: WeakGroup) {
-    let Some(mut metrics) = Group::upgrade(&group).map(|group| group.raft().server_metrics()) else { return };
+pub(super) async fn run_timers(group: WeakGroup, mut role: RoleWatch) {
     let mut timed_vote = None;
     while let Some(group) = Group::upgrade(&group) {
-        let (now, heartbeat) = (metrics.borrow_watched().clone(), group.config().heartbeat);
+        let (now, heartbeat) = (role.borrow_and_update().clone(), group.config().heartbeat);
         let pause = match now.state {
             _ if group.disk_stall().is_some() => Some(heartbeat),
             ServerState::Leader => group.lead(&now).await,
@@ -44,7 +43,7 @@ pub(super) async fn run_timers(group: WeakGroup) {
                     sleep(heartbeat).await;
                 }
             }
-            changed = metrics.changed() => if changed.is_err() { return },
+            changed = role.changed() => if changed.is_err() { return },
         }
     }
 }
@@ -70,11 +69,13 @@ impl Group {
     pub(crate) async fn handle_vote(
         &self,
         kind: Kind,
-        request: VoteRequest<TypeConfig>,
+        mut request: VoteRequest<TypeConfig>,
     ) -> Result<VoteResponse<TypeConfig>, Fatal<TypeConfig>> {
         let vote = self.current_vote().await?;
         let has_leader = vote.committed && self.inner.election.lock().has_leader(Instant::now());
-        if has_leader && !request.leadership_transfer {
+        // A request says only that some leader asked for it, and openraft accepts only the current one.
+        request.leadership_transfer_from = request.leadership_transfer_from.and(Some(vote));
+        if has_leader && request.leadership_transfer_from.is_none() {
             return Ok(VoteResponse::new(vote, None, false));
         }
         self.release_leader(vote).await?;

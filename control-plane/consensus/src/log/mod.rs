@@ -2,11 +2,13 @@
 
 mod cache;
 mod gaps;
+mod read_ahead;
 pub(crate) mod size;
 use std::fmt::Debug;
 use std::io;
 use std::ops::{Bound, RangeBounds};
 use std::sync::Arc;
+use std::sync::atomic::AtomicUsize;
 
 use futures_util::{Stream, stream};
 use openraft::storage::{IOFlushed, LogState, RaftLogStorage};
@@ -36,6 +38,8 @@ pub(crate) struct LogStore {
     vote: Arc<RwLock<Option<Vote>>>,
     log_size: Arc<LogSize>,
     cache: Arc<RwLock<LogCache>>,
+    /// The size of the commands that openraft has read and not yet applied. See [`read_ahead`].
+    held_bytes: Arc<AtomicUsize>,
     /// Called with each entry that is appended.
     pub(crate) on_append: Arc<dyn Fn(&LogEntry) + Send + Sync>,
 }
@@ -51,6 +55,7 @@ impl LogStore {
             vote,
             log_size: Arc::default(),
             cache: Arc::default(),
+            held_bytes: Arc::default(),
             on_append: Arc::new(|_| {}),
         };
         if let Some(reason) = log.find_damage()? {
@@ -203,13 +208,13 @@ impl RaftLogReader<TypeConfig> for LogStore {
         if from >= to { Ok(Vec::new()) } else { self.read(from, to, usize::MAX) }
     }
 
-    /// openraft applies all newly committed entries from one such stream, which can span the whole log.
+    /// openraft uses this stream only for entries to apply, which must pass [`LogStore::release_to_apply`].
     async fn entries_stream<RB: RangeBounds<u64> + Clone + Debug + OptionalSend>(
         &mut self,
         range: RB,
     ) -> impl Stream<Item = io::Result<LogEntry>> + OptionalSend {
         let (from, to) = bounds(&range);
-        stream::iter(self.entries(from, to))
+        stream::iter(self.entries(from, to).map(move |entry| Ok(self.hold_until_applied(entry?))))
     }
 
     async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> io::Result<Vec<LogEntry>> {

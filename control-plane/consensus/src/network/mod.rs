@@ -14,23 +14,24 @@ use openraft::base::{BoxFuture, BoxStream};
 use openraft::errors::{NetworkError, RPCError, ReplicationClosed, StreamingError, Timeout, Unreachable};
 use openraft::network::RPCOption;
 use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, StreamAppendResult, TransferLeaderRequest,
-    TransferLeaderResponse, VoteRequest, VoteResponse,
+    AppendEntriesRequest, AppendResult, SnapshotResponse, TransferLeaderRequest, TransferLeaderResponse,
+    VoteRequest, VoteResponse,
 };
 use openraft::{BasicNode, OptionalSend, RPCTypes, RaftNetworkFactory, RaftNetworkV2};
 use revoq_proto::v1::raft_call::Kind;
+use tokio::sync::watch;
 use tokio::time::{Instant, sleep, sleep_until};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Code;
 use tracing::{info, warn};
 
 use crate::config::APPEND_RATE_MIN;
-use crate::format::{Format, SnapshotHeader};
+use crate::format::{AppendResponse, Format, SnapshotHeader};
 use crate::log::size::LogSize;
 use crate::snapshot::{self, Snapshot, SnapshotData, SnapshotTransfers};
 use crate::store::GroupStore;
 use crate::store::disk_stall::StallDetector;
-use crate::types::{TypeConfig, Vote, encode, encode_with_entries};
+use crate::types::{TypeConfig, Vote, decode, encode, encode_with_entries};
 use append_stream::AppendStream;
 use channels::{CallError, ReplicaChannels, TrafficClass};
 
@@ -39,7 +40,7 @@ const REFUSAL_DELAY: Duration = Duration::from_secs(10);
 /// How long a replica may take to confirm that it can receive a snapshot, including the time to connect.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
 
-type AppendResults<'a> = BoxStream<'a, Result<StreamAppendResult<TypeConfig>, RPCError<TypeConfig>>>;
+type AppendResults<'a> = BoxStream<'a, Result<AppendResult<TypeConfig>, RPCError<TypeConfig>>>;
 
 /// Creates the per-peer clients for openraft.
 pub(crate) struct NetworkFactory {
@@ -50,6 +51,7 @@ pub(crate) struct NetworkFactory {
     pub(crate) disk: StallDetector,
     pub(crate) log_size: Arc<LogSize>,
     pub(crate) transfers: Arc<SnapshotTransfers>,
+    pub(crate) closing: watch::Receiver<bool>,
 }
 
 impl NetworkFactory {
@@ -66,6 +68,7 @@ impl NetworkFactory {
             disk: self.disk.clone(),
             log_size: Arc::clone(&self.log_size),
             transfers: Arc::clone(&self.transfers),
+            closing: self.closing.clone(),
         }
     }
 }
@@ -99,6 +102,7 @@ pub(crate) struct PeerClient {
     disk: StallDetector,
     log_size: Arc<LogSize>,
     transfers: Arc<SnapshotTransfers>,
+    closing: watch::Receiver<bool>,
 }
 
 impl PeerClient {
@@ -207,7 +211,7 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
         &mut self,
         rpc: AppendEntriesRequest<TypeConfig>,
         option: RPCOption,
-    ) -> Result<AppendEntriesResponse<TypeConfig>, RPCError<TypeConfig>> {
+    ) -> Result<AppendResult<TypeConfig>, RPCError<TypeConfig>> {
         if let Some(stall) = self.disk.stall() {
             return Err(Unreachable::new(&stall).into());
         }
@@ -217,12 +221,21 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
         }
         let payload =
             encode_with_entries(&rpc.to_layout(), &rpc.entries).map_err(|e| NetworkError::new(&e))?;
+        let (previous, last) = (rpc.prev_log_id, rpc.last_log_id());
         drop(rpc);
         let transfer = Duration::from_millis(payload.len() as u64 * 1000 / APPEND_RATE_MIN);
         let timeout = option.hard_ttl() + transfer;
-        let response = tokio::time::timeout(timeout, self.appends.send(payload)).await;
-        let response = response.unwrap_or(Err(CallError::Timeout(timeout)));
-        parse(&response.map_err(|e| self.rpc_error(&e, RPCTypes::AppendEntries))?)
+        let response = tokio::select! {
+            biased;
+            response = self.appends.send(payload) => response,
+            () = sleep(timeout) => Err(CallError::Timeout(timeout)),
+            // openraft never cancels a request, and this client keeps the store open.
+            _ = self.closing.wait_for(|closing| *closing) => Err(CallError::Broken("this replica is shutting down".to_owned())),
+        };
+        let response = response.map_err(|e| self.rpc_error(&e, RPCTypes::AppendEntries))?;
+        let result =
+            decode::<AppendResponse>(&response).and_then(|response| response.into_result(previous, last));
+        result.map_err(|e| NetworkError::new(&e).into())
     }
 
     fn stream_append<'s, S>(
@@ -233,15 +246,12 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
     where
         S: Stream<Item = AppendEntriesRequest<TypeConfig>> + OptionalSend + Unpin + 'static,
     {
-        // No request is read while another is in flight. openraft would count it as acknowledged by the
-        // earlier response, and could confirm its leadership falsely.
+        // Like openraft's default, except that `next_request` holds back commit notices.
         let results = stream::unfold(Some((self, input.fuse(), option)), |state| async move {
             let (peer, mut input, option) = state?;
             let request = peer.next_request(&mut input).await?;
-            let previous = request.prev_log_id;
-            let last = request.entries.last().map(|entry| entry.log_id).or(previous);
-            let response = peer.append_entries(request, option.clone()).await;
-            let result = response.map(|response| response.into_stream_result(previous, last));
+            let last = request.last_log_id();
+            let result = peer.append_entries(request, option.clone()).await;
             let is_accepted = matches!(result, Ok(Ok(matching)) if matching == last);
             Some((result, is_accepted.then_some((peer, input, option))))
         });
@@ -262,7 +272,7 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
         rpc: VoteRequest<TypeConfig>,
         option: RPCOption,
     ) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
-        self.call(Kind::PreVote, RPCTypes::Vote, &rpc, option.hard_ttl()).await
+        self.call(Kind::PreVote, RPCTypes::PreVote, &rpc, option.hard_ttl()).await
     }
 
     async fn full_snapshot(

@@ -167,6 +167,8 @@ pub(crate) struct StateMachine {
     shared_state: Arc<SharedMachineState>,
     machine: AnyMachine,
     prefetcher: Arc<Prefetcher>,
+    /// Set once openraft supplies the entries, which may lack their commands.
+    log: Option<LogStore>,
     state_meta: StateMachineMetadata,
     membership: Membership,
     /// Bytes applied since the last check for congestion.
@@ -191,7 +193,7 @@ impl StateMachine {
         let state_meta = shared_state.store.with_state(state_meta)?;
         let membership = shared_state.store.with_state(membership)?;
         let prefetcher = Prefetcher::new(Arc::clone(&shared_state.store), Arc::clone(&machine));
-        Ok(Self { shared_state, machine, prefetcher, state_meta, membership, unchecked_bytes: 0 })
+        Ok(Self { shared_state, machine, prefetcher, log: None, state_meta, membership, unchecked_bytes: 0 })
     }
 
     /// Applies the committed entries that the state lost in a crash. openraft would do this too, but it reads
@@ -203,10 +205,12 @@ impl StateMachine {
         self.apply(stream::iter(entries.map(|entry| entry.map(|entry| (entry, None))))).await
     }
 
-    /// Reads the rows of entries as soon as they are appended to `log`.
-    pub(crate) fn prefetch_from(&self, log: &mut LogStore) {
+    /// Prepares to apply the entries that openraft reads from `log`. Their rows are read as soon as they are
+    /// appended.
+    pub(crate) fn follow(&mut self, log: &mut LogStore) {
         let prefetcher = Arc::clone(&self.prefetcher);
         log.on_append = Arc::new(move |entry| prefetcher.start(entry));
+        self.log = Some(log.clone());
     }
 
     fn meta(&self) -> SnapshotMeta {
@@ -427,6 +431,10 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         let mut work = ApplyBatch::default();
         let mut has_pending = false;
         while let Some((entry, responder)) = entries.try_next().await? {
+            let entry = match &self.log {
+                Some(log) => log.release_to_apply(entry)?,
+                None => entry,
+            };
             let rows = self.prefetcher.take(entry.log_id.index).await;
             let response = self.apply_entry(entry, rows, &mut work)?;
             work.responses.extend(responder.map(|responder| (responder, response)));

@@ -205,7 +205,32 @@ async fn a_graceful_shutdown_transfers_leadership() -> Result<()> {
     propose(&replicas[at], "k=1").await?;
     let _dead = replicas.remove(at).stop().await;
     propose(&replicas[0], "k=2").await?;
-    leader(&replicas).await?;
+    // The last replica needs the vote of the leader itself.
+    let at = leader(&replicas).await?;
+    let _dead = replicas.remove(at).stop().await;
+    eventually("the last replica leads", async || Ok(replicas[0].is_leader())).await
+}
+
+#[tokio::test]
+async fn a_backlog_larger_than_a_batch_is_applied_intact() -> Result<()> {
+    let root = tempfile::tempdir()?;
+    let roomy = |node| Config { log_bytes_max: Some(64 << 20), ..config(node) };
+    let replicas = crate::common::cluster_with(root.path(), 3, roomy).await?;
+    let at = leader(&replicas).await?;
+    let (slow, value) = (&replicas[(at + 1) % 3], "v".repeat(1 << 20));
+    slow.machine.paused.store(true, Ordering::Relaxed);
+    let backlog = async {
+        let mut last = 0;
+        for n in 0..12 {
+            last = propose(&replicas[at], &format!("k{n}={value}")).await?.index;
+        }
+        eventually("the backlog is committed", async || Ok(slow.group.status().committed >= last)).await
+    };
+    let backlog = backlog.await;
+    slow.machine.paused.store(false, Ordering::Relaxed);
+    backlog?;
+    wait_for_convergence(&replicas).await?;
+    ensure!(slow.value("k11")? == Some(format!("={value}")));
     Ok(())
 }
 
