@@ -7,7 +7,15 @@ export NODE_COMPILE_CACHE=$PWD/target/node/compiled
 
 # The commit of each release, oldest first.
 # shellcheck disable=SC2034
-released_commits=(0965c52 17c233c f75ae69 39d3677)
+released_commits=(0965c52 17c233c f75ae69 39d3677 dd83b72)
+# The release from which a rolling upgrade starts, and its newest feature.
+# shellcheck disable=SC2034
+previous_release=${released_commits[-1]} previous_feature=format-5
+
+# Prints the feature that this tree adds to the previous release, if any.
+new_feature() {
+  sed -n 's/^    [A-Za-z0-9]* = "\(.*\)",$/\1/p' control-plane/credentials/src/features.rs | sed -n "\${/^$previous_feature\$/!p}"
+}
 
 # Too many tests need these to skip them.
 # shellcheck disable=SC2034

@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Result, ensure};
 use async_recursion::async_recursion as boxed;
+use revoq_credentials::Feature;
 use tokio::process::Command;
 
 use crate::process::run_with;
@@ -21,6 +22,16 @@ pub const SECOND: &str = "17c233c";
 pub const THIRD: &str = "f75ae69";
 /// The fourth release, 0.4.0.
 pub const FOURTH: &str = "39d3677";
+/// The fifth release, 0.5.0.
+pub const FIFTH: &str = "dd83b72";
+
+/// The release from which a rolling upgrade starts.
+pub const PREVIOUS: &str = FIFTH;
+/// Whether the current binaries add a feature to [`PREVIOUS`]. Without one, the upgrade is final from the start, and
+/// can always be rolled back.
+pub const ADDS_FEATURE: bool = !matches!(Feature::LATEST, Feature::Format5);
+/// The newest release that lacks [`Feature::LATEST`].
+pub const BEFORE_LATEST_FEATURE: &str = if ADDS_FEATURE { PREVIOUS } else { FOURTH };
 
 /// The binaries of a release.
 pub struct UnpackedRelease {

@@ -5,13 +5,17 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use revoq_broker::{
-    Broker, Config, Drain, Error, IdentityFiles, Limits, Listener, ListenerKind, LoginMode, NotReady,
-    Passphrase, TopicToken, TrustedProxies,
+    Broker, CommandLine, Config, Drain, Error, IdentityFiles, Limits, Listener, ListenerKind, LoginMode,
+    NotReady, Passphrase, TopicToken, TrustedProxies,
 };
 use revoq_proto::secret::Secret;
 
 pub(crate) async fn run(address: SocketAddr) -> Result<(), Error> {
     Config::from_command_line(["revoq-broker"])?.check()?;
+    let CommandLine { config: loaded, check, .. } = CommandLine::load(std::env::args_os())?;
+    if check {
+        return Broker::check(&loaded);
+    }
     let broker = Broker::start(config(address)).await?;
     let _: Result<(), NotReady> = broker.wait_ready(Duration::ZERO).await;
     let _: (&[(ListenerKind, SocketAddr)], u64) = (broker.addresses(), broker.node_id());

@@ -58,11 +58,14 @@ pub(crate) async fn run(address: SocketAddr) -> Result<(), Error> {
 
 pub(crate) async fn run_with_archive(address: SocketAddr) -> Result<Replica, Error> {
     let _: [fn(&ExtendedArgs) -> _; 2] = [ExtendedConfig::load, ExtendedConfig::load_partial];
+    let _: fn(&ExtendedArgs) -> [bool; 3] = |args| [args.check, args.drill, args.drop_later_denials];
     let mut config = ExtendedConfig::from(config(address));
     config.archive = None::<String>;
     config.archive_keep = 1_usize;
     config.archive_every = Duration::ZERO;
     config.journal_bytes = None::<u64>;
+    (config.drill, config.drop_later_denials) = (false, false);
+    Replica::check(&config)?;
     let Verification { point: _, compared } = verify_archive("archive".as_ref(), &config.base).await?;
     let _: Result<String, String> = compared;
     Replica::start_extended(config).await

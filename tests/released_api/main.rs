@@ -1,4 +1,4 @@
-//! A program written against the public Rust API of release 0.4.0. CI compiles it, and nothing runs it.
+//! A program written against the public Rust API of release 0.5.0. CI compiles it, and nothing runs it.
 //!
 //! Its struct literals name every field, so a new field breaks it. If it no longer compiles, restore the API
 //! instead of changing this program. Extend it with each release.
@@ -12,12 +12,15 @@ use std::path::PathBuf;
 
 use revoq_broker::{Broker, Listener, ListenerKind};
 use revoq_control::{Replica, Verification};
-use revoq_local::{BrokerAddresses, Cluster, ConfigFiles, Layout, Options, Ports, ReplicaAddresses};
+use revoq_local::{
+    BrokerAddresses, Cluster, ConfigFiles, Layout, Options, Ports, ReplicaAddresses, RestoreOptions,
+};
 
 #[tokio::main]
 async fn main() -> anyhow::Result<()> {
     let address = revoq_local::reserve_address()?;
     mqtt::round_trip()?;
+    proto::identify(address.ip());
     control::run(address).await?;
     control::run_with_archive(address).await?;
     broker::run(address).await?;
@@ -34,6 +37,11 @@ async fn main() -> anyhow::Result<()> {
     let _: Verification = options.verify_archive("archive".as_ref()).await?;
     let _: Cluster =
         Cluster::start_control_plane_with_archive(options.clone(), None::<PathBuf>, None::<String>).await?;
+    let mut restore = RestoreOptions::default();
+    (restore.drill, restore.drop_later_denials) = (true, true);
+    let _: Cluster =
+        Cluster::start_control_plane_with_restore(options.clone(), None::<PathBuf>, None::<String>, restore)
+            .await?;
     let mut cluster = Cluster::start(options).await?;
     cluster.wait_ready().await?;
     let Layout { replicas, brokers } = cluster.layout();

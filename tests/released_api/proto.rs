@@ -1,12 +1,14 @@
-//! Calls and implements a gRPC service. `.ci/check-proto` covers the other generated types.
+//! Calls and implements a gRPC service, and identifies a client. `.ci/check-proto` covers the other generated types.
 
+use std::net::IpAddr;
 use std::time::Duration;
 
 use revoq_proto::client::{ControlChannel, Identity, Options, Persistence, Tls};
 use revoq_proto::context::Bundle;
+use revoq_proto::diagnostics::{ClientKey, SHARED_LOGIN, network_id};
 use revoq_proto::v1::audit_client::AuditClient;
 use revoq_proto::v1::audit_server::{Audit, AuditServer};
-use revoq_proto::v1::{ListAuditRequest, ListAuditResponse};
+use revoq_proto::v1::{ClientCounters, ClientName, ListAuditRequest, ListAuditResponse};
 use tonic::{Request, Response, Status};
 
 struct FixedAuditLog(ListAuditResponse);
@@ -31,4 +33,13 @@ pub(crate) async fn call(bundle: &str) -> anyhow::Result<()> {
     let response = ControlChannel::new(&endpoints, &tls, options)?.call(persistence, list).await?;
     let _ = AuditServer::new(FixedAuditLog(response.into_inner()));
     Ok(())
+}
+
+pub(crate) fn identify(address: IpAddr) {
+    let keys =
+        [ClientKey([0; 16]), ClientKey::new("tenant", "device", "client"), (&ClientName::default()).into()];
+    let _: Vec<ClientKey> = ClientKey::split(&ClientKey::join(keys)).collect();
+    let mut counters = ClientCounters::default();
+    counters += ClientCounters::default();
+    let _: (&str, u64, Option<u64>) = (SHARED_LOGIN, network_id(address), counters.ranked_by("bytes"));
 }

@@ -4,7 +4,7 @@ use anyhow::{Result, ensure};
 use rcgen::RevocationReason;
 use revoq_mqtt::Version;
 use revoq_tests::external::ExternalAuthority;
-use revoq_tests::released::{FIRST, FOURTH, SECOND, THIRD, UnpackedRelease};
+use revoq_tests::released::{FIFTH, FIRST, FOURTH, SECOND, THIRD, UnpackedRelease};
 use revoq_tests::{LeafCertificate, MqttTestClient, ProcessFleet};
 
 use super::current;
@@ -85,6 +85,16 @@ pub(super) const SINCE_FOURTH: Commands = Commands {
     lists: &["sso mappings"],
 };
 
+pub(super) const SINCE_FIFTH: Commands = Commands {
+    changes: &[
+        "policy apply slow limits.txt --device lab-7 --wait",
+        "setting add outbound_allow 127.0.0.1",
+        "certificate issue pump-6 --authority factory",
+        "certificate revoke --device pump-6 --certificates-only --yes",
+    ],
+    lists: &[],
+};
+
 pub(super) fn words(line: &str) -> Vec<&str> {
     line.split(' ').collect()
 }
@@ -101,6 +111,7 @@ pub(super) async fn populate(
     write("partner.pem", partner.pem().as_bytes())?;
     write("partner.crl", &partner.crl(1, [(7, RevocationReason::KeyCompromise)])?)?;
     write("password", b"kiosk-password")?;
+    write("limits.txt", b"limit messages 10/s")?;
     write("jwt.secret", &[b's'; 64])?;
     for line in commands.iter().flat_map(|commands| commands.changes) {
         release.revoqctl_ok(fleet, &words(line)).await?;
@@ -174,4 +185,9 @@ async fn revoqctl_of_the_third_release_administers_a_current_cluster() -> Result
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn revoqctl_of_the_fourth_release_administers_a_current_cluster() -> Result<()> {
     administer(FOURTH, &[SINCE_FIRST, SINCE_SECOND, SINCE_THIRD, SINCE_FOURTH]).await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn revoqctl_of_the_fifth_release_administers_a_current_cluster() -> Result<()> {
+    administer(FIFTH, &[SINCE_FIRST, SINCE_SECOND, SINCE_THIRD, SINCE_FOURTH, SINCE_FIFTH]).await
 }

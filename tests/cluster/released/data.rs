@@ -1,16 +1,21 @@
 //! The current binaries open the data of earlier releases without loss.
 
 use anyhow::{Context, Result, ensure};
+use revoq_credentials::Feature;
 use revoq_local::{Layout, Ports};
 use revoq_tests::external::ExternalAuthority;
-use revoq_tests::released::{FIRST, FOURTH, SECOND, THIRD, UnpackedRelease};
-use revoq_tests::{MqttTestClient, ProcessFleet, packets, until};
+use revoq_tests::process::binary;
+use revoq_tests::released::{FIFTH, FIRST, FOURTH, PREVIOUS, SECOND, THIRD, UnpackedRelease};
+use revoq_tests::{FleetConfig, MqttTestClient, ProcessFleet, packets, until};
 use serde_json::Value;
 
 use super::commands::{
-    Commands, SINCE_FIRST, SINCE_FOURTH, SINCE_SECOND, SINCE_THIRD, expect_admission, leaf, populate, words,
+    Commands, SINCE_FIFTH, SINCE_FIRST, SINCE_FOURTH, SINCE_SECOND, SINCE_THIRD, expect_admission, leaf,
+    populate, words,
 };
 use super::{TIMEOUT, current, start_released};
+use crate::backup::NO_UNKNOWN_BROKERS;
+use crate::backup::epochs::restore_without_log;
 
 /// Fields with human-readable text, which may be reworded between releases.
 const PROSE_FIELDS: [&str; 1] = ["description"];
@@ -60,7 +65,7 @@ async fn upgrade_without_loss(
         lists.push((arguments, then));
     }
     fleet.upgrade_all().await?;
-    fleet.wait_feature("format-5").await?;
+    fleet.wait_feature(Feature::LATEST.name()).await?;
     for (arguments, then) in lists {
         let now: Value = serde_json::from_str(&fleet.revoqctl_ok(&arguments).await?)?;
         ensure!(contains_all(&now["items"], &then["items"]), "{arguments:?}: expected {then:#}\ngot {now:#}");
@@ -125,6 +130,31 @@ async fn the_data_of_the_third_release_opens_without_loss() -> Result<()> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_data_of_the_fourth_release_opens_without_loss() -> Result<()> {
     populate_and_upgrade(FOURTH, &[SINCE_FIRST, SINCE_SECOND, SINCE_THIRD, SINCE_FOURTH]).await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_data_of_the_fifth_release_opens_without_loss() -> Result<()> {
+    populate_and_upgrade(FIFTH, &[SINCE_FIRST, SINCE_SECOND, SINCE_THIRD, SINCE_FOURTH, SINCE_FIFTH]).await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_backup_of_the_previous_release_is_restored_with_its_messages() -> Result<()> {
+    let release = UnpackedRelease::find(PREVIOUS)?;
+    // Join tokens do not survive a restore, so the broker node joins with the secret.
+    let fleet = start_released(&release, FleetConfig { has_static_peers: true, ..current(1) }).await?;
+    populate(&release, &fleet, &[SINCE_FIRST]).await?;
+    enqueue(&fleet).await?;
+    fleet.broker_process(0).terminate(TIMEOUT).await?;
+    release.revoqctl_ok(&fleet, &words("cluster backup state.backup --messages")).await?;
+
+    fleet.replica_process(0).replace_binary(binary("revoq-control")?).await;
+    restore_without_log(&fleet).await?;
+    fleet.revoqctl_ok(&words(NO_UNKNOWN_BROKERS)).await?;
+    fleet.broker_process(0).replace_binary(binary("revoq-broker")?).await;
+    fleet.start_broker(0).await?;
+    fleet.wait_ready().await?;
+    expect_queued(&fleet).await?;
+    expect_admission(&fleet).await
 }
 
 async fn populate_and_upgrade(commit: &str, commands: &[Commands]) -> Result<()> {

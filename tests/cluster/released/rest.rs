@@ -4,7 +4,7 @@ use anyhow::{Context, Result, ensure};
 use revoq_tests::ProcessFleet;
 use revoq_tests::external::ExternalAuthority;
 use revoq_tests::process::{OutputFollower, run_with};
-use revoq_tests::released::{FOURTH, SECOND, THIRD, UnpackedRelease};
+use revoq_tests::released::{FIFTH, FOURTH, SECOND, THIRD, UnpackedRelease};
 use serde_json::Value;
 
 use super::commands::words;
@@ -19,6 +19,8 @@ const CALLS: &str = include_str!("calls.txt");
 const THIRD_CALLS: &str = include_str!("third_calls.txt");
 /// The same for the fourth release. `{peer}` is the address of a server that never responds.
 const FOURTH_CALLS: &str = include_str!("fourth_calls.txt");
+/// The same for the fifth release.
+const FIFTH_CALLS: &str = include_str!("fifth_calls.txt");
 const PARAMETERS: [(&str, &str); 4] =
     [("{name}", "example"), ("{username}", "example"), ("{key}", "stale_grace"), ("{revision}", "1")];
 
@@ -45,7 +47,7 @@ impl<'a> ScriptedClient<'a> {
         if let Some(body) = parts.get(2) {
             curl.args(["--header", "Content-Type: application/json", "--data", body]);
         }
-        if line.starts_with("GET /messages") {
+        if line.starts_with("GET /messages") || line.starts_with("GET /trace") {
             let mut stream = OutputFollower::start(&mut curl)?;
             stream.wait_for_line("200 OK", TIMEOUT).await?;
             stream.wait_for_line("text/event-stream", TIMEOUT).await?;
@@ -93,14 +95,19 @@ async fn routes_of_the_third_release_respond_as_they_did() -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn routes_of_the_fourth_release_respond_as_they_did() -> Result<()> {
-    let peer = std::net::TcpListener::bind("127.0.0.1:0")?;
-    let calls = FOURTH_CALLS.replace("{peer}", &peer.local_addr()?.to_string());
-    compare(FOURTH, &[CALLS, THIRD_CALLS, &calls].concat()).await.map(drop)
+    compare(FOURTH, &[CALLS, THIRD_CALLS, FOURTH_CALLS].concat()).await.map(drop)
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn routes_of_the_fifth_release_respond_as_they_did() -> Result<()> {
+    compare(FIFTH, &[CALLS, THIRD_CALLS, FOURTH_CALLS, FIFTH_CALLS].concat()).await.map(drop)
 }
 
 /// Makes the calls to a release and to the current binaries. Returns the method and path of the release's
 /// routes, all of which must still be described.
 async fn compare(commit: &str, calls: &str) -> Result<Vec<(String, String)>> {
+    let peer = std::net::TcpListener::bind("127.0.0.1:0")?;
+    let calls = calls.replace("{peer}", &peer.local_addr()?.to_string());
     let (release, mut config) = (UnpackedRelease::find(commit)?, current(1));
     config.settings.extend([("sessions", "replicated"), ("message_access", "allow")]);
     config.replica_environment.push(("REVOQ_CONTROL_WEB_LISTEN", "127.0.0.1:0"));
