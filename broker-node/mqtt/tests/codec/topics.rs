@@ -102,9 +102,7 @@ proptest! {
 
     #[test]
     fn a_topic_is_a_filter_that_matches_itself(topic in generate::topic()) {
-        if let Ok(filter) = topic.as_str().parse::<TopicFilter>() {
-            prop_assert!(matches(&filter, &topic));
-        }
+        prop_assert!(matched(topic.as_str(), topic.as_str()));
     }
 
     #[test]
