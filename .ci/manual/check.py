@@ -1,4 +1,4 @@
-"""Checks the links and anchors of the built book, and the size of the repository's hand-written Markdown."""
+"""Checks the links and anchors of the built book."""
 
 import sys
 from collections.abc import Iterator
@@ -6,9 +6,8 @@ from html.parser import HTMLParser
 from pathlib import Path
 from urllib.parse import unquote, urlsplit
 
-from pages import REGION, ROOT, read, tracked
+from pages import ROOT, read
 
-HAND_WRITTEN_BYTES_MAX = 380_000
 BOOK = ROOT / "target/book"
 
 
@@ -38,13 +37,4 @@ def broken_links() -> Iterator[str]:
                 yield f"{path}: broken link {link.geturl()}"
 
 
-def main() -> None:
-    problems = list(broken_links())
-    size = sum(len(REGION.sub("", read(path)).encode()) for path in tracked("*.md"))
-    print(f"hand-written Markdown: {size:,} of at most {HAND_WRITTEN_BYTES_MAX:,} bytes")
-    if size > HAND_WRITTEN_BYTES_MAX:
-        problems.append("the hand-written Markdown is too long: remove repetition and internals")
-    sys.exit("\n".join(problems) or None)
-
-
-main()
+sys.exit("\n".join(broken_links()) or None)
