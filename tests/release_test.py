@@ -65,6 +65,9 @@ class ReleaseTests(unittest.TestCase):
         self.shell("rm benches/run")
         self.expect("skipped", part="benches")
 
+    def test_one_part_stores_sessions_on_the_broker_nodes(self):
+        self.expect("passed", part="node-sessions", ACTION='[ "$REVOQ_SESSIONS" = node ]')
+
     def test_a_killed_run_does_not_pass(self):
         self.expect("passed")
         self.shell(f"tests/release --again {PART}", ACTION="kill -KILL $PPID")
