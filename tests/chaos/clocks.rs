@@ -256,7 +256,7 @@ async fn messages_of_a_broker_node_whose_clock_is_behind_do_not_expire_early() -
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn replicas_of_the_previous_release_outvote_a_wrong_clock_with_releases() -> Result<()> {
-    let released = UnpackedRelease::find(revoq_tests::released::FOURTH)?;
+    let released = UnpackedRelease::find(revoq_tests::released::PREVIOUS)?;
     let binaries = released.binaries(0..2, 0..1);
     let fleet = ProcessFleet::start(FleetConfig { binaries, ..fleet_config(3) }).await?;
     let expirable = ClockJumpSensitiveState::create(&fleet).await?;

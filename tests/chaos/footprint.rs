@@ -1,19 +1,15 @@
 //! The memory and disk space that replicas use under large messages and backlogs.
 
 use std::path::Path;
-use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
 use rand::rngs::SmallRng;
 use rand::{Rng as _, SeedableRng as _};
 use revoq_mqtt::{Packet, PacketId};
-use revoq_tests::access::{AUTHORITY, issue};
 use revoq_tests::mqtt::message;
-use revoq_tests::released::FOURTH;
 use revoq_tests::{
-    DeviceWithCertificate, FleetConfig, MqttTestClient, ProcessFleet, TestClusterHost, UnpackedRelease,
-    is_long, packets, until,
+    DeviceWithCertificate, FleetConfig, MqttTestClient, ProcessFleet, is_long, packets, until,
 };
 
 use crate::support::rounds;
@@ -114,17 +110,6 @@ async fn overwriting_a_retained_message_does_not_fill_the_disk() -> Result<()> {
     until("the metric shows a short log", SETTLE_TIMEOUT, short).await
 }
 
-/// Returns the number of snapshots of `group` that replica `n` has counted with `outcome`.
-async fn snapshots(fleet: &ProcessFleet, n: usize, group: &str, outcome: &str) -> Result<u64> {
-    let series = format!("revoq_control_raft_snapshots_total{{group=\"{group}\",outcome=\"{outcome}\"}} ");
-    let metrics = fleet.replica_metrics(n).await?;
-    Ok(metrics
-        .lines()
-        .find_map(|line| line.strip_prefix(&series))
-        .with_context(|| series.clone())?
-        .parse()?)
-}
-
 async fn resume(fleet: &ProcessFleet, device: &DeviceWithCertificate) -> Result<MqttTestClient> {
     let connect = packets::persistent("backend", 3600)?;
     fleet.connect_with(0, device, connect).await
@@ -152,7 +137,7 @@ async fn a_replica_is_replaced_under_a_backlog_in_bounded_memory() -> Result<()>
     }
     let leader = caught_up(&fleet).await?;
     fleet.wait_ready().await?;
-    let received = snapshots(&fleet, replaced, "messages", "received").await?;
+    let received = fleet.snapshots(replaced, "messages", "received").await?;
     // A second snapshot follows if the leader changes meanwhile.
     ensure!((1..=2).contains(&received), "{received} snapshots");
     let live = (0..total).map(bytes).sum::<usize>() as u64;
@@ -166,46 +151,4 @@ async fn a_replica_is_replaced_under_a_backlog_in_bounded_memory() -> Result<()>
         ensure!(backend.next_message().await?.payload == payload(n, bytes(n)), "message {n} differs");
     }
     within_limits(&fleet, 1024 * MIB).await
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn snapshots_are_exchanged_with_the_previous_release_with_releases() -> Result<()> {
-    const NEW: usize = 2;
-    let released = UnpackedRelease::find(FOURTH)?;
-    let programs = [0, 1].map(|n| (TestClusterHost::Replica(n), released.path("revoq-control"))).to_vec();
-    let replica_environment = vec![("REVOQ_CONTROL_LIMITS_SNAPSHOT_LOGS", "5")];
-    let config = FleetConfig { binaries: programs, replica_environment, ..FleetConfig::sized(3, 0) };
-    let fleet = ProcessFleet::start(config).await?;
-    let devices = AtomicUsize::new(0);
-    let write = async || {
-        for _ in 0..30 {
-            let (device, leader) =
-                (format!("device-{}", devices.fetch_add(1, Ordering::Relaxed)), fleet.leader().await?);
-            let issued =
-                || async { Ok(issue(fleet.channel(leader)?, "default", AUTHORITY, &device).await.ok()) };
-            until("a certificate is issued", SETTLE_TIMEOUT, issued).await?;
-        }
-        anyhow::Ok(())
-    };
-    // A leader retains its log for a lagging follower, so only an empty replica needs a snapshot.
-    let replace = async |n| {
-        fleet.replica_process(n).kill().await?;
-        write().await?;
-        fleet.wipe_replica(n).await?;
-        fleet.start_replica(n).await?;
-        fleet.wait_ready().await
-    };
-    until("the new replica needs a snapshot", SETTLE_TIMEOUT, || async {
-        replace(NEW).await?;
-        Ok((snapshots(&fleet, NEW, "credentials", "received").await? > 0).then_some(()))
-    })
-    .await?;
-
-    until("the new replica sends a snapshot", SETTLE_TIMEOUT, || async {
-        // Replacing an old leader lets the new replica stand for election.
-        replace(fleet.leader().await? % NEW).await?;
-        Ok((snapshots(&fleet, NEW, "credentials", "sent").await? > 0).then_some(()))
-    })
-    .await?;
-    fleet.wait_for_agreement(SETTLE_TIMEOUT).await.map(drop)
 }

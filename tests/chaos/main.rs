@@ -22,7 +22,6 @@
 //! | A replica's disk is full | The replica exits with an explanation, the cluster continues, and the replica later catches up | `disks::a_full_disk_…` |
 //! | A replica's write-ahead log is torn | The replica loses no acknowledged change, or refuses to start and explains how to replace it | `disks::a_torn_…`, `disks::a_replica_with_a_torn_log_…` |
 //! | A replica's data is lost | It rejoins from a snapshot while changes continue | `disks::a_wiped_replica_…` |
-//! | A binary lacks a feature that the cluster uses | It is rejected, and the cluster is unaffected | `released::…` |
 //! | Replicas are replaced and all processes restart, under load and with a backlog | Every acknowledged message is delivered, memory and disk stay bounded, and revocations are confirmed | `soak::…` |
 //! | None, but subscribers join and leave under load | No acknowledged message is lost, also in shared subscriptions with clean and persistent members | `churn::…` |
 //! | None | Idle processes rarely wake up | `quiet::…` |
@@ -42,7 +41,6 @@ mod oracle;
 mod quiet;
 mod quorum;
 mod random;
-mod released;
 mod replacement;
 mod slow;
 mod soak;

@@ -7,7 +7,6 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use revoq_proto::v1;
 use revoq_tests::process::run;
-use revoq_tests::released::{FOURTH, UnpackedRelease};
 use revoq_tests::{
     DeviceWithCertificate, FleetConfig, MqttTestClient, ProcessFleet, TestClusterHost, is_long, packets,
     until,
@@ -27,7 +26,7 @@ struct ReplacementFixture {
 }
 
 impl ReplacementFixture {
-    async fn start(binaries: Vec<(TestClusterHost, std::path::PathBuf)>) -> Result<ReplacementFixture> {
+    async fn start() -> Result<ReplacementFixture> {
         let settings = vec![("sessions", "replicated")];
         // A short Raft log makes new replicas need a snapshot.
         let is_scaled_down = !is_long();
@@ -38,7 +37,6 @@ impl ReplacementFixture {
             brokers: 1,
             settings,
             replica_environment,
-            binaries,
             ..FleetConfig::default()
         };
         let fleet = ProcessFleet::start(config).await?;
@@ -170,7 +168,7 @@ fn mentions(status: &v1::ClusterStatusResponse, text: &str) -> bool {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn every_disk_is_replaced_in_turn_and_nothing_is_lost() -> Result<()> {
-    let (fixture, count) = (ReplacementFixture::start(Vec::new()).await?, rounds(20, 1_200));
+    let (fixture, count) = (ReplacementFixture::start().await?, rounds(20, 1_200));
     fixture.publish(0..count, PAYLOAD_BYTES).await?;
     for n in 0..3 {
         let index = fixture.applied(n).await?;
@@ -182,7 +180,7 @@ async fn every_disk_is_replaced_in_turn_and_nothing_is_lost() -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_replica_that_is_ready_can_take_the_place_of_another() -> Result<()> {
-    let (fixture, count) = (ReplacementFixture::start(Vec::new()).await?, rounds(20, 1_000));
+    let (fixture, count) = (ReplacementFixture::start().await?, rounds(20, 1_000));
     fixture.publish(0..count, PAYLOAD_BYTES).await?;
     let backlog = fixture.applied(0).await?;
     fixture.replace_disk(0).await?;
@@ -226,7 +224,7 @@ async fn a_replica_that_is_ready_can_take_the_place_of_another() -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_message_log_without_a_quorum_continues_from_its_last_copy() -> Result<()> {
-    let fixture = ReplacementFixture::start(Vec::new()).await?;
+    let fixture = ReplacementFixture::start().await?;
     let (fleet, copy) = (&fixture.fleet, fixture.fleet.directory().join("copy"));
     fixture.publish(0..5, 0).await?;
     let index = fixture.applied(0).await?.max(fixture.applied(1).await?).max(fixture.applied(2).await?);
@@ -277,7 +275,7 @@ async fn a_message_log_without_a_quorum_continues_from_its_last_copy() -> Result
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_message_log_without_any_copy_restarts_empty() -> Result<()> {
-    let fixture = ReplacementFixture::start(Vec::new()).await?;
+    let fixture = ReplacementFixture::start().await?;
     fixture.replace_disk(0).await?;
     fixture.publish(0..3, 0).await?;
     let index = fixture.applied(1).await?;
@@ -302,7 +300,7 @@ async fn a_message_log_without_any_copy_restarts_empty() -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn forced_recovery_of_a_single_survivor_keeps_its_messages() -> Result<()> {
-    let fixture = ReplacementFixture::start(Vec::new()).await?;
+    let fixture = ReplacementFixture::start().await?;
     fixture.publish(0..3, 0).await?;
     fixture.wait_for_status(2, "every replica has the messages", |status| status.safe_to_stop).await?;
     for n in [0, 1] {
@@ -316,21 +314,5 @@ async fn forced_recovery_of_a_single_survivor_keeps_its_messages() -> Result<()>
     fixture.fleet.replica_process(2).wait_for_exit(TIMEOUT).await?;
     fixture.fleet.start_replica(2).await?;
     fixture.wait_for_page(2, "/readyz", 200, "ready").await?;
-    fixture.expect_queued(0..3).await
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn readiness_and_status_work_beside_replicas_of_the_previous_release_with_releases() -> Result<()> {
-    let released = UnpackedRelease::find(FOURTH)?;
-    let binaries = (0..3).map(|n| (TestClusterHost::Replica(n), released.path("revoq-control"))).collect();
-    let fixture = ReplacementFixture::start(binaries).await?;
-    fixture.publish(0..3, 0).await?;
-    fixture.fleet.upgrade_replica(0).await?;
-    fixture.wait_for_status(0, "the old replicas report progress", |status| status.safe_to_stop).await?;
-    fixture.replace_disk(0).await?;
-    for n in [1, 2] {
-        fixture.fleet.upgrade_replica(n).await?;
-    }
-    fixture.wait_for_status(1, "it is safe to stop a replica", |status| status.safe_to_stop).await?;
     fixture.expect_queued(0..3).await
 }

@@ -278,6 +278,16 @@ impl ProcessFleet {
         http::page(self.replicas[n].http.reached, "/metrics").await
     }
 
+    /// The number of snapshots of the Raft group `group` that replica `n` has counted with `outcome`.
+    #[boxed]
+    pub async fn snapshots(&self, n: usize, group: &str, outcome: &str) -> Result<u64> {
+        let series =
+            format!("revoq_control_raft_snapshots_total{{group=\"{group}\",outcome=\"{outcome}\"}} ");
+        let metrics = self.replica_metrics(n).await?;
+        let count = metrics.lines().find_map(|line| line.strip_prefix(&series));
+        Ok(count.with_context(|| series.clone())?.parse()?)
+    }
+
     /// Starts the stopped replica `n` from its data directory. If the directory is empty, the replica joins
     /// the cluster.
     #[boxed]

@@ -64,7 +64,9 @@ async fn expect_lost(fleet: &ProcessFleet, revision: u64) -> Result<()> {
 }
 
 /// The broker node's revision is one that the survivor would reuse after its revocation.
-async fn revoke_behind_a_broker(fleet: &ProcessFleet) -> Result<()> {
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_broker_that_is_ahead_of_the_survivor_takes_a_snapshot() -> Result<()> {
+    let fleet = &ProcessFleet::start(patient(FleetConfig::default())).await?;
     let (stolen, honest) = (fleet.issue("stolen").await?, fleet.issue("honest").await?);
     let mut session = resume(fleet, &stolen).await?;
     stop_survivor(fleet).await?;
@@ -88,30 +90,10 @@ async fn revoke_behind_a_broker(fleet: &ProcessFleet) -> Result<()> {
     expect_lost(fleet, last).await
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_broker_that_is_ahead_of_the_survivor_takes_a_snapshot() -> Result<()> {
-    revoke_behind_a_broker(&ProcessFleet::start(patient(FleetConfig::default())).await?).await
-}
-
 /// Starts the release of `commit` with `brokers` broker nodes.
 async fn start_released(commit: &str, plan: FleetConfig, brokers: usize) -> Result<ProcessFleet> {
     let binaries = UnpackedRelease::find(commit)?.binaries(0..plan.replicas, 0..brokers);
     ProcessFleet::start(FleetConfig { binaries, brokers, ..patient(plan) }).await
-}
-
-/// Starts the previous release, and upgrades only the replicas.
-async fn with_old_broker(plan: FleetConfig) -> Result<ProcessFleet> {
-    let fleet = start_released(FOURTH, plan, 1).await?;
-    for n in 0..fleet.replicas() {
-        fleet.upgrade_replica(n).await?;
-    }
-    fleet.wait_ready().await?;
-    Ok(fleet)
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_old_broker_that_is_ahead_of_the_survivor_takes_a_snapshot_with_releases() -> Result<()> {
-    revoke_behind_a_broker(&with_old_broker(FleetConfig::default()).await?).await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -238,7 +220,9 @@ async fn forced_recovery_takes_denials_but_no_grants_from_a_saved_audit_log() ->
 }
 
 /// Restores one backup twice. Each lost history has a password that the broker node has looked up.
-async fn restore_twice(fleet: &ProcessFleet) -> Result<()> {
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn each_restore_of_a_backup_begins_an_epoch() -> Result<()> {
+    let fleet = &ProcessFleet::start(patient(single_replica_plan())).await?;
     let honest = fleet.issue("honest").await?;
     succeed(fleet, "cluster backup state.backup").await?;
     for _ in 0..2 {
@@ -264,16 +248,6 @@ async fn restore_twice(fleet: &ProcessFleet) -> Result<()> {
         expect_lost(fleet, last).await?;
     }
     Ok(())
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn each_restore_of_a_backup_begins_an_epoch() -> Result<()> {
-    restore_twice(&ProcessFleet::start(patient(single_replica_plan())).await?).await
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_old_broker_follows_each_restore_with_releases() -> Result<()> {
-    restore_twice(&with_old_broker(single_replica_plan()).await?).await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

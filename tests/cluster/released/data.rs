@@ -172,6 +172,22 @@ async fn populate_and_upgrade(commit: &str, commands: &[Commands]) -> Result<()>
     expect_queued(&fleet).await
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_authority_suspension_that_a_release_ignored_applies_after_the_upgrade() -> Result<()> {
+    let fleet = start_released(&UnpackedRelease::find(FIRST)?, FleetConfig::sized(1, 1)).await?;
+    let external = ExternalAuthority::root("Factory CA")?;
+    let leaf = external.leaf("m1", 1)?;
+    fleet.register("m1", &leaf.chain[0]).await?;
+    std::fs::write(fleet.directory().join("ca.pem"), external.pem())?;
+    fleet.revoqctl_ok(&["authority", "trust", "external", "--certificate", "ca.pem"]).await?;
+    fleet.revoqctl_ok(&["authority", "suspend", "external", "--wait"]).await?;
+    fleet.connect_leaf(0, &leaf, "m1").await?.context("the release must ignore the suspension")?;
+
+    fleet.upgrade_all().await?;
+    ensure!(fleet.connect_leaf(0, &leaf, "m1").await?.is_none(), "accepted while suspended");
+    Ok(())
+}
+
 #[test]
 fn the_layouts_that_revoq_local_has_stored_keep_their_addresses() -> Result<()> {
     // The first release has no console.

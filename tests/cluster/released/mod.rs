@@ -8,6 +8,7 @@ mod data;
 mod hold;
 mod rest;
 pub(crate) mod rolling;
+mod traffic;
 
 use std::time::Duration;
 
@@ -15,6 +16,7 @@ use anyhow::Result;
 use revoq_tests::{FleetConfig, ProcessFleet, UnpackedRelease};
 
 pub(crate) const HOLD: (&str, &str) = ("REVOQ_CONTROL_UPGRADE_HOLD", "true");
+pub(crate) const FINALIZE: &str = "cluster finalize-upgrade --yes";
 const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A cluster of current binaries with one broker node and the product's default settings.
@@ -24,6 +26,6 @@ fn current(replicas: usize) -> FleetConfig {
 
 /// Starts the cluster with the binaries of `release` instead.
 async fn start_released(release: &UnpackedRelease, config: FleetConfig) -> Result<ProcessFleet> {
-    let binaries = release.binaries(0..config.replicas, 0..1);
+    let binaries = release.binaries(0..config.replicas, 0..config.brokers);
     ProcessFleet::start(FleetConfig { binaries, ..config }).await
 }

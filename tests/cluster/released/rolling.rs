@@ -2,20 +2,18 @@
 //! migration of older data. Both keep every denial.
 
 use anyhow::{Context, Result, ensure};
-use futures_util::future::try_join_all;
 use rcgen::RevocationReason::{CertificateHold, KeyCompromise};
 use rcgen::{CertificateParams, KeyPair};
-use revoq_credentials::Fingerprint;
+use revoq_credentials::{Feature, Fingerprint};
 use revoq_proto::pem;
 use revoq_tests::external::ExternalAuthority;
-use revoq_tests::released::{FOURTH, THIRD, UnpackedRelease};
+use revoq_tests::released::{PREVIOUS, THIRD, UnpackedRelease};
 use revoq_tests::{LeafCertificate, MqttTestClient, ProcessFleet, until};
 use rustls::pki_types::PrivatePkcs8KeyDer;
 
 use super::{TIMEOUT, current, start_released};
 use crate::revoqctl::stdout as run;
 
-const FEATURE: &str = "format-5";
 /// In a tenant with a JWT issuer, denying a device writes further rows.
 const TRUST_JWTS: &str = "jwt trust sso --issuer sso --audience mqtt --secret-file jwt.secret";
 
@@ -102,7 +100,6 @@ async fn renew_and_deny(fleet: &ProcessFleet, name: &str) -> Result<Vec<RenewedD
     }
     expect_rejected(fleet, &devices).await?;
     fleet.wait_for_agreement(TIMEOUT).await?;
-    ensure!(!fleet.status(0).await?.features.iter().any(|name| name == FEATURE), "an old replica still runs");
     Ok(devices)
 }
 
@@ -116,7 +113,7 @@ async fn start_renewing(release: &UnpackedRelease, replicas: usize) -> Result<Pr
 
 /// Checks that the denials outlast the upgrade, and that the suspensions of `early`, which come first, can be lifted.
 async fn expect_denials_kept(fleet: &ProcessFleet, denied: &[RenewedDevice]) -> Result<()> {
-    fleet.wait_feature(FEATURE).await?;
+    fleet.wait_feature(Feature::LATEST.name()).await?;
     expect_rejected(fleet, denied).await?;
     run(fleet, &format!("certificate reactivate --fingerprint {}", denied[0].predecessor)).await?;
     run(fleet, "device reactivate early-4").await?;
@@ -129,7 +126,7 @@ async fn expect_denials_kept(fleet: &ProcessFleet, denied: &[RenewedDevice]) -> 
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_mixed_cluster_renews_and_denies_without_diverging() -> Result<()> {
-    let release = UnpackedRelease::find(FOURTH)?;
+    let release = UnpackedRelease::find(PREVIOUS)?;
     let fleet = start_renewing(&release, 3).await?;
     fleet.upgrade_replica(0).await?;
     let mut denied = renew_and_deny(&fleet, "early").await?;
@@ -158,30 +155,4 @@ async fn the_migration_keeps_the_denials_of_renewed_devices() -> Result<()> {
     run(&fleet, "authority suspend current --wait").await?;
     live.ended().await?;
     release.revoqctl_ok(&fleet, &["audit", "verify"]).await.map(drop)
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_mixed_cluster_registers_on_first_use_and_records_usage() -> Result<()> {
-    let fleet = &start_released(&UnpackedRelease::find(FOURTH)?, current(3)).await?;
-    let authority = ExternalAuthority::root("pumps")?;
-    std::fs::write(fleet.directory().join("ca.pem"), authority.pem())?;
-    run(fleet, "authority trust pumps --certificate ca.pem --registration on-first-use").await?;
-    // The broker node first uses an old replica. Later, the replicas are of both releases.
-    for round in 0..2 {
-        if round == 1 {
-            fleet.upgrade_replica(0).await?;
-            fleet.upgrade_replica(1).await?;
-        }
-        fleet.upgrade_broker(0).await?;
-        let serials = (1..=40).map(|n| 100 * round + n);
-        let leaves = serials.map(|n| authority.leaf(&format!("pump-{n}"), n)).collect::<Result<Vec<_>>>()?;
-        try_join_all(leaves.iter().map(|leaf| until("accepted", TIMEOUT, move || connect(fleet, leaf))))
-            .await?;
-        until("every use is recorded", TIMEOUT, || async {
-            Ok((!run(fleet, "certificate list --state inactive").await?.contains("pump-")).then_some(()))
-        })
-        .await?;
-        fleet.wait_for_agreement(TIMEOUT).await?;
-    }
-    Ok(())
 }

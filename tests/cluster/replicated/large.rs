@@ -263,7 +263,7 @@ async fn reads_of_retained_pictures_share_one_budget() -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn nodes_of_the_previous_release_work_with_current_ones_with_releases() -> Result<()> {
-    let release = UnpackedRelease::find(released::FOURTH)?;
+    let release = UnpackedRelease::find(released::PREVIOUS)?;
     let binaries = release.binaries(0..1, 1..2);
     let fleet = ProcessFleet::start(FleetConfig { binaries, ..plan(1, 2) }).await?;
     let device = fleet.issue("device").await?;

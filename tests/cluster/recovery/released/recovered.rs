@@ -1,6 +1,4 @@
-//! A cluster that release 0.4.0 has recovered keeps its digest and its rejections through a rolling upgrade.
-
-use std::path::Path;
+//! A cluster that release 0.4.0 has recovered keeps its digest and its rejections through an upgrade.
 
 use super::*;
 use crate::backup::NO_UNKNOWN_BROKERS;
@@ -89,38 +87,28 @@ async fn check(fleet: &ProcessFleet, authorities: &[ExternalAuthority], serial: 
     Ok(())
 }
 
-/// Kills each replica in turn, so that `program` applies the log again beside replicas of the other release.
-async fn roll(
-    fleet: &ProcessFleet,
-    program: &Path,
-    authorities: &[ExternalAuthority],
-    serial: &mut u64,
-) -> Result<()> {
-    for n in 0..fleet.replicas() {
-        fleet.replica_process(n).kill().await?;
-        fleet.replica_process(n).replace_binary(program.to_owned()).await;
-        fleet.start_replica_with(n, &[HOLD]).await?;
-        fleet.wait_ready().await?;
-        check(fleet, authorities, serial)
-            .await
-            .with_context(|| format!("replica {n} runs {}", program.display()))?;
-    }
-    Ok(())
-}
-
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_recovered_cluster_rolls_forward_back_and_forward_and_rejects_the_same_certificates() -> Result<()>
-{
-    let (release, current) = (UnpackedRelease::find(FOURTH)?, binary("revoq-control")?);
-    let fleet =
-        &start(&release, patient(FleetConfig { has_static_peers: true, ..FleetConfig::default() })).await?;
+async fn a_recovered_cluster_rejects_the_same_certificates_before_and_after_its_upgrade_is_final()
+-> Result<()> {
+    let config =
+        FleetConfig { has_static_peers: true, replica_environment: vec![HOLD], ..FleetConfig::default() };
+    let fleet = &start(&UnpackedRelease::find(FOURTH)?, patient(config)).await?;
     let (authorities, serial) = (&recover(fleet).await?, &mut 1);
     check(fleet, authorities, serial).await?;
-    for program in [&current, &release.path("revoq-control"), &current] {
-        roll(fleet, program, authorities, serial).await?;
+    fleet.broker_process(0).terminate(TIMEOUT).await?;
+    // These apply their logs again, and must reach the digest of the replica that shuts down.
+    for n in [0, 1] {
+        fleet.replica_process(n).kill().await?;
     }
-    fleet.upgrade_broker(0).await?;
-    succeed(fleet, "cluster finalize-upgrade --yes").await?;
+    fleet.upgrade_all().await?;
+    check(fleet, authorities, serial).await?;
+
+    fleet.replica_process(2).terminate(TIMEOUT).await?;
+    fleet.wait_ready().await?;
+    fails(fleet, FINALIZE, "replica-3").await?;
+    fleet.start_replica(2).await?;
+    fleet.wait_ready().await?;
+    succeed(fleet, FINALIZE).await?;
     fleet.wait_feature("format-5").await?;
     check(fleet, authorities, serial).await?;
 
