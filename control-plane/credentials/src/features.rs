@@ -138,7 +138,7 @@ features! {
 }
 
 impl Feature {
-    /// The only feature that a node can lack, because rolling upgrades start from the previous release.
+    /// The only feature that can be missing once the data is migrated. Release 0.5.0 has it, so its meaning is frozen.
     pub const LATEST: Feature = Feature::Format5;
 }
 

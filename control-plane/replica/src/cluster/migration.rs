@@ -18,7 +18,7 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 const HAS_HOLD: &str = "its migration cannot be rolled back, but a replica has REVOQ_CONTROL_UPGRADE_HOLD: take a \
     backup, and unset that variable";
 const HAS_OLDER_REPLICA: &str = "another replica runs an earlier release: stop every process before you start this \
-    release, or upgrade to 0.4.0 and finalize that upgrade first";
+    release, or upgrade to each release in turn, beginning with 0.4.0";
 
 impl Cluster {
     /// Returns once the state has format 4.
