@@ -66,6 +66,7 @@ mod selectors;
 mod serial_numbers;
 mod sessions;
 mod settings;
+mod signals;
 mod stall;
 mod storm;
 mod tickets;

@@ -140,6 +140,12 @@ impl NodeProcess {
         self.wait_for_exit(limit).await
     }
 
+    /// Sends SIGHUP.
+    #[boxed]
+    pub async fn hang_up(&self) -> Result<()> {
+        self.signal(Signal::HUP).await.map(|_| ())
+    }
+
     /// Sends SIGSTOP and waits until all threads have stopped.
     #[boxed]
     pub async fn pause(&self) -> Result<()> {

@@ -16,6 +16,10 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 const LOG: &str = "REVOQ_BROKER_LOG";
 
 fn main() -> ExitCode {
+    if let Err(error) = revoq_process::signals::survive_hangups() {
+        eprintln!("revoq-broker: cannot handle SIGHUP: {error}");
+        return ExitCode::FAILURE;
+    }
     if let Err(error) = revoq_process::logging::init(&std::env::var(LOG).unwrap_or_default()) {
         eprintln!("revoq-broker: {LOG}: {error}");
         return ExitCode::from(2);

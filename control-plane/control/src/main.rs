@@ -18,6 +18,10 @@ const RUNTIME_SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(1);
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 fn main() -> ExitCode {
+    if let Err(error) = revoq_process::signals::survive_hangups() {
+        eprintln!("revoq-control: cannot handle SIGHUP: {error}");
+        return ExitCode::FAILURE;
+    }
     let args = ExtendedArgs::try_parse()
         .unwrap_or_else(|error| revoq_process::version::exit(&error, revoq_process::commit!()));
     match run(&args) {

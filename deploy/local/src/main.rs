@@ -1,6 +1,7 @@
-//! `revoq-local`: a whole cluster in one process, until Ctrl-C or SIGTERM.
+//! `revoq-local`: a whole cluster in one process, until Ctrl-C, SIGTERM or the closing of its terminal.
 
 use std::fmt::Write as _;
+use std::io::{IsTerminal as _, stderr};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -8,10 +9,12 @@ use anyhow::{Context, Result};
 use clap::Parser;
 use revoq_broker::{Broker, ListenerKind};
 use revoq_local::{Cluster, ConfigFiles, Options, Ports, RestoreOptions};
-use tokio::signal::unix::{SignalKind, signal};
+use tokio::signal::unix::{Signal, SignalKind, signal};
 
 /// How often a restored cluster is checked for having been opened.
 const OPEN_POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// How often the terminal is checked after SIGHUP, which can arrive before the terminal closes.
+const TERMINAL_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Run a Revoq cluster of replicas and broker nodes in one process, on loopback.
 #[derive(Parser)]
@@ -65,6 +68,7 @@ struct LocalClusterArguments {
 
 #[tokio::main]
 async fn main() -> Result<()> {
+    let (hangup, has_terminal) = (signal(SignalKind::hangup())?, stderr().is_terminal());
     let arguments = LocalClusterArguments::try_parse()
         .unwrap_or_else(|error| revoq_process::version::exit(&error, revoq_process::commit!()));
     revoq_process::logging::init(&std::env::var("RUST_LOG").unwrap_or_default()).context("RUST_LOG")?;
@@ -74,6 +78,7 @@ async fn main() -> Result<()> {
         tokio::select! {
             _ = interrupt.recv() => {}
             _ = terminate.recv() => {}
+            () = terminal_closed(hangup), if has_terminal => {}
         }
     };
     let options = Options {
@@ -106,6 +111,14 @@ async fn main() -> Result<()> {
     let served = Box::pin(serve(&mut cluster, arguments.ready_file.as_deref(), signalled)).await;
     cluster.shutdown().await;
     served
+}
+
+/// Completes once SIGHUP has arrived and the terminal is gone. An orphan would keep its ports and data directory.
+async fn terminal_closed(mut hangup: Signal) {
+    hangup.recv().await;
+    while stderr().is_terminal() {
+        tokio::time::sleep(TERMINAL_POLL_INTERVAL).await;
+    }
 }
 
 /// Starts the brokers, and serves until `stop` completes or the last replica fails.

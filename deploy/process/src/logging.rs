@@ -36,7 +36,9 @@ pub fn init(filter: &str) -> Result<(), Error> {
     let filter = parse(filter)?;
     let has_color =
         stderr().is_terminal() && std::env::var_os("NO_COLOR").is_none_or(|value| value.is_empty());
-    tracing_subscriber::fmt().with_env_filter(filter).with_writer(stderr).with_ansi(has_color).init();
+    let subscriber = tracing_subscriber::fmt().with_env_filter(filter).with_writer(stderr);
+    // A failed write would be reported with `eprintln!`, which panics once the terminal or pipe is closed.
+    subscriber.with_ansi(has_color).log_internal_errors(false).init();
     Ok(())
 }
 
