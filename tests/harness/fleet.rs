@@ -66,6 +66,9 @@ pub struct FleetConfig {
     pub has_relays: bool,
     /// Whether the hosts share the loopback interface even without relays. Network faults are then unavailable.
     pub is_on_loopback: bool,
+    /// Whether brokers get `transient_reason_codes`, so that a test sees why a client was turned away. True by
+    /// default, unlike in the product.
+    pub has_transient_reason_codes: bool,
 }
 
 impl Default for FleetConfig {
@@ -85,6 +88,7 @@ impl Default for FleetConfig {
             small_disk: None,
             has_relays: false,
             is_on_loopback: false,
+            has_transient_reason_codes: true,
         }
     }
 }
@@ -573,6 +577,9 @@ impl BrokerProcess {
         daemon.add_flag("--http-listen", http.listen.to_string());
         // A variable, so that `broker_environment` can override it.
         daemon.add_variable("REVOQ_BROKER_TLS_NAMES", "localhost");
+        if config.has_transient_reason_codes {
+            daemon.add_variable("REVOQ_BROKER_TRANSIENT_REASON_CODES", "true");
+        }
         if config.has_relays || config.is_on_loopback {
             let mesh = hosts.listener(host, MESH_PORT).await?;
             daemon.add_flag("--mesh-listen", mesh.listen.to_string());

@@ -25,6 +25,9 @@ web_listen = '127.0.0.1:0'
 timings = { heartbeat = '500ms', election_min = '1s', election_max = '2s' }
 ";
 
+/// The reason code shows a test why a client was turned away.
+const BROKER_CONFIG: &str = "transient_reason_codes = true";
+
 /// A cluster with one authority, `factory`, in the tenant `default`. Dereferences to [`ClusterAccess`].
 pub struct InProcessTestCluster {
     /// The replicas and brokers.
@@ -106,7 +109,9 @@ impl InProcessTestCluster {
         listeners.extend(additional);
         let control = directory.path().join("control.toml");
         std::fs::write(&control, [CONTROL_CONFIG, lines].concat())?;
-        let config_files = ConfigFiles { control: Some(control), ..ConfigFiles::default() };
+        let broker = directory.path().join("every-broker.toml");
+        std::fs::write(&broker, BROKER_CONFIG)?;
+        let config_files = ConfigFiles { broker: Some(broker), control: Some(control) };
         let options =
             Options { data, replicas, brokers, ports: Ports::Free, tcp: false, listeners, config_files };
         let cluster = Cluster::start(options).await?;

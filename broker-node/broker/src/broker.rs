@@ -317,7 +317,7 @@ impl Broker {
         self.drain.run(&self.node.access).await;
     }
 
-    /// Shuts down gracefully: stops accepting clients, disconnects the connected ones (MQTT 5.0: 0x8B), and
+    /// Shuts down gracefully: stops accepting clients, disconnects the connected ones, and
     /// tells the control plane that every gate is shut, so that no fence waits for this node.
     #[boxed]
     pub async fn shutdown(mut self) {

@@ -1,6 +1,6 @@
 //! Limits and capabilities that every session of a listener shares.
 
-use revoq_mqtt::{QoS, ReasonCode, Text};
+use revoq_mqtt::{QoS, ReasonCode, Text, Version};
 
 use crate::QueuedMemoryTracker;
 
@@ -88,6 +88,10 @@ pub struct Config {
     pub publish_bytes_rate_max: Option<u32>,
     /// The Server Reference for clients that are redirected to another server (0x9C, 0x9D).
     pub server_reference: Option<Text>,
+    /// Whether a client is told that the server is unavailable (0x88), busy (0x89), shutting down (0x8B) or
+    /// sending it elsewhere (0x9C). If not, the connection closes without CONNACK or DISCONNECT, as sections
+    /// 3.1.4 and 3.14 allow, because many clients take either packet as final. A Server Reference is always sent.
+    pub transient_reason_codes: bool,
     /// The Response Information for MQTT 5.0 clients that request it: the prefix of their response topics
     /// (section 4.10).
     pub response_information: Option<Text>,
@@ -98,6 +102,12 @@ impl Config {
     pub(crate) fn reference(&self, reason: ReasonCode) -> Option<Text> {
         let elsewhere = matches!(reason, ReasonCode::UseAnotherServer | ReasonCode::ServerMoved);
         self.server_reference.clone().filter(|_| elsewhere)
+    }
+
+    /// Returns whether a connection that ends for `reason` closes without a final packet.
+    pub(crate) fn withholds(&self, reason: ReasonCode, version: Version) -> bool {
+        let is_redirect = version.is_v5() && self.reference(reason).is_some();
+        is_transient(reason) && !is_redirect && !self.transient_reason_codes
     }
 }
 
@@ -131,7 +141,15 @@ impl Default for Config {
             publish_rate_max: None,
             publish_bytes_rate_max: None,
             server_reference: None,
+            transient_reason_codes: false,
             response_information: None,
         }
     }
+}
+
+/// Returns whether `reason` describes a passing state of the server, so that the client should try again.
+#[must_use]
+pub fn is_transient(reason: ReasonCode) -> bool {
+    use ReasonCode::{ServerBusy, ServerShuttingDown, ServerUnavailable, UseAnotherServer};
+    matches!(reason, ServerBusy | ServerShuttingDown | ServerUnavailable | UseAnotherServer)
 }

@@ -21,7 +21,7 @@ mod state;
 pub use acks::PublishAckToken;
 pub use backlog::{HeldMemory, QueuedMemoryTracker};
 pub use capture::{CapturedPacket, CapturedPackets};
-pub use config::Config;
+pub use config::{Config, is_transient};
 pub use error::Error;
 pub use maps::map_will;
 pub use outbound::{DeliveryProgress, LimitCounters, PacketCount};

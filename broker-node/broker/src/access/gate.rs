@@ -20,13 +20,13 @@ pub(crate) enum DisconnectCause {
     /// An administrator disconnected the session. Reason code 0x98.
     AdminDisconnect = 4,
     /// The node's lease and grace period expired, the node was removed from the cluster, or the message log
-    /// considered it failed. Reason code 0x9C.
+    /// considered it failed. Reason code 0x9C, if enabled.
     Lapsed = 5,
     /// Another connection claimed the client identifier. Reason code 0x8E.
     TakenOver = 6,
     /// The client did not keep up with its messages. Reason code 0x97.
     TooSlow = 7,
-    /// The node is shutting down. Reason code 0x8B, or 0x9C with `server_reference`.
+    /// The node is shutting down. Reason code 0x8B if enabled, or 0x9C with `server_reference`.
     Draining = 8,
     /// Anonymous clients are no longer allowed, and this client has no credential. Reason code 0x87.
     CredentialRequired = 9,
@@ -34,10 +34,10 @@ pub(crate) enum DisconnectCause {
     Policy = 10,
     /// A topic map change affects the client's subscriptions. Reason code 0x98.
     TopicMap = 11,
-    /// An administrator drained the node or rebalanced sessions. Reason code 0x9C.
+    /// An administrator drained the node or rebalanced sessions. Reason code 0x9C, if enabled.
     Moved = 12,
     /// The message log was replaced by one that does not have the current state of the client's session, or a
-    /// recovery may have lost the client's credential. Reason code 0x9C.
+    /// recovery may have lost the client's credential. Reason code 0x9C, if enabled.
     LogReplaced = 13,
 }
 

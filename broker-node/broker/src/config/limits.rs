@@ -227,7 +227,15 @@ pub(super) const LIMITS: &[ConfigKey] = &[
         server_reference => session.server_reference,
         reference,
         "Server to redirect MQTT 5.0 clients to (0x9C) when the node shuts down, is drained or reaches the \
-         end of its grace period, such as other.example.com:8883 [default: none]"
+         end of its grace period, such as other.example.com:8883. Clients that do not follow a \
+         redirect may stop reconnecting [default: none]"
+    ),
+    limit!(
+        transient_reason_codes => session.transient_reason_codes,
+        boolean,
+        "Send CONNACK or DISCONNECT when the node is unavailable (0x88), busy (0x89), shutting down (0x8B) \
+         or moving clients (0x9C). If false, it only closes the connection, because some clients never \
+         reconnect after these codes [default: false]"
     ),
     limit!(
         response_information => session.response_information,

@@ -12,7 +12,7 @@ use revoq_credentials::{
 };
 use revoq_mqtt::{ClientId, ReasonCode};
 use revoq_overload::{Bottleneck, Request, Share, Step};
-use revoq_session::{AcceptOptions, AdmissionDecision, ConnectRequest, map_will};
+use revoq_session::{AcceptOptions, AdmissionDecision, ConnectRequest, is_transient, map_will};
 use rustls::CertificateError;
 use tokio::time::Instant;
 
@@ -352,6 +352,9 @@ fn check_against_view(server: &MqttServer, registered: &RegistrationGuard) -> Re
     entry.admit();
     match entry.gate.shut_by() {
         None => Ok(view.revision().0),
+        Some(why) if is_transient(why.reason_code()) => {
+            Err(ConnectRejection::new(ReasonCode::ServerUnavailable, why.name()))
+        }
         Some(why) => Err(ConnectRejection::new(ReasonCode::NotAuthorized, why.name())),
     }
 }

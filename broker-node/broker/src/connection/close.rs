@@ -65,6 +65,8 @@ impl MqttConnection {
         if closed.is_err() {
             self.stream.reset_on_drop();
             self.server.metrics.resets.inc();
+        } else {
+            self.stream.reset_on_crash(false);
         }
     }
 

@@ -29,6 +29,7 @@ use std::future::poll_fn;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
+use std::time::Duration;
 
 use bytes::BytesMut;
 use futures_util::future::BoxFuture;
@@ -59,6 +60,9 @@ use pacing::WritePacer;
 pub(crate) use renewal::RenewalClient;
 use responses::DeferredResponse;
 use waiting::WaitingClient;
+
+/// How long a stopping node lets a handshake finish. libmosquitto never reconnects after an interrupted one.
+const HANDSHAKE_GRACE: Duration = Duration::from_secs(1);
 
 /// The state shared by all client connections of a node.
 pub(crate) struct MqttServer {
@@ -204,9 +208,7 @@ enum ConnectionEvent {
 }
 
 async fn serve(server: Arc<MqttServer>, incoming: IncomingConnection, permit: ConnectionPermit) {
-    let stopping = server.access.stopping.clone();
-    let start = Box::pin(start(server, incoming, &permit));
-    let Some(Some((mut connection, ended))) = stopping.run_until_cancelled(start).await else { return };
+    let Some((mut connection, ended)) = Box::pin(start(server, incoming, &permit)).await else { return };
     let event = match ended {
         Some(event) => event,
         None => poll_fn(|cx| connection.poll(cx)).await,
@@ -223,38 +225,33 @@ async fn start(
     incoming: IncomingConnection,
     permit: &ConnectionPermit,
 ) -> Option<(Box<MqttConnection>, Option<ConnectionEvent>)> {
-    let topic_token = incoming.topic_token();
-    let (stream, peer_info) = server.handshaker.perform(permit, incoming).await?;
+    let (stopping, topic_token) = (server.access.stopping.clone(), incoming.topic_token());
+    let abandoned = async {
+        stopping.cancelled().await;
+        tokio::time::sleep(HANDSHAKE_GRACE).await;
+    };
+    let (stream, peer_info) = tokio::select! {
+        biased;
+        performed = server.handshaker.perform(permit, incoming) => performed?,
+        () = abandoned => return None,
+    };
     let peer_info = Arc::new(peer_info);
     let mut connection = Box::new(MqttConnection::new(server, stream, peer_info.clone()));
-    let event = poll_fn(|cx| connection.poll(cx)).await;
-    let ConnectionEvent::Connect(mut request) = event else { return Some((connection, Some(event))) };
-    connection.peer_info = None;
-    let auth_method = match &topic_token {
-        Some((pattern, is_required)) if connection.needs_topic_token(&peer_info, &request, *is_required) => {
-            match connection.await_topic_token(&mut request, pattern).await {
-                Ok(auth_method) => auth_method,
-                Err(event) => return Some((connection, Some(event))),
-            }
-        }
-        _ => connection.take_auth_method(),
-    };
-    let required = topic_token.and_then(|(pattern, is_required)| is_required.then_some(pattern));
-    let admission = connection.admit(&peer_info, &request, auth_method, required).await;
-    let now = clock::now();
-    connection.session.handle_admission(clock::tick(now), admission);
-    // A resumed session may hold subscriptions and messages that the client is no longer authorized for.
-    connection.withdraw_unauthorized(now);
-    Some((connection, None))
+    let opened = stopping.run_until_cancelled(connection.open(&peer_info, topic_token)).await;
+    Some((connection, opened.unwrap_or(Some(ConnectionEvent::Shut(DisconnectCause::Draining)))))
 }
 
 impl MqttConnection {
     fn new(server: Arc<MqttServer>, stream: TransportStream, peer_info: Arc<PeerInfo>) -> MqttConnection {
         let mut config = server.session_config.clone();
         if matches!(peer_info.transport, ClientTransportKind::Bridge) {
-            let size = &mut Arc::make_mut(&mut config).packet_size_max;
-            *size = PACKET_SIZE_MAX.min(size.saturating_add(MARK_BYTES_MAX));
+            let config = Arc::make_mut(&mut config);
+            config.packet_size_max =
+                PACKET_SIZE_MAX.min(config.packet_size_max.saturating_add(MARK_BYTES_MAX));
+            // A bridge always reconnects, and reports the reason in its status.
+            config.transient_reason_codes = true;
         }
+        stream.reset_on_crash(true);
         let session = Session::new(config, clock::tick(clock::now()));
         MqttConnection {
             server,
@@ -282,6 +279,33 @@ impl MqttConnection {
             traced: None,
             trace_version: 0,
         }
+    }
+
+    /// Reads CONNECT, and accepts or rejects the client. Returns an event if the connection ended before that.
+    async fn open(
+        &mut self,
+        peer_info: &Arc<PeerInfo>,
+        topic_token: Option<(TopicToken, bool)>,
+    ) -> Option<ConnectionEvent> {
+        let event = poll_fn(|cx| self.poll(cx)).await;
+        let ConnectionEvent::Connect(mut request) = event else { return Some(event) };
+        self.peer_info = None;
+        let auth_method = match &topic_token {
+            Some((pattern, is_required)) if self.needs_topic_token(peer_info, &request, *is_required) => {
+                match self.await_topic_token(&mut request, pattern).await {
+                    Ok(auth_method) => auth_method,
+                    Err(event) => return Some(event),
+                }
+            }
+            _ => self.take_auth_method(),
+        };
+        let required = topic_token.and_then(|(pattern, is_required)| is_required.then_some(pattern));
+        let admission = self.admit(peer_info, &request, auth_method, required).await;
+        let now = clock::now();
+        self.session.handle_admission(clock::tick(now), admission);
+        // A resumed session may hold subscriptions and messages that the client is no longer authorized for.
+        self.withdraw_unauthorized(now);
+        None
     }
 
     /// Takes the result of enhanced authentication, if there is one.

@@ -5,8 +5,8 @@ use std::io;
 use std::net::SocketAddr;
 
 use revoq_credentials::{DeviceName, TenantName};
-use revoq_mqtt::{ClientId, ReasonCode};
-use revoq_session::{CloseCause, Error};
+use revoq_mqtt::ClientId;
+use revoq_session::{CloseCause, Error, is_transient};
 
 use super::admission::ConnectRejection;
 use super::{MqttConnection, MqttServer};
@@ -17,8 +17,7 @@ use crate::transport::{HandshakeIdentity, OpeningBytes, PeerInfo, network};
 impl MqttServer {
     /// Lowers the priority of an address under overload, unless the server caused the rejection.
     pub(super) fn deprioritize(&self, address: SocketAddr, rejection: &ConnectRejection) {
-        use ReasonCode::{ServerBusy, ServerUnavailable, UseAnotherServer};
-        if !matches!(rejection.reason, ServerBusy | ServerUnavailable | UseAnotherServer) {
+        if !is_transient(rejection.reason) {
             self.limiter.shedder.record_verdict(network(address.ip()), true);
         }
     }

@@ -3,9 +3,11 @@
 use std::io;
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
+use std::time::Duration;
 
 use futures_util::FutureExt;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
+use socket2::SockRef;
 use tokio::io::{AsyncRead, AsyncWrite, DuplexStream, Interest, ReadBuf, Ready};
 use tokio::net::TcpStream;
 use tokio_rustls::server::TlsStream;
@@ -164,6 +166,16 @@ impl TransportStream {
         }
     }
 
+    /// Sets whether the kernel resets a TLS connection if the process dies. Otherwise the client sees the stream
+    /// end without `close_notify`, after which libmosquitto never reconnects.
+    pub(crate) fn reset_on_crash(&self, resets: bool) {
+        if let (TransportStream::Tls(_), Some(socket)) = (self, self.tcp())
+            && let Err(error) = SockRef::from(socket).set_linger(resets.then_some(Duration::ZERO))
+        {
+            tracing::debug!(%error, "cannot set SO_LINGER");
+        }
+    }
+
     /// Makes the socket reset on drop and discard its kernel buffers, so that a peer that does not read
     /// cannot make the socket linger.
     pub(crate) fn reset_on_drop(&self) {
@@ -178,7 +190,7 @@ impl TransportStream {
 
 fn limit_unsent(socket: &TcpStream, bytes: u32) {
     #[cfg(target_os = "linux")]
-    if let Err(error) = socket2::SockRef::from(socket).set_tcp_notsent_lowat(bytes) {
+    if let Err(error) = SockRef::from(socket).set_tcp_notsent_lowat(bytes) {
         tracing::debug!(%error, "cannot set TCP_NOTSENT_LOWAT");
     }
 }

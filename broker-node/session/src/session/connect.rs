@@ -175,9 +175,12 @@ fn refuse_malformed(core: &mut SessionCore, version: Option<Version>, error: Dec
     CloseCause::Failed(error.into())
 }
 
-/// Sends a CONNACK that rejects the client.
+/// Rejects the client, with a CONNACK unless the configuration withholds the reason.
 pub(super) fn refuse(core: &mut SessionCore, reason: ReasonCode, text: Option<Text>) -> CloseCause {
     let reason = connack_code(reason);
+    if core.config.withholds(reason, core.outbound.version) {
+        return CloseCause::Refused(reason);
+    }
     let mut connack = ConnAck::new(reason);
     connack.properties.reason_string = text;
     connack.properties.server_reference = core.config.reference(reason);

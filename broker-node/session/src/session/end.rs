@@ -57,13 +57,17 @@ pub(super) fn disconnect_for_cause(core: &mut SessionCore, cause: &CloseCause, p
     disconnect(core, reason, text, problem_information);
 }
 
-/// Sends DISCONNECT, with `text` as the reason string if the client requested problem information.
+/// Sends DISCONNECT, unless the configuration withholds the reason. `text` is the reason string, if the client
+/// requested problem information.
 pub(super) fn disconnect(
     core: &mut SessionCore,
     reason: ReasonCode,
     text: Option<String>,
     problem_information: bool,
 ) {
+    if core.config.withholds(reason, core.outbound.version) {
+        return;
+    }
     let legal = reason.is_error() && reason.belongs_to(PacketType::Disconnect);
     let reason = if legal { reason } else { ReasonCode::UnspecifiedError };
     let mut disconnect = Disconnect::new(reason);

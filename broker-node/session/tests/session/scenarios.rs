@@ -112,6 +112,7 @@ fn config(limits: &str) -> Config {
             "publish_bytes_rate_max" => config.publish_bytes_rate_max = number.try_into().ok(),
             "response_information" => config.response_information = value.parse().ok(),
             "server_reference" => config.server_reference = value.parse().ok(),
+            "transient_reason_codes" => config.transient_reason_codes = number == 1,
             "topic_levels_max" => config.topic_levels_max = number,
             "write_bytes_high" => config.write_bytes_high = number,
             other => panic!("{other}: no such limit"),

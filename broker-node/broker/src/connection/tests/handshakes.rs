@@ -190,3 +190,22 @@ async fn a_handshake_failure_is_logged_once_with_cause_and_remedy() {
         );
     }
 }
+
+/// libmosquitto never reconnects after an interrupted handshake, or after a close without `close_notify`.
+#[tokio::test]
+async fn a_stopping_node_closes_new_tls_connections_cleanly() {
+    let (broker, config) = (broker(), client(None, &TLS13));
+    let established = broker.handshake(&config).await.expect("a handshake").stream;
+    let socket = TcpStream::connect(broker.tls).await.expect("a connection");
+    broker.until("both connections", |node| node.metrics.connections.get() == 2).await;
+    // A paused clock does not advance while a blocking task runs, so the grace period cannot end.
+    let (_release, released) = std::sync::mpsc::channel::<()>();
+    tokio::task::spawn_blocking(move || released.recv());
+    tokio::time::pause();
+    broker.node.access.drain();
+    let name = "localhost".try_into().expect("a name");
+    let late = tokio_rustls::TlsConnector::from(config).connect(name, socket).await.expect("a handshake");
+    for mut stream in [established, late] {
+        assert_eq!(stream.read(&mut [0]).await.expect("close_notify"), 0);
+    }
+}

@@ -81,6 +81,8 @@ impl TestBroker {
         if limits.connect_timeout == Limits::default().connect_timeout {
             limits.connect_timeout = Duration::from_secs(3600);
         }
+        // The reason code shows a test why its connection ended.
+        limits.session.transient_reason_codes = true;
         let quic_streams_max = limits.quic_streams_max;
         let (leaf, certificate) = (self_signed_ca(), Arc::<ServerCertificate>::default());
         let certified =
