@@ -25,6 +25,7 @@ mod imported_passwords;
 mod input_formats;
 mod isolation;
 mod issuing;
+mod keep_alive;
 mod key_types;
 mod leaf_certificates;
 mod lifecycle;

@@ -73,7 +73,8 @@ pub(super) const LIMITS: &[ConfigKey] = &[
         keepalive,
         "Maximum keep-alive, in seconds or with a unit such as 5m; 0: no limit. MQTT 5.0 clients receive it \
          as Server Keep Alive, and older clients keep their own value. A client that is idle for 1.5 times \
-         its keep-alive is disconnected (0x8D) [default: 0]"
+         its keep-alive is disconnected (0x8D). For older clients with no keep-alive, this is the idle time \
+         before TCP keep-alive probes [default: 0]"
     ),
     limit!(
         topic_levels_max => session.topic_levels_max,

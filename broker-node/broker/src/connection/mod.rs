@@ -63,6 +63,8 @@ use waiting::WaitingClient;
 
 /// How long a stopping node lets a handshake finish. libmosquitto never reconnects after an interrupted one.
 const HANDSHAKE_GRACE: Duration = Duration::from_secs(1);
+/// The idle time before TCP keep-alive probes go to a client with Keep Alive 0, unless `keepalive_max` is set.
+const PROBE_AFTER: Duration = Duration::from_secs(300); // limit: connections
 
 /// The state shared by all client connections of a node.
 pub(crate) struct MqttServer {
@@ -290,6 +292,7 @@ impl MqttConnection {
         let event = poll_fn(|cx| self.poll(cx)).await;
         let ConnectionEvent::Connect(mut request) = event else { return Some(event) };
         self.peer_info = None;
+        self.detect_loss(&request);
         let auth_method = match &topic_token {
             Some((pattern, is_required)) if self.needs_topic_token(peer_info, &request, *is_required) => {
                 match self.await_topic_token(&mut request, pattern).await {
@@ -306,6 +309,17 @@ impl MqttConnection {
         // A resumed session may hold subscriptions and messages that the client is no longer authorized for.
         self.withdraw_unauthorized(now);
         None
+    }
+
+    /// Has the transport probe a client that has no Keep Alive. Other clients are never probed, because a probe
+    /// would wake a sleeping device.
+    fn detect_loss(&self, request: &ConnectRequest) {
+        let keepalive_s_max = self.server.session_config.keepalive_s_max;
+        let has_server_keepalive = request.version.is_v5() && keepalive_s_max.is_some();
+        if request.keepalive_s == 0 && !has_server_keepalive {
+            self.stream
+                .probe_after(keepalive_s_max.map_or(PROBE_AFTER, |max| Duration::from_secs(max.into())));
+        }
     }
 
     /// Takes the result of enhanced authentication, if there is one.

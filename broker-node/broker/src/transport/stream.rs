@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use futures_util::FutureExt;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
-use socket2::SockRef;
+use socket2::{SockRef, TcpKeepalive};
 use tokio::io::{AsyncRead, AsyncWrite, DuplexStream, Interest, ReadBuf, Ready};
 use tokio::net::TcpStream;
 use tokio_rustls::server::TlsStream;
@@ -15,6 +15,9 @@ use tokio_rustls::server::TlsStream;
 use super::quic::{DataStreams, QuicConnection};
 use super::tls::TlsSocket;
 use super::websocket::WebSocket;
+
+/// The longest idle time that Linux accepts for TCP keep-alive.
+const PROBE_AFTER_MAX: Duration = Duration::from_secs(32_767);
 
 /// The transport of a connection.
 pub(crate) enum TransportStream {
@@ -166,6 +169,14 @@ impl TransportStream {
         }
     }
 
+    /// Sends TCP keep-alive probes after `idle`, and fails the connection once the peer has been silent for one
+    /// and a half times as long. QUIC always has its own probes.
+    pub(crate) fn probe_after(&self, idle: Duration) {
+        if let Some(Err(error)) = self.tcp().map(|socket| enable_probes(socket, idle.min(PROBE_AFTER_MAX))) {
+            tracing::debug!(%error, "cannot enable TCP keep-alive");
+        }
+    }
+
     /// Sets whether the kernel resets a TLS connection if the process dies. Otherwise the client sees the stream
     /// end without `close_notify`, after which libmosquitto never reconnects.
     pub(crate) fn reset_on_crash(&self, resets: bool) {
@@ -186,6 +197,14 @@ impl TransportStream {
             tracing::debug!(%error, "cannot set SO_LINGER");
         }
     }
+}
+
+fn enable_probes(socket: &TcpStream, idle: Duration) -> io::Result<()> {
+    let (socket, interval) = (SockRef::from(socket), (idle / 10).max(Duration::from_secs(1)));
+    // The kernel sends no probes while data is unacknowledged. This timeout covers both cases.
+    #[cfg(target_os = "linux")]
+    socket.set_tcp_user_timeout(Some(idle * 3 / 2))?;
+    socket.set_tcp_keepalive(&TcpKeepalive::new().with_time(idle).with_interval(interval))
 }
 
 fn limit_unsent(socket: &TcpStream, bytes: u32) {
