@@ -24,6 +24,7 @@ libclang-dev                    clang-devel           clang                 has_
 libfaketime                     libfaketime           libfaketime           has_library faketime/libfaketimeMT.so.1
 libmosquitto-dev                mosquitto-devel       mosquitto           has_file /usr/include/mosquitto.h
 libnginx-mod-stream             nginx-mod-stream      nginx-mod-stream      has_library nginx/modules/ngx_stream_module.so
+libpaho-mqtt-dev                paho-c-devel          -                   has_file /usr/include/MQTTAsync.h
 libstrongswan-standard-plugins  strongswan            strongswan            has_library */plugins/libstrongswan-openssl.so
 mmdebstrap                      -                     -                     has_commands mmdebstrap
 mosquitto                       mosquitto             mosquitto             has_commands mosquitto mosquitto_passwd

@@ -79,4 +79,4 @@ async function connect(name, options) {
   return client;
 }
 
-module.exports = { values, rest, isV5, open, connect };
+module.exports = { values, url, rest, isV5, tls, open, connect };
