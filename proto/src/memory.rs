@@ -41,15 +41,18 @@ fn installed(root: &Path) -> Option<usize> {
 /// version 2. The limits of ancestors apply too, and a container often has its own group mounted as the root.
 fn cgroup_limit(root: &Path, line: &str) -> Option<usize> {
     let (controllers, group) = line.split_once(':')?.1.split_once(':')?;
-    let (mount, file) = match controllers {
-        "" => ("sys/fs/cgroup", "memory.max"),
+    let (mount, files): (&str, &[&str]) = match controllers {
+        // Above `memory.high`, the kernel throttles the process until it barely runs.
+        "" => ("sys/fs/cgroup", &["memory.max", "memory.high"]),
         _ if controllers.split(',').any(|controller| controller == "memory") => {
-            ("sys/fs/cgroup/memory", "memory.limit_in_bytes")
+            ("sys/fs/cgroup/memory", &["memory.limit_in_bytes"])
         }
         _ => return None,
     };
     let groups = Path::new(group.trim_start_matches('/')).ancestors();
-    let limits = groups.filter_map(|group| read_to_string(root.join(mount).join(group).join(file)).ok());
+    let paths =
+        groups.flat_map(|group| files.iter().map(move |file| root.join(mount).join(group).join(file)));
+    let limits = paths.filter_map(|path| read_to_string(path).ok());
     // Without a limit, version 2 reports `max`.
     limits.filter_map(|limit| limit.trim().parse().ok()).min()
 }
@@ -79,6 +82,13 @@ mod tests {
             (v2, &[][..], 2_097_152),
             (v2, &[("sys/fs/cgroup/a/b/memory.max", "1000\n")], 1000),
             (v2, &[("sys/fs/cgroup/a/b/memory.max", "max\n"), ("sys/fs/cgroup/a/memory.max", "900\n")], 900),
+            (
+                v2,
+                &[("sys/fs/cgroup/a/b/memory.max", "1000\n"), ("sys/fs/cgroup/a/memory.high", "600\n")],
+                600,
+            ),
+            (v2, &[("sys/fs/cgroup/a/b/memory.high", "max\n"), ("sys/fs/cgroup/a/memory.max", "900\n")], 900),
+            (v2, &[("sys/fs/cgroup/a/b/memory.high", "500\n")], 500),
             // In a container.
             (v2, &[("sys/fs/cgroup/memory.max", "800\n")], 800),
             (v2, &[("sys/fs/cgroup/memory.max", "4000000\n")], 2_097_152),
