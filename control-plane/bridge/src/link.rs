@@ -30,9 +30,11 @@ const DRAIN_MAX_MS: u64 = 600_000;
 const ECHOES: &str = "the peer does not support the bridge flag of MQTT 3.1.1, so it returns the bridge's own \
                       messages and hides changes to retained ones; use MQTT 5";
 /// The reasons for DISCONNECT that are not the fault of the message in flight.
-const GENERAL_REASONS: [ReasonCode; 5] = [
+const GENERAL_REASONS: [ReasonCode; 7] = [
     ReasonCode::ServerBusy,
     ReasonCode::ServerShuttingDown,
+    ReasonCode::UseAnotherServer,
+    ReasonCode::ServerMoved,
     ReasonCode::SessionTakenOver,
     ReasonCode::MessageRateTooHigh,
     ReasonCode::QuotaExceeded,
