@@ -98,6 +98,8 @@ pub(crate) struct Outbound {
     /// The routes whose retained messages have yet to be read, and the topic after which each continues.
     unread: VecDeque<(u64, TopicFilter, Option<Topic>)>,
     after: Position,
+    /// Whether the window holds probes.
+    is_probing: bool,
     read: Read,
     has_more: bool,
     /// As in the last page.
@@ -120,6 +122,7 @@ impl Outbound {
             pacer: Pacer::new(options.rate),
             unread: VecDeque::new(),
             after: Position::START,
+            is_probing: false,
             read: Read::None,
             has_more: true,
             catch_up: CatchUp::Done,
@@ -146,7 +149,7 @@ impl Outbound {
         (self.unread, self.unsent_routes) = (unread.filter(|_| probes_after.is_none()).collect(), 0);
         (self.after, self.has_more) = (probes_after.unwrap_or(progress.queue.until), true);
         self.window.clear();
-        self.window.is_probing = probes_after.is_some();
+        self.is_probing = probes_after.is_some();
         if self.read == Read::Running {
             self.read = Read::Outdated;
         }
@@ -216,7 +219,7 @@ impl Outbound {
     }
 
     fn push_queued(&mut self, now: u64, page: &Page, progress: &ProgressTracker) {
-        let is_probing = self.window.is_probing;
+        let is_probing = self.is_probing;
         if let CatchUp::Until(time) = self.catch_up
             && !is_probing
             && page.messages.last().is_none_or(|last| last.received > time)
@@ -248,9 +251,12 @@ impl Outbound {
             if search.expects_refusal(now, summary) {
                 return Err(Outcome::skipped(&publish, "the peer has just refused several like it"));
             }
-            if self.window.is_probing {
+            if self.is_probing {
                 publish.qos = QoS::AtLeastOnce;
-                return Ok((publish, OnDenial::Skip));
+                return Ok((publish, OnDenial::SkipAlone));
+            }
+            if matches!(origin.cursor, Cursor::Queue { position, .. } if search.is_proven(position)) {
+                return Ok((publish, OnDenial::SkipAlone));
             }
             let is_removed = on_denial == OnDenial::Skip;
             Ok((publish, if is_removed { on_denial } else { search.on_denial(origin.position(progress)) }))
@@ -324,7 +330,7 @@ impl Outbound {
 
     /// Handles the end of the queue.
     fn handle_end(&mut self, progress: &mut ProgressTracker) {
-        if self.window.is_probing {
+        if self.is_probing {
             progress.search.stop_probing();
             self.seek(progress);
             return;
@@ -356,13 +362,16 @@ impl Outbound {
     /// Handles the end of a connection, which is how many peers refuse a message.
     pub(crate) fn handle_disconnect(&mut self, now: u64, cause: &str, progress: &mut ProgressTracker) {
         progress.suspects_message = progress.search.is_enabled && self.window.describe_in_flight().is_some();
-        let Some(origin) = self.window.alone_in_flight() else { return };
+        let Some((origin, is_alone)) = self.window.oldest_in_flight() else { return };
         let (position, summary) = (origin.position(progress), origin.summary);
-        if !self.window.is_probing && !progress.search.is_proven(position) {
+        if !self.is_probing && !progress.search.is_proven(position) {
             progress.search.handle_disconnect(position, summary);
             return;
         }
-        if !self.window.is_probing {
+        if !is_alone {
+            return;
+        }
+        if !self.is_probing {
             progress.reset_backoff();
         }
         progress.search.record_refusal(now, summary);
@@ -380,7 +389,7 @@ impl Outbound {
                     progress.queue.until = position;
                     self.is_working |= is_delivered;
                     if is_delivered && origin.summary.has_ack {
-                        progress.search.handle_delivered(origin.summary);
+                        progress.handle_delivered(origin.summary);
                     }
                 }
                 Cursor::Retained { route, after } => {

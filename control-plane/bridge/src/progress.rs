@@ -6,13 +6,14 @@ use revoq_message_log::bridge::{BridgeProgress, LossCause};
 use revoq_message_log::set_aside::{Refusal, RefusalSource};
 use revoq_message_log::webhook::WebhookProgress;
 
-use crate::refusals::RefusalSearch;
+use crate::refusals::{MessageSummary, RefusalSearch};
 use crate::text::printable;
 
-const BACKOFF_FIRST_MS: u64 = 100;
-const BACKOFF_MAX_MS: u64 = 5_000;
-/// The maximum after a connection that a message may have ended, because finding that message takes several.
-const SEARCH_BACKOFF_MAX_MS: u64 = 1_000;
+/// The first and the longest delay before a reconnect.
+const BACKOFF_MS: (u64, u64) = (100, 5_000);
+/// The same after a connection that a message may have ended. Setting that message aside takes several connections, and
+/// the whole queue waits for them.
+const SEARCH_BACKOFF_MS: (u64, u64) = (10, 1_000);
 /// A connection that lasts this long resets the backoff.
 const STABLE_MS: u64 = 10_000;
 /// The maximum length of a stored error, which may quote the peer.
@@ -57,6 +58,8 @@ pub struct ProgressTracker {
     /// The values of the last report.
     reported: (WebhookProgress, BridgeProgress),
     failures: u32,
+    /// The connections that a message may have ended since one was last delivered or found to be refused.
+    search_failures: u32,
 }
 
 impl ProgressTracker {
@@ -74,6 +77,7 @@ impl ProgressTracker {
             refusals: Vec::new(),
             reported,
             failures: 0,
+            search_failures: 0,
         }
     }
 
@@ -83,7 +87,8 @@ impl ProgressTracker {
             self.bridge.problem = None;
         }
         (self.bridge.connected_since, self.queue.retry_at) = (None, None);
-        (self.failures, self.flag, self.search) = (0, BridgeFlag::Send, RefusalSearch::default());
+        (self.flag, self.search) = (BridgeFlag::Send, RefusalSearch::default());
+        self.reset_backoff();
     }
 
     /// Records a failed connection, and returns the delay before the next. `jitter` is a random number.
@@ -93,11 +98,14 @@ impl ProgressTracker {
         }
         self.bridge.problem = None;
         self.set_problem(now, error);
-        let limit =
-            if std::mem::take(&mut self.suspects_message) { SEARCH_BACKOFF_MAX_MS } else { BACKOFF_MAX_MS };
-        let backoff = limit.min(BACKOFF_FIRST_MS << self.failures.min(16));
+        let ((first, longest), failures) = if std::mem::take(&mut self.suspects_message) {
+            (SEARCH_BACKOFF_MS, &mut self.search_failures)
+        } else {
+            (BACKOFF_MS, &mut self.failures)
+        };
+        let backoff = longest.min(first << (*failures).min(16));
         let delay = backoff - jitter % (backoff / 2);
-        (self.failures, self.queue.retry_at) = (self.failures.saturating_add(1), Some(now + delay));
+        (*failures, self.queue.retry_at) = (failures.saturating_add(1), Some(now + delay));
         delay
     }
 
@@ -113,7 +121,13 @@ impl ProgressTracker {
     }
 
     pub(crate) fn reset_backoff(&mut self) {
-        self.failures = 0;
+        (self.failures, self.search_failures) = (0, 0);
+    }
+
+    /// Handles the acknowledgement of the oldest queued message.
+    pub(crate) fn handle_delivered(&mut self, message: MessageSummary) {
+        self.search_failures = 0;
+        self.search.handle_delivered(message);
     }
 
     /// Records an outbound message that cannot be delivered.

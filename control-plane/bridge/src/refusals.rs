@@ -135,7 +135,7 @@ impl RefusalSearch {
         }
     }
 
-    /// Handles a connection that has ended on the oldest message.
+    /// Handles a connection that has ended while this was the oldest message in flight.
     pub(crate) fn handle_disconnect(&mut self, position: Position, message: MessageSummary) {
         let (known, count) = self.disconnects;
         let count = if known == (position, message.topic) { count.saturating_add(1) } else { 1 };

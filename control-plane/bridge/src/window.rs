@@ -27,6 +27,8 @@ pub(crate) enum OnDenial {
     /// That has happened, but the policy may have changed in between, so the message is sent once more.
     Recheck(u64),
     Skip,
+    /// Like `Skip`, and the message travels alone, so that the end of the connection can be blamed on it.
+    SkipAlone,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -78,6 +80,10 @@ impl<T: Display> Entry<T> {
         format!("{} {}", self.origin, about.unwrap_or_default())
     }
 
+    fn travels_alone(&self) -> bool {
+        self.state == State::Queued && matches!(self.message, Some((_, OnDenial::SkipAlone)))
+    }
+
     fn skip(&mut self, cause: &str) {
         if let Some((publish, _)) = &self.message {
             self.state = State::Finished(Outcome::skipped(publish, cause));
@@ -121,8 +127,6 @@ pub(crate) struct Window<T> {
     sent: usize,
     in_flight: usize,
     in_flight_max: usize,
-    /// Whether messages are sent one by one, out of turn.
-    pub(crate) is_probing: bool,
     /// Whether an entry needs a rewind before any other is sent.
     is_halted: bool,
     retry_at: Option<u64>,
@@ -141,7 +145,6 @@ impl<T: Display> Window<T> {
             sent: 0,
             in_flight: 0,
             in_flight_max: 1,
-            is_probing: false,
             is_halted: false,
             retry_at: None,
             retry_delay_ms: RETRY_FIRST_MS,
@@ -192,14 +195,19 @@ impl<T: Display> Window<T> {
     pub(crate) fn transmit(&mut self, now: u64, to: &mut Connection, allowance: u64) -> u64 {
         self.retry_at.take_if(|at| now >= *at || *at > now + RETRY_MAX_MS);
         let Some(limits) = to.limits.as_ref().filter(|_| self.retry_at.is_none()) else { return 0 };
-        let limit = self.in_flight_max.min(limits.receive_max.map_or(usize::MAX, |max| max.get().into()));
-        let (limit, mut count) = (if self.is_probing { 1 } else { limit }, 0);
+        let (receive_max, mut count) = (limits.receive_max.map_or(usize::MAX, |max| max.get().into()), 0);
         while !self.is_halted
-            && self.in_flight < limit
+            && self.in_flight < self.in_flight_max.min(receive_max)
             && count < allowance
             && to.has_room()
             && let Some(entry) = self.entries.get_mut(self.sent)
         {
+            if entry.travels_alone() {
+                if self.in_flight > 0 {
+                    break;
+                }
+                self.in_flight_max = 1;
+            }
             self.sent += 1;
             if entry.state == State::Queued {
                 entry.send(to);
@@ -236,7 +244,9 @@ impl<T: Display> Window<T> {
             (ReasonCode::PacketTooLarge | ReasonCode::PayloadFormatInvalid, _) => entry.skip(&cause()),
             // The message is too large for the message log.
             (ReasonCode::ImplementationSpecificError, _) if from == Side::Local => entry.skip(&cause()),
-            (_, OnDenial::Skip | OnDenial::Recheck(_)) if is_denial => entry.skip(&cause()),
+            (_, OnDenial::Skip | OnDenial::SkipAlone | OnDenial::Recheck(_)) if is_denial => {
+                entry.skip(&cause());
+            }
             (_, OnDenial::AwaitSuccess(_)) if is_denial => {
                 (entry.state, self.waiting_since) = (State::Denied(cause()), None);
             }
@@ -254,7 +264,9 @@ impl<T: Display> Window<T> {
                 entry.state = State::Finished(outcome);
                 self.recheck(route, at);
             }
-            (_, OnDenial::Retry | OnDenial::Skip) => entry.state = State::Finished(outcome),
+            (_, OnDenial::Retry | OnDenial::Skip | OnDenial::SkipAlone) => {
+                entry.state = State::Finished(outcome);
+            }
         }
         true
     }
@@ -279,9 +291,10 @@ impl<T: Display> Window<T> {
             .map(|oldest| &oldest.origin)
     }
 
-    /// The oldest message, if it is in flight and no other has been sent.
-    pub(crate) fn alone_in_flight(&self) -> Option<&T> {
-        self.entries.front().filter(|_| (self.sent, self.in_flight) == (1, 1)).map(|oldest| &oldest.origin)
+    /// The oldest message if it is in flight, and whether no other has been sent.
+    pub(crate) fn oldest_in_flight(&self) -> Option<(&T, bool)> {
+        let oldest = self.entries.front().filter(|oldest| matches!(oldest.state, State::InFlight(..)))?;
+        Some((&oldest.origin, (self.sent, self.in_flight) == (1, 1)))
     }
 
     /// Since when the oldest message has been in flight, if later ones have been sent too.

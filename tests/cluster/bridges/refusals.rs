@@ -55,7 +55,7 @@ async fn a_message_outside_the_acl_is_set_aside_and_can_be_resent() -> Result<()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_topic_with_a_space_does_not_stop_a_bridge_to_nats() -> Result<()> {
+async fn topics_with_a_space_do_not_stop_a_bridge_to_nats() -> Result<()> {
     let ((fleet, local), (address, _reservation)) = (start(1, 1).await?, reserve_port().await?);
     let config = format!(
         "server_name: peer, listen: '127.0.0.1:-1', jetstream {{ store_dir: nats }}, mqtt {{ listen: '{address}' }}"
@@ -74,11 +74,15 @@ async fn a_topic_with_a_space_does_not_stop_a_bridge_to_nats() -> Result<()> {
     there.wait_for_line("up/ready yes", TIMEOUT).await?;
 
     let mut lamp = fleet.connect(0, &fleet.issue("lamp").await?, "lamp").await?;
-    lamp.publish_acknowledged("up/Living Room/lamp", "on").await?;
-    local.publish(&numbered("up/a", 0..50)).await?;
-    for message in numbered("up/a", 0..50) {
+    let rooms: Vec<_> = (0..20).map(|room| format!("up/Room {room}/lamp")).collect();
+    for (n, room) in rooms.iter().enumerate() {
+        lamp.publish_acknowledged(room, "on").await?;
+        local.publish(&numbered("up/a", 5 * n..5 * n + 5)).await?;
+    }
+    for message in numbered("up/a", 0..100) {
         there.wait_for_line(&message, TIMEOUT).await?;
     }
-    ensure!(wait_for_set_aside(&fleet, "nats", 1).await?[0]["topic"] == "up/Living Room/lamp");
+    let listed = wait_for_set_aside(&fleet, "nats", rooms.len()).await?;
+    ensure!(listed.iter().zip(&rooms).all(|(message, room)| message["topic"] == *room), "{listed:?}");
     wait_until_drained(&fleet, "nats").await.map(drop)
 }

@@ -51,6 +51,61 @@ fn a_flood_from_one_device_is_set_aside_with_few_connections() {
     }
 }
 
+/// Five good messages a second, and one refused message a second for 20 topics, in turn or all at once.
+#[test]
+fn good_messages_keep_pace_with_refused_ones_on_many_topics() {
+    for (period_ms, lag_max) in [(1_000, 20), (20_000, 100)] {
+        for (seed, mut world) in (0..2).flat_map(|seed| refusing("bad").map(|world| (seed, world))) {
+            let (mut good, mut bad) = (Vec::new(), Vec::new());
+            (world.seed, world.is_fast) = (seed, true);
+            world.run_with(150_000, |world| {
+                let now = world.now.min(120_000);
+                while (bad.len() as u64) < now / period_ms * period_ms / 1_000 {
+                    bad.push(format!("bad/{}", bad.len() % 20));
+                    enqueue(world, &bad[bad.len() - 1..]);
+                }
+                while (good.len() as u64) < (now + 200) / 200 {
+                    good.push(format!("good/{}", good.len()));
+                    enqueue(world, &good[good.len() - 1..]);
+                }
+                let lag = good.len() as u64 - world.progress.delivered;
+                assert!(lag <= lag_max, "seed {seed}, period {period_ms}: {lag} behind at {now} ms");
+            });
+            assert_eq!((world.progress.delivered, &world.set_aside), (good.len() as u64, &bad));
+            assert!(world.peer.connections <= 3 * bad.len(), "{}", world.peer.connections);
+        }
+    }
+}
+
+#[test]
+fn a_peer_that_starts_to_close_every_connection_is_tried_about_once_a_second() {
+    let [_, mut world] = refusing("bad");
+    world.run_with(130_000, |world| {
+        if world.now >= 10_000 {
+            world.peer.fatal = Some("");
+        }
+        while (world.queue.len() as u64) < world.now / 200 {
+            world.queue.push(message(&format!("good/{}", world.queue.len()), 1));
+        }
+    });
+    assert!(world.peer.connections <= 2 * 120, "{}", world.peer.connections);
+    world.peer.fatal = None;
+    world.run(60_000);
+    assert_eq!((world.progress.delivered, world.progress.skipped), (world.queue.len() as u64, 0));
+}
+
+/// Every clean session starts with the retained messages, so the refused message is never the first.
+#[test]
+fn a_refused_message_is_set_aside_behind_the_retained_messages_of_a_clean_session() {
+    let [_, mut world] = refusing("bad");
+    world.options.clean_session = true;
+    world.retained = ["a", "b", "c"].map(|topic| Publish { retain: true, ..message(topic, 1) }).into();
+    enqueue(&mut world, &[numbered("bad", 1), numbered("good", 9)].concat());
+    world.run(30_000);
+    assert_ends_with(&world, &numbered("good", 9));
+    assert_eq!(world.set_aside, ["bad/0"]);
+}
+
 #[test]
 fn a_topic_that_was_refused_is_tried_again_after_a_resend() {
     let [_, mut world] = refusing("bad");

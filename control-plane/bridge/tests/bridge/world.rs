@@ -19,6 +19,8 @@ const STEP_MS: u64 = 10;
 pub(crate) struct World {
     pub(crate) seed: u64,
     pub(crate) now: u64,
+    /// Whether every step moves all bytes, instead of a random number of them.
+    pub(crate) is_fast: bool,
     pub(crate) rules: BridgeRules,
     pub(crate) options: BridgeOptions,
     /// Whether the upgrade that lets the log set messages aside is unfinished.
@@ -129,6 +131,7 @@ impl World {
         self.now += STEP_MS;
         for side in [Side::Peer, Side::Local] {
             let [up, down] = [(); 2].map(|()| [0, 1, 30, 500, 65_536][usize::from(self.random(5))]);
+            let [up, down] = if self.is_fast { [usize::MAX; 2] } else { [up, down] };
             let server = if side == Side::Peer { &mut self.peer } else { &mut self.local };
             let up = link.output(side).len().min(up);
             server.input.extend_from_slice(&link.output(side)[..up]);
