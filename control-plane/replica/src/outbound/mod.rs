@@ -26,7 +26,7 @@ use tokio::time::timeout;
 
 pub use allow_list::AllowList;
 pub use authorization::Authorization;
-pub use post::{HttpEndpoint, PostFailure, PostResponse};
+pub use post::{HttpEndpoint, PostFailure, PostFailureKind, PostResponse};
 
 /// The maximum number of redirects in a download of a JWKS or a CRL.
 const REDIRECTS_MAX: usize = 5; // limit: jwks

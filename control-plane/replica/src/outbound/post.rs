@@ -28,13 +28,21 @@ pub struct PostResponse {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PostFailure {
     pub error: String,
-    /// Whether the server closed an established connection, which the content of the request may have caused.
-    pub is_closed: bool,
+    pub kind: PostFailureKind,
+}
+
+/// The content of a request may have caused any of these but the first.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum PostFailureKind {
+    NotSent,
+    /// The server closed an established connection.
+    Closed,
+    TimedOut,
 }
 
 impl From<String> for PostFailure {
     fn from(error: String) -> PostFailure {
-        PostFailure { error, is_closed: false }
+        PostFailure { error, kind: PostFailureKind::NotSent }
     }
 }
 
@@ -68,9 +76,16 @@ impl HttpEndpoint {
         let request = headers.iter().fold(request, |request, (name, value)| request.header(*name, value));
         let deadline = Instant::now() + self.limits.timeout;
         let response = timeout_at(deadline, request.send()).await;
-        let response = response.map_err(|_| HttpError::Timeout(self.limits.timeout).to_string())?;
+        let response = response.map_err(|_| PostFailure {
+            error: HttpError::Timeout(self.limits.timeout).to_string(),
+            kind: PostFailureKind::TimedOut,
+        })?;
         let response = response.map_err(|error| PostFailure {
-            is_closed: !error.is_connect() && !error.is_timeout(),
+            kind: match (error.is_connect(), error.is_timeout()) {
+                (true, _) => PostFailureKind::NotSent,
+                (false, true) => PostFailureKind::TimedOut,
+                (false, false) => PostFailureKind::Closed,
+            },
             error: HttpError::from(error).to_string(),
         })?;
         let (status, retry_after) = (response.status(), retry_after(response.headers(), SystemTime::now()));
@@ -93,6 +108,18 @@ mod tests {
     use reqwest::header::HeaderValue;
 
     use super::*;
+
+    #[tokio::test]
+    async fn a_request_without_a_response_has_timed_out() {
+        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.expect("a free port");
+        let url = format!("http://{}/", listener.local_addr().expect("bound"));
+        let (allowed, timeout) = ("127.0.0.1".parse().expect("an allow list"), Duration::from_secs(60));
+        let client = HttpClient { allowed, roots: Vec::new(), body_bytes_max: 0, timeout };
+        let mut endpoint = client.endpoint(&url).await.expect("an allowed address");
+        endpoint.limits.timeout = Duration::from_millis(100);
+        let failure = endpoint.post(&[], Vec::new()).await.expect_err("no response");
+        assert_eq!(failure.kind, PostFailureKind::TimedOut, "{}", failure.error);
+    }
 
     #[test]
     fn retry_after_is_seconds_or_a_date() {

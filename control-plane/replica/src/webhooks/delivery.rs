@@ -5,7 +5,7 @@ use revoq_message_log::set_aside::{Refusal, RefusalSource};
 use revoq_message_log::webhook::WebhookProgress;
 
 use crate::clock::millis;
-use crate::outbound::{PostFailure, PostResponse};
+use crate::outbound::{PostFailure, PostFailureKind, PostResponse};
 
 const BACKOFF_FIRST_MS: u64 = 500;
 const BACKOFF_MAX_MS: u64 = 60_000;
@@ -24,16 +24,17 @@ const FAILURES_BEFORE_LONGER_RUN: u32 = 7;
 const REJECTED_RUN_MAX: u64 = 1_000; // limit: webhooks
 /// After this many failures, a 500 or a closed connection counts as a rejection.
 const FAILURES_BEFORE_SPLIT: u32 = 3;
+/// The cause of a rejection that is expensive to repeat. It counts after one failure, and its batch is not halved
+/// but sent one by one.
+const TIMEOUT: &str = "a timeout";
 
 /// The delivery state of one webhook, which has one request in flight at most.
 ///
 /// The driver waits until [`WebhookProgress::retry_at`], sends up to [`Delivery::batch_limit`] messages after
 /// [`Delivery::cursor`], and calls [`Delivery::handle_response`], or [`Delivery::handle_end`] if there are none.
 ///
-/// A rejected batch is halved until one message is left. Many receivers also respond with 400 to a wrong
-/// signature, so the cursor passes that message only if the receiver accepts an empty batch and then rejects the
-/// message again. The receiver may have been broken until then, so the message is set aside only if the receiver
-/// accepts a later one and then rejects it once more.
+/// A rejected batch is split until one message is left. That message is set aside only if the receiver accepts a later
+/// one, and then rejects it again: see [`Search`].
 #[derive(Debug)]
 pub(crate) struct Delivery {
     progress: WebhookProgress,
@@ -43,48 +44,43 @@ pub(crate) struct Delivery {
     rejected_until: Position,
     /// The size of the batch that failed. It is repeated unchanged, so that it keeps its ID.
     repeat: Option<usize>,
-    probe: Probe,
     /// The number of consecutive failures.
     failures: u32,
-    run: RejectedRun,
+    search: Search,
     run_max: u64,
     /// Whether the message log can set messages aside. Until then, only [`REJECTIONS`] cause a message to be skipped.
     pub(crate) may_set_aside: bool,
     refusals: Vec<Refusal>,
 }
 
-/// The messages that the receiver has rejected since it last accepted one.
+/// Tells messages that the receiver rejects from a receiver that rejects everything. The steps are in order.
 #[derive(Debug, PartialEq, Eq)]
-enum RejectedRun {
+enum Search {
     None,
-    /// The cursor has passed `count` messages. The other fields describe the last one.
-    Passed {
-        count: u64,
-        position: Position,
-        description: String,
+    /// A single message was rejected, so an empty batch is next. A receiver that is down, or has the wrong secret,
+    /// rejects that too, and then gets no message out of order.
+    Empty,
+    /// The receiver has accepted it. Messages are sent one by one until it accepts one, and the cursor passes the
+    /// others.
+    Probing(Option<RejectedRun>),
+    /// It has accepted the message at `accepted`, so the next rejection of those up to `rejected` is final.
+    Proven {
+        rejected: Position,
+        accepted: Position,
     },
-    /// The receiver has accepted a later batch, so the messages are repeated one by one.
-    Repeating(RepeatedRun),
     /// The run reached the end of the queue, and is repeated.
     AwaitsMessage,
     /// The run reached its limit. Only its first message is repeated.
     TooLong,
 }
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-struct RepeatedRun {
-    /// The number of messages that remain, and the last of them.
-    rejected: (u64, Position),
-    /// The same for the accepted batch. It counts as delivered once the run is finished.
-    accepted: (u64, Position),
-}
-
-/// The state of the empty batch that follows the rejection of the message at `rejected_until`.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Probe {
-    NotNeeded,
-    Due,
-    Accepted,
+/// The messages that the cursor has passed.
+#[derive(Debug, PartialEq, Eq)]
+struct RejectedRun {
+    count: u64,
+    last: Position,
+    /// Describes the last one.
+    description: String,
 }
 
 /// The messages of a request.
@@ -124,9 +120,8 @@ impl Delivery {
             window,
             rejected_until,
             repeat: None,
-            probe: Probe::NotNeeded,
             failures: 0,
-            run: RejectedRun::None,
+            search: Search::None,
             run_max: REJECTED_RUN_FIRST,
             may_set_aside: false,
             refusals: Vec::new(),
@@ -144,44 +139,40 @@ impl Delivery {
 
     /// The position after which the next request starts.
     pub(crate) fn cursor(&self) -> Position {
-        if let RejectedRun::Passed { position, .. } = self.run { position } else { self.progress.until }
+        if let Search::Probing(Some(run)) = &self.search { run.last } else { self.progress.until }
     }
 
     /// The maximum number of messages in the next request. 0 requests an empty batch.
     pub(crate) fn batch_limit(&self) -> usize {
-        match self.run {
-            RejectedRun::Repeating(_) => 1,
-            _ if self.probe == Probe::Due => 0,
-            _ => self.repeat.unwrap_or(self.window),
+        match self.search {
+            Search::None => self.repeat.unwrap_or(self.window),
+            Search::Empty => 0,
+            _ => 1,
         }
     }
 
     /// Ends the backoff, because the configuration has changed.
     pub(crate) fn handle_change(&mut self) {
-        (self.progress.retry_at, self.failures, self.probe) = (None, 0, Probe::NotNeeded);
-        (self.run, self.run_max) = (RejectedRun::None, REJECTED_RUN_FIRST);
+        (self.progress.retry_at, self.failures) = (None, 0);
+        (self.search, self.run_max) = (Search::None, REJECTED_RUN_FIRST);
     }
 
     /// Handles a new message in the queue, which can show whether the receiver works.
     pub(crate) fn handle_queued(&mut self) {
-        if self.run == RejectedRun::AwaitsMessage {
+        if self.search == Search::AwaitsMessage {
             self.progress.retry_at = None;
         }
     }
 
     /// Handles a queue without messages after the cursor. Returns `None` if the progress is unchanged.
     pub(crate) fn handle_end(&mut self, (now, jitter): (u64, u64)) -> Option<RequestOutcome> {
-        let run = std::mem::replace(&mut self.run, RejectedRun::None);
-        let outcome = if let RejectedRun::Passed { count, description, .. } = run {
+        let outcome = if let Search::Probing(Some(run)) = std::mem::replace(&mut self.search, Search::None) {
             // Repeating a long run for each new message would flood the receiver.
-            if count < REJECTED_RUN_FIRST {
-                self.run = RejectedRun::AwaitsMessage;
+            if run.count < REJECTED_RUN_FIRST {
+                self.search = Search::AwaitsMessage;
             }
-            self.fail(
-                (now, jitter),
-                &format!("{description}, is kept until the receiver accepts a later one"),
-                0,
-            )
+            let error = format!("{}, is kept until the receiver accepts a later one", run.description);
+            self.fail((now, jitter), &error, 0)
         } else {
             self.progress.failing_since.take()?;
             self.handle_change();
@@ -202,27 +193,39 @@ impl Delivery {
         self.progress.requests += 1;
         self.progress.retry_at = None;
         let follows_failure = self.repeat.take().is_some();
-        let is_discarded = matches!(self.run, RejectedRun::Repeating(run) if batch.last > run.rejected.1);
-        if is_discarded || self.run == RejectedRun::AwaitsMessage {
-            self.run = RejectedRun::None;
+        let is_over = match self.search {
+            // The rejected messages have left the queue.
+            Search::Proven { rejected, .. } => batch.last > rejected,
+            Search::Probing(None) => follows_failure,
+            Search::Empty | Search::AwaitsMessage => true,
+            Search::None | Search::Probing(Some(_)) | Search::TooLong => false,
+        };
+        if is_over {
+            self.search = Search::None;
         }
-        let probe = std::mem::replace(&mut self.probe, Probe::NotNeeded);
         let (error, retry_after, rejection) = match response {
             Ok(PostResponse { status, .. }) if status.is_success() => return self.accept(now, batch),
             Ok(PostResponse { status, retry_after }) => {
                 let is_rejection = retry_after.is_none()
                     && (REJECTIONS.contains(&status.as_u16())
-                        || (status.as_u16() == 500 && self.blames(batch)));
+                        || (status.as_u16() == 500 && self.blames(batch, FAILURES_BEFORE_SPLIT)));
                 let error = format!("the receiver responded with {status} to {}", batch.describe());
                 (error, retry_after, is_rejection.then(|| status.to_string()))
             }
-            Err(PostFailure { error, is_closed }) => {
-                (error, None, (is_closed && self.blames(batch)).then(|| "a closed connection".to_owned()))
+            Err(PostFailure { error, kind }) => {
+                let cause = match kind {
+                    PostFailureKind::NotSent => None,
+                    PostFailureKind::Closed => {
+                        self.blames(batch, FAILURES_BEFORE_SPLIT).then_some("a closed connection")
+                    }
+                    PostFailureKind::TimedOut => self.blames(batch, 1).then_some(TIMEOUT),
+                };
+                (error, None, cause.map(str::to_owned))
             }
         };
         let error = match rejection.filter(|_| batch.count > 0) {
             None => error,
-            Some(cause) => match self.reject((now, batch), &cause, (probe, follows_failure)) {
+            Some(cause) => match self.reject((now, batch), &cause, follows_failure) {
                 Ok(outcome) => return outcome,
                 Err(error) => error,
             },
@@ -231,10 +234,10 @@ impl Delivery {
         self.fail((now, jitter), &error, retry_after.map_or(0, millis))
     }
 
-    /// Whether a failure that a message can cause counts as a rejection.
-    fn blames(&self, batch: &SentBatch) -> bool {
+    /// Whether a failure that a message can cause counts as a rejection, as it does after `failures` others.
+    fn blames(&self, batch: &SentBatch, failures: u32) -> bool {
         let is_searching = self.progress.until < self.rejected_until;
-        (self.failures >= FAILURES_BEFORE_SPLIT || is_searching) && (self.may_set_aside || batch.count > 1)
+        (self.failures >= failures || is_searching) && (self.may_set_aside || batch.count > 1)
     }
 
     /// Fails if the receiver counts as broken.
@@ -242,33 +245,28 @@ impl Delivery {
         &mut self,
         (now, batch): (u64, &SentBatch),
         cause: &str,
-        (probe, follows_failure): (Probe, bool),
+        follows_failure: bool,
     ) -> Result<RequestOutcome, String> {
-        let description = format!("message {}, rejected with {cause}", batch.last_id);
-        let count = match self.run {
-            RejectedRun::Repeating(RepeatedRun { rejected: (count, position), .. }) if follows_failure => {
-                // The receiver must prove again that it works.
-                self.run = RejectedRun::Passed { count, position, description };
-                return Ok(RequestOutcome::Searching);
-            }
-            RejectedRun::Repeating(_) => return Ok(self.skip(now, batch, cause)),
-            RejectedRun::TooLong if self.failures >= FAILURES_BEFORE_LONGER_RUN && self.may_set_aside => {
+        let (count, last) = match &self.search {
+            Search::None | Search::Empty | Search::AwaitsMessage => return Ok(self.split(batch, cause)),
+            Search::Probing(run) => (run.as_ref().map_or(1, |run| run.count + 1), batch.last),
+            // The receiver must prove again that it works.
+            Search::Proven { rejected, .. } if follows_failure => (1, *rejected),
+            Search::Proven { .. } => return Ok(self.skip(now, batch, cause)),
+            Search::TooLong if self.failures >= FAILURES_BEFORE_LONGER_RUN && self.may_set_aside => {
                 let count = self.run_max;
                 self.run_max = REJECTED_RUN_MAX.min(count * 10);
-                if count < self.run_max { 1 } else { count }
+                (if count < self.run_max { 1 } else { count }, batch.last)
             }
-            RejectedRun::TooLong => self.run_max,
-            _ if probe != Probe::Accepted || batch.last != self.rejected_until => {
-                return Ok(self.split(batch));
-            }
-            RejectedRun::Passed { count, .. } => count + 1,
-            RejectedRun::None | RejectedRun::AwaitsMessage => 1,
+            Search::TooLong => (self.run_max, batch.last),
         };
+        self.rejected_until = last;
         if count < self.run_max {
-            self.run = RejectedRun::Passed { count, position: batch.last, description };
+            let description = format!("message {}, rejected with {cause}", batch.last_id);
+            self.search = Search::Probing(Some(RejectedRun { count, last, description }));
             return Ok(RequestOutcome::Searching);
         }
-        self.run = RejectedRun::TooLong;
+        self.search = Search::TooLong;
         Err(format!("the receiver rejected {count} messages in a row with {cause}; fix it, or skip them"))
     }
 
@@ -284,19 +282,18 @@ impl Delivery {
 
     fn accept(&mut self, now: u64, batch: &SentBatch) -> RequestOutcome {
         if batch.count == 0 {
-            self.probe = Probe::Accepted;
+            self.search = Search::Probing(None);
             return RequestOutcome::Searching;
         }
         self.progress.delivered_at = Some(now);
         if batch.last >= self.rejected_until {
             self.window = self.window.saturating_mul(2);
         }
-        if let RejectedRun::Passed { count, position, .. } = self.run {
-            let accepted = (batch.count as u64, batch.last);
-            self.run = RejectedRun::Repeating(RepeatedRun { rejected: (count, position), accepted });
+        if let Search::Probing(Some(run)) = &self.search {
+            self.search = Search::Proven { rejected: run.last, accepted: batch.last };
             return RequestOutcome::Searching;
         }
-        if self.run != RejectedRun::None {
+        if self.search != Search::None {
             self.run_max = REJECTED_RUN_FIRST;
         }
         self.progress.delivered += batch.count as u64;
@@ -314,23 +311,24 @@ impl Delivery {
         RequestOutcome::Skipped
     }
 
-    /// Removes a batch from the backlog, together with the accepted batch that follows the end of a run.
+    /// Removes a batch from the backlog, together with the accepted message that follows the end of a run.
     fn finish(&mut self, batch: &SentBatch) {
         (self.progress.until, self.progress.failing_since, self.failures) = (batch.last, None, 0);
-        let RejectedRun::Repeating(run) = std::mem::replace(&mut self.run, RejectedRun::None) else { return };
-        let (RepeatedRun { rejected: (left, last), accepted }, progress) = (run, &mut self.progress);
-        if batch.last < last {
-            self.run =
-                RejectedRun::Repeating(RepeatedRun { rejected: (left.saturating_sub(1), last), accepted });
-        } else {
-            (progress.delivered, progress.until) = (progress.delivered + accepted.0, accepted.1);
+        match self.search {
+            Search::Proven { rejected, .. } if batch.last < rejected => return,
+            Search::Proven { accepted, .. } => {
+                (self.progress.delivered, self.progress.until) = (self.progress.delivered + 1, accepted);
+            }
+            _ => {}
         }
+        self.search = Search::None;
     }
 
-    fn split(&mut self, batch: &SentBatch) -> RequestOutcome {
-        (self.window, self.rejected_until) = (batch.count.div_ceil(2), batch.last);
+    fn split(&mut self, batch: &SentBatch, cause: &str) -> RequestOutcome {
+        self.window = if cause == TIMEOUT { 1 } else { batch.count.div_ceil(2) };
+        self.rejected_until = batch.last;
         if batch.count == 1 {
-            self.probe = Probe::Due;
+            self.search = Search::Empty;
         }
         RequestOutcome::Searching
     }

@@ -9,7 +9,7 @@ use revoq_message_log::webhook::WebhookProgress;
 
 use super::WebhookSecret;
 use super::delivery::{Delivery, RequestOutcome, SentBatch};
-use crate::outbound::PostResponse;
+use crate::outbound::{PostFailure, PostFailureKind, PostResponse};
 
 fn new() -> Delivery {
     let mut delivery = Delivery::new(WebhookProgress::default());
@@ -27,11 +27,21 @@ fn send(
     last: u64,
     receiver: impl FnOnce(&Range<u64>) -> PostResponse,
 ) -> (Range<u64>, RequestOutcome) {
+    send_or_time_out(delivery, last, |sent| Some(receiver(sent)))
+}
+
+/// Like [`send`]. The request times out if the receiver has no response.
+fn send_or_time_out(
+    delivery: &mut Delivery,
+    last: u64,
+    receiver: impl FnOnce(&Range<u64>) -> Option<PostResponse>,
+) -> (Range<u64>, RequestOutcome) {
     let first = delivery.cursor().0 + 1;
     let sent = first..(last + 1).min(first + delivery.batch_limit().min(500) as u64);
     let batch =
         SentBatch { count: sent.clone().count(), last: Position(sent.end - 1), last_id: String::new() };
-    let outcome = delivery.handle_response((0, 0), &batch, Ok(receiver(&sent)));
+    let timeout = PostFailure { error: String::new(), kind: PostFailureKind::TimedOut };
+    let outcome = delivery.handle_response((0, 0), &batch, receiver(&sent).ok_or(timeout));
     (sent, outcome)
 }
 
@@ -70,6 +80,46 @@ fn a_long_run_of_messages_that_fail_the_receiver_is_set_aside() {
         let set_aside = delivery.take_refusals().into_iter().map(|refusal| refusal.source);
         assert!(set_aside.eq(poisoned.map(|message| RefusalSource::Queue(Position(message)))));
         assert_eq!(delivery.progress().delivered, 100);
+    }
+}
+
+#[test]
+fn a_message_that_times_out_is_set_aside_after_five_timeouts() {
+    for poisoned in 1..=500 {
+        let (mut delivery, mut accepted, mut timeouts) = (new(), Vec::new(), 0);
+        while delivery.progress().until.0 < 600 {
+            let (sent, _) = send_or_time_out(&mut delivery, 600, |sent| {
+                (!sent.contains(&poisoned)).then(|| response(200))
+            });
+            if sent.contains(&poisoned) {
+                timeouts += 1;
+            } else {
+                accepted.extend(sent);
+            }
+            assert!(timeouts <= 5, "{poisoned}: {delivery:?}");
+        }
+        assert!(accepted.into_iter().eq((1..=600).filter(|message| *message != poisoned)));
+        let set_aside = delivery.take_refusals().into_iter().map(|refusal| refusal.source);
+        assert!(set_aside.eq([RefusalSource::Queue(Position(poisoned))]));
+    }
+}
+
+/// A receiver whose database hangs may still accept an empty batch.
+#[test]
+fn a_receiver_that_hangs_loses_nothing_whenever_it_recovers() {
+    for (recovery, accepts_empty) in (0..200).flat_map(|recovery| [(recovery, false), (recovery, true)]) {
+        let (mut delivery, mut accepted) = (new(), Vec::new());
+        while delivery.progress().until.0 < 300 {
+            let works = delivery.progress().requests >= recovery;
+            let (sent, _) = send_or_time_out(&mut delivery, 300, |sent| {
+                (works || (accepts_empty && sent.is_empty())).then(|| response(200))
+            });
+            accepted.extend(sent.filter(|_| works));
+        }
+        assert!(accepts_empty || accepted.is_sorted(), "recovery at request {recovery}");
+        accepted.sort_unstable();
+        assert_eq!(accepted, Vec::from_iter(1..=300), "recovery at request {recovery}");
+        assert_eq!((delivery.progress().delivered, delivery.progress().skipped), (300, 0));
     }
 }
 
