@@ -77,8 +77,9 @@ async fn within_timeout<T>(step: impl Future<Output = io::Result<T>>) -> io::Res
 fn remedy(error: &io::Error) -> &'static str {
     match error.get_ref().and_then(|cause| cause.downcast_ref::<rustls::Error>()) {
         Some(rustls::Error::InvalidCertificate(_)) => {
-            "the peer's certificate must be valid, have the host as an alternative name, and have an issuer in --ca"
+            "the peer's certificate must be valid, name the host, and have an issuer in --ca"
         }
+        Some(rustls::Error::Other(_)) => "or give the peer's own certificate as --ca",
         _ => "check that the port uses TLS, and whether it needs a client certificate",
     }
 }

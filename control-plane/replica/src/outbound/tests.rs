@@ -79,6 +79,40 @@ async fn a_silent_server_times_out() {
     );
 }
 
+#[tokio::test]
+async fn a_certificate_with_only_a_common_name_is_explained() {
+    let named = |name: &str| {
+        let mut params = rcgen::CertificateParams::default();
+        params.distinguished_name.push(rcgen::DnType::CommonName, name);
+        (params, rcgen::KeyPair::generate().expect("a key"))
+    };
+    let ((mut root, root_key), (leaf, key)) = (named("root"), named("127.0.0.1"));
+    root.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
+    let roots = vec![root.self_signed(&root_key).expect("a CA").der().to_vec()];
+    let leaf = leaf.signed_by(&key, &rcgen::Issuer::new(root, root_key)).expect("a certificate");
+    let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
+    let config = rustls::ServerConfig::builder_with_provider(provider)
+        .with_safe_default_protocol_versions()
+        .expect("supported versions")
+        .with_no_client_auth()
+        .with_single_cert(vec![leaf.der().clone()], key.serialize_der().try_into().expect("PKCS #8"));
+    let acceptor = tokio_rustls::TlsAcceptor::from(Arc::new(config.expect("a matching key")));
+    let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
+    let url = format!("https://{}/", listener.local_addr().expect("bound"));
+    tokio::spawn(async move {
+        while let Ok((stream, _)) = listener.accept().await {
+            _ = acceptor.accept(stream).await;
+        }
+    });
+    let client = HttpClient { roots, ..client("127.0.0.1") };
+    let download = client.get(&url).await.expect_err("no alternative name").to_string();
+    let endpoint = client.endpoint(&url).await.expect("an allowed address");
+    let post = endpoint.post(&[], Vec::new()).await.expect_err("no alternative name").error;
+    for error in [download, post] {
+        assert!(error.contains("only a common name") && error.contains("alternative name"), "{error}");
+    }
+}
+
 #[test]
 fn unsupported_urls_are_explained() {
     let long = format!("http://pki.example/{}", "a".repeat(URL_BYTES_MAX));
