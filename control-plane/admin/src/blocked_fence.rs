@@ -43,7 +43,7 @@ pub(crate) fn explain(update: &FenceUpdate, now: SystemTime) -> Option<String> {
 pub(crate) fn recovery_advice(update: &FenceUpdate) -> Option<String> {
     let unknown = update.nodes.iter().find(|line| line.node == UNKNOWN_BROKERS.0)?;
     matches!(unknown.state(), FenceState::Waiting | FenceState::Unconfirmed)
-        .then(|| format!("note: {UNKNOWN_BROKERS_ADVICE}"))
+        .then(|| format!("note: {UNKNOWN_BROKERS_ADVICE}. Stop none if this cluster is a test copy"))
 }
 
 #[cfg(test)]

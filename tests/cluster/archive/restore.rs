@@ -137,7 +137,7 @@ async fn a_running_broker_reports_the_denials_of_the_lost_tail() -> Result<()> {
     fails(&fleet, &format!("{context} cluster open --yes"), "without segments").await?;
     destroy_all_replicas(&fleet).await?;
     let opened = restore_and_open(&fleet, fleet.directory().join("backups")).await?;
-    ensure!(opened.err.contains("declare-dead 0"), "{opened:?}");
+    ensure!(opened.err.contains("declare-dead 0`. Stop none if this cluster is a test copy"), "{opened:?}");
     until("the report is shown", TIMEOUT, || async {
         Ok(fleet.status(0).await?.warnings.join("\n").contains("1 in force again, 0 failed").then_some(()))
     })
@@ -213,7 +213,11 @@ async fn a_cluster_does_not_open_behind_its_own_archive() -> Result<()> {
     let revision = saved.split(' ').find_map(|word| word.parse::<u64>().ok()).context("a revision")?;
     let context = restore(&fleet, Path::new(&format!("{}@{revision}", directory.display()))).await?;
     for command in ["cluster open --yes", "audit replay --finish"] {
-        fails(&fleet, &format!("{context} {command}"), "reaches revision").await?;
+        let err = run(&fleet, &format!("{context} {command}")).await?.err;
+        ensure!(
+            err.contains("reaches revision") && err.contains("--drill") && !err.contains("stop"),
+            "{err}"
+        );
     }
     destroy_all_replicas(&fleet).await?;
     restore_and_open(&fleet, directory).await?;

@@ -96,16 +96,17 @@ impl Archiver {
         let (Some(settings), Some(restored)) = (self.settings(), restored) else { return Ok(()) };
         let (location, kept) = (settings.archive.location(), restored.revision.0);
         let problem = match settings.archive.catalog().await.map(|catalog| revisions(&catalog).max()) {
-            Ok(Some(last)) if last > kept => format!(
-                "the archive {location} reaches revision {last}, but the restore only {kept}: stop any cluster that \
-                 still writes to it, and restore it into empty data directories"
-            ),
+            Ok(Some(last)) if last > kept => {
+                format!("the archive {location} reaches revision {last}, but the restore only {kept}")
+            }
             Ok(_) => return Ok(()),
             Err(error) => format!("the archive cannot be checked for later changes: {error}"),
         };
         Err(Error::Precondition(format!(
-            "{problem}. To give up its later changes, including revocations, restart the replicas with another \
-             `archive`, or none"
+            "{problem}. If this is a test copy, leave the original cluster running, and restore into empty data \
+             directories with `--drill`. If the original is gone, restore its whole archive into empty data \
+             directories or, to give up its later changes, including revocations, restart these replicas with \
+             another `archive`, or none"
         )))
     }
 

@@ -281,9 +281,9 @@ impl Schedule {
     pub(super) fn error(&self) -> Option<String> {
         let superseded = |epoch| {
             format!(
-                "a recovered copy of this cluster has archived to the same location, from revision {epoch}. If the \
-                 copy has replaced this cluster, stop this one. If it was a drill, stop the copy and run `revoqctl \
-                 cluster backup --reclaim LOCATION`"
+                "a recovered copy of this cluster has archived to the same location, from revision {epoch}. If it is \
+                 a test copy, stop the copy and run `revoqctl cluster backup --reclaim LOCATION`. Stop this cluster \
+                 only if the copy has replaced it and serves its devices"
             )
         };
         let failure = self.jobs.iter().find_map(|job| job.failure.as_ref());

@@ -16,8 +16,8 @@ use tokio::time::timeout;
 
 use crate::admin::AdminOperations;
 
-const RECONNECT_FIRST: &str = "Stop none before the cluster is open and the nodes have had a minute to reconnect, \
-    because they report lost denials";
+const BEFORE_STOPPING: &str = "Stop none if this cluster is a test copy, because they serve the original. Otherwise, \
+    stop none before the cluster is open and the nodes have had a minute to reconnect, because they report lost denials";
 
 /// How long to wait for a quorum before it is considered lost.
 const QUORUM_TIMEOUT: Duration = Duration::from_secs(5);
@@ -107,7 +107,7 @@ pub(crate) fn status_warning(reader: &StateReader) -> Result<Vec<String>, Error>
 }
 
 pub(super) fn unknown_brokers_warning(reader: &StateReader) -> Result<Option<String>, Error> {
-    Ok(epoch::awaits_unknown_brokers(reader)?.then(|| format!("{UNKNOWN_BROKERS_ADVICE}. {RECONNECT_FIRST}")))
+    Ok(epoch::awaits_unknown_brokers(reader)?.then(|| format!("{UNKNOWN_BROKERS_ADVICE}. {BEFORE_STOPPING}")))
 }
 
 /// Warns that the archive lacked denials, until the operator has accounted for all broker nodes.
