@@ -121,3 +121,23 @@ async fn nodes_on_one_host_link_with_every_kind_of_address_and_identity() -> Res
     lab.cluster.shutdown().await;
     Ok(())
 }
+
+/// Such a node remains a member when it stops. Its lease is far longer than any timeout here.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_subscription_does_not_wait_for_a_stopped_node_that_has_identity_files() -> Result<()> {
+    let lab = crate::replicated::lab(1, 1).await?;
+    lab.set("lease", "5m").await?;
+    let identity = Some(identity(&lab, "given").await?);
+    let broker = Broker::start(Config { identity, ..config(&lab, "given") }).await?;
+    broker.wait_ready(TIMEOUT).await?;
+    let device = lab.issue("device").await?;
+    let connect = || revoq_tests::packets::persistent("lasting", 60);
+    // The node has requested a lease from the message log by the time that it has claimed a session.
+    let (_, address) = broker.addresses()[0];
+    let client = MqttTestClient::connect_with(address, lab.tls(Some(&device.leaf))?, connect()?).await?;
+    client.map_err(|refused| anyhow::anyhow!("{refused:?}"))?.subscribe("before").await?;
+    broker.shutdown().await;
+    lab.connect_with(0, &device, connect()?).await?.subscribe("after").await?;
+    lab.cluster.shutdown().await;
+    Ok(())
+}

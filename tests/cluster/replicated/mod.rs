@@ -12,6 +12,7 @@ mod resubscribe;
 mod rolling;
 mod shared;
 mod statistics;
+mod stopped_nodes;
 
 use std::time::Duration;
 

@@ -13,7 +13,7 @@ mod batcher;
 mod handovers;
 mod stream;
 
-use std::collections::{BTreeMap, HashMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
 use std::time::Duration;
 
 use revoq_credentials::LeaseGracePeriod;
@@ -33,8 +33,8 @@ use batcher::EntryBatcher;
 use handovers::PendingHandovers;
 use stream::NodeStream;
 
-/// A process is lost once it has had no stream for this long and holds no lease. Its clients are then
-/// offline, and their wills are due.
+/// A process is lost once it has had no stream for this long and holds no lease, or has provably stopped. Its
+/// clients are then offline, and their wills are due.
 const LOST_AFTER: Duration = Duration::from_secs(7);
 /// The timeout that replaces [`LOST_AFTER`] when another process of the same node has a stream. That stream
 /// may have opened late, in which case the displaced process reopens its own stream.
@@ -169,9 +169,14 @@ impl LogLeader {
     }
 
     /// Sets the broker nodes of the cluster. A node that joins later receives the full state before it
-    /// serves.
+    /// serves. A node keeps its row until it has provably stopped serving, so nothing waits for one without a
+    /// row, whatever lease it was granted.
     pub fn handle_nodes(&mut self, now: MonotonicTime, nodes: impl IntoIterator<Item = BrokerNodeRow>) {
         self.advance(now);
+        let nodes: Vec<_> = nodes.into_iter().collect();
+        let members: BTreeSet<_> = nodes.iter().map(|row| row.node).collect();
+        let stopped: Vec<_> = self.leases.node_ids().filter(|node| !members.contains(node)).collect();
+        stopped.into_iter().for_each(|node| self.leases.end(node));
         self.leases.rows(now, self.applied, nodes);
         // A node whose fence was reversed would otherwise be without a lease until its next renewal.
         let rejected = |stream: &mut NodeStream| Some((stream.process, stream.rejected_renewal.take()?));
@@ -180,10 +185,15 @@ impl LogLeader {
         self.release();
     }
 
-    /// Whether the leader has seen this node's row.
+    /// Whether this node had a row when the leader last read them.
     #[must_use]
     pub fn knows_node(&self, node: u64) -> bool {
         self.leases.node_ids().any(|known| known == node)
+    }
+
+    /// Whether a node has stopped serving, and can send no further report.
+    fn has_stopped(&self, node: u64) -> bool {
+        !self.streams.contains_key(&node) && !self.knows_node(node)
     }
 
     /// Handles a change to the `lease` setting.
@@ -563,9 +573,10 @@ impl LogLeader {
     fn respond(&mut self, response: CommandResponse) {
         let (taken_over, handover) = (self.taken_over.take(), self.handover.take());
         if let (Some((from, claim)), Some(client)) = (taken_over, handover.clone()) {
-            // A process that has long been without a stream is not waited for.
+            // A process that has stopped, or has long been without a stream, is not waited for.
             let since = self.silent.get(&from).copied().filter(|since| *since + REPLACED_AFTER <= self.now);
-            let since = since.unwrap_or(self.now);
+            let since =
+                if self.has_stopped(from.node) { MonotonicTime::ZERO } else { since.unwrap_or(self.now) };
             self.handovers.begin_takeover(Takeover { client, claim }, from, since);
         }
         if self.process(response.to.node) != Some(response.to) {
@@ -646,7 +657,7 @@ impl LogLeader {
                 || self.leases.next_pending_deadline(now, u64::MAX, &mut vec![holder.node]).is_some();
             let is_lost = match served {
                 Some(_) => now >= since + REPLACED_AFTER,
-                None => now >= since + LOST_AFTER && !is_leased(),
+                None => self.has_stopped(holder.node) || (now >= since + LOST_AFTER && !is_leased()),
             };
             if is_lost {
                 self.silent.remove(&holder);

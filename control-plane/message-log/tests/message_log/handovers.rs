@@ -10,6 +10,7 @@ use revoq_message_log::{
 use revoq_mqtt::QoS;
 
 use crate::harness::*;
+use crate::leases::row;
 
 /// The leader of a log, and its state.
 struct TestLeader {
@@ -21,7 +22,8 @@ struct TestLeader {
 impl TestLeader {
     fn new() -> TestLeader {
         let log = TestLog::new();
-        let mut state = LogLeader::new(Duration::ZERO, 1, log.index, Duration::from_secs(10), []);
+        let mut state =
+            LogLeader::new(Duration::ZERO, 1, log.index, Duration::from_secs(10), [A, B].map(row));
         [A, B].iter().for_each(|process| state.open(Duration::ZERO, *process));
         TestLeader { log, state, now: Duration::ZERO }
     }
@@ -148,6 +150,17 @@ fn a_handover_does_not_wait_for_a_node_whose_stream_ended_long_ago() {
     let mut leader = TestLeader::with_ordering();
     leader.state.close(Duration::ZERO, A.node);
     leader.run_until(1_000);
+    leader.move_client();
+    leader.run_until(1_001);
+    assert!(leader.claim_response().is_some());
+}
+
+#[test]
+fn a_handover_does_not_wait_for_a_node_that_has_stopped() {
+    let mut leader = TestLeader::with_ordering();
+    leader.run_until(1_000);
+    leader.state.close(leader.now, A.node);
+    leader.state.handle_nodes(leader.now, [row(B)]);
     leader.move_client();
     leader.run_until(1_001);
     assert!(leader.claim_response().is_some());

@@ -12,7 +12,7 @@ use crate::harness::{A, B, interest};
 const NOW: Duration = Duration::ZERO;
 const PROOF: LeadershipProof = LeadershipProof { term: 3, commit: 7 };
 
-fn row(process: Process) -> BrokerNodeRow {
+pub(crate) fn row(process: Process) -> BrokerNodeRow {
     BrokerNodeRow { node: process.node, name: format!("broker-{}", process.node), joined: 0, fence: None }
 }
 
@@ -98,6 +98,41 @@ fn a_subscription_waits_for_a_node_that_may_hold_a_lease_from_an_earlier_leader(
     subscribe(&mut leader);
     assert_eq!(responses(&mut leader, A), 0);
     leader.handle_timeout(Duration::from_secs(11));
+    assert_eq!(responses(&mut leader, A), 1);
+}
+
+#[test]
+fn a_subscription_waits_for_a_leased_node_until_its_row_shows_that_it_has_stopped() {
+    let fenced = |state, is_removed| {
+        let fence = NodeFence { state, is_removed, ..NodeFence::without_row(NodeId(B.node), Revision(1)) };
+        BrokerNodeRow { fence: Some(fence), ..row(B) }
+    };
+    for stopped in [None, Some(fenced(NodeFencing::Fenced, false))] {
+        let mut leader = elected([row(A), row(B)]);
+        [A, B].into_iter().for_each(|process| leader.open(NOW, process));
+        send(&mut leader, B, &NodeToLeader::Renew(1));
+        assert_eq!(grants(&mut leader, B), 1);
+        leader.close(NOW, B.node);
+        subscribe(&mut leader);
+        for serving in [row(B), fenced(NodeFencing::Pending, true)] {
+            leader.handle_nodes(NOW, [row(A), serving]);
+            assert_eq!(responses(&mut leader, A), 0);
+        }
+        leader.handle_nodes(NOW, [row(A)].into_iter().chain(stopped));
+        assert_eq!(responses(&mut leader, A), 1);
+    }
+}
+
+#[test]
+fn a_subscription_does_not_wait_for_the_earlier_process_of_a_node() {
+    let (mut leader, successor) = (elected([row(A), row(B)]), Process { incarnation: [0xff; 16], ..B });
+    [A, B].into_iter().for_each(|process| leader.open(NOW, process));
+    send(&mut leader, B, &NodeToLeader::Renew(1));
+    assert_eq!(grants(&mut leader, B), 1);
+    leader.open(NOW, successor);
+    subscribe(&mut leader);
+    assert_eq!(responses(&mut leader, A), 0);
+    send(&mut leader, successor, &NodeToLeader::AckInterest(PROOF.commit + 1));
     assert_eq!(responses(&mut leader, A), 1);
 }
 

@@ -198,6 +198,11 @@ impl LeaseKeeper {
         self.changed.subscribe()
     }
 
+    /// Returns a receiver that changes with the node rows.
+    pub(crate) fn watch_nodes(&self) -> watch::Receiver<u64> {
+        self.marks.watch_nodes()
+    }
+
     /// Records that this replica is the leader in `term`.
     pub fn elected(&self, term: u64) {
         let mut table = self.table.lock();

@@ -172,6 +172,7 @@ impl LeaderDriver {
         let (term, mut leadership) = (self.term, self.context.group.leadership());
         let (mut checks, mut sweeps) = (every(CHECK_INTERVAL), every(SWEEP_INTERVAL));
         let mut deposed = pin!(leadership.wait_for(|now| !now.is_leader || now.term != term).map(|_| ()));
+        let mut nodes = self.context.cluster.fencing.leases.watch_nodes();
         let (mut timer, mut timer_at) = (pin!(sleep(Duration::ZERO)), None);
         loop {
             self.drain(&stream_events.room).await?;
@@ -214,6 +215,8 @@ impl LeaderDriver {
                     timer_at = None;
                     self.leader.handle_timeout(moment());
                 }
+                // The stream of a removed node stays open until the next check, for its last reports.
+                Ok(()) = nodes.changed() => self.leader.handle_nodes(moment(), self.context.cluster.state.group.brokers()?.1),
                 _ = checks.tick() => self.start_check()?,
                 _ = sweeps.tick() => self.sweep(),
             }
