@@ -33,6 +33,8 @@ mod exit;
 pub mod input;
 pub mod listen;
 pub mod memory;
+#[doc(hidden)]
+pub mod net;
 pub mod open_files;
 pub mod pem;
 #[cfg(feature = "grpc")]

@@ -69,7 +69,7 @@ async fn concurrent_changes_are_all_kept() -> Result<()> {
 }
 
 /// Serves a discovery document, a JWKS and a CRL, and returns the server's URL.
-async fn serve(crl: Vec<u8>) -> Result<String> {
+pub(crate) async fn serve(crl: Vec<u8>) -> Result<String> {
     let listener = TcpListener::bind("127.0.0.1:0").await?;
     let (url, key) = (format!("http://{}", listener.local_addr()?), KeyPair::generate()?);
     let [x, y] = [1..33, 33..65].map(|range| URL_SAFE_NO_PAD.encode(&key.der_bytes()[range]));

@@ -1,18 +1,17 @@
 //! Failover from a preferred replica to the next one.
 use std::error::Error as _;
 use std::future::Future;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use tokio::net::lookup_host;
 use tokio::runtime::Handle;
 use tokio::time::{Instant, sleep, timeout};
-use tonic::transport::{Channel, Endpoint};
+use tonic::transport::Channel;
 use tonic::{Code, ConnectError, Status};
 
-use super::{MESSAGE_LOG_FRAME_SIZE, Options, Tls, endpoint};
-use crate::Error;
+use super::{MESSAGE_LOG_FRAME_SIZE, Options, ReplicaDialer, Tls};
+use crate::{Error, net};
 
 /// The initial pause between rounds over all replicas. An election lasts a few such pauses.
 const ROUND_PAUSE_MIN: Duration = Duration::from_millis(50);
@@ -34,34 +33,47 @@ pub struct ControlChannel {
 struct ReplicaChannel {
     address: String,
     /// Shared with the channels that were derived from this one.
-    endpoint: Arc<Mutex<Arc<Endpoint>>>,
+    dialer: Arc<Mutex<Arc<ReplicaDialer>>>,
     frame_size: Option<u32>,
     /// Runs the connections, whichever task uses the channel first.
     runtime: Handle,
-    /// The channel, and the endpoint from which it was created.
-    open: Mutex<Option<(Arc<Endpoint>, Channel)>>,
+    /// The channel, and the dialer that created it.
+    open: Mutex<Option<(Arc<ReplicaDialer>, Channel)>>,
+    /// Set when the first lookup of the address has ended.
+    is_looked_up: AtomicBool,
 }
 
 impl ReplicaChannel {
     fn new(
         address: &str,
-        endpoint: Arc<Mutex<Arc<Endpoint>>>,
+        dialer: Arc<Mutex<Arc<ReplicaDialer>>>,
         frame_size: Option<u32>,
     ) -> Arc<ReplicaChannel> {
         let (address, runtime) = (address.to_owned(), Handle::current());
-        Arc::new(ReplicaChannel { address, endpoint, frame_size, runtime, open: Mutex::default() })
+        let (open, is_looked_up) = Default::default();
+        Arc::new(ReplicaChannel { address, dialer, frame_size, runtime, open, is_looked_up })
     }
 
     fn channel(&self) -> Channel {
         let mut open = lock(&self.open);
-        let endpoint = Arc::clone(&lock(&self.endpoint));
-        open.take_if(|(origin, _)| !Arc::ptr_eq(origin, &endpoint));
+        let dialer = Arc::clone(&lock(&self.dialer));
+        open.take_if(|(origin, _)| !Arc::ptr_eq(origin, &dialer));
         let (_, channel) = open.get_or_insert_with(|| {
             let _runtime = self.runtime.enter();
-            let channel = Endpoint::clone(&endpoint).max_frame_size(self.frame_size).connect_lazy();
-            (endpoint, channel)
+            let sized =
+                ReplicaDialer::clone(&dialer).with(|endpoint| endpoint.max_frame_size(self.frame_size));
+            (dialer, sized.connect_lazy())
         });
         channel.clone()
+    }
+
+    /// Waits for the first lookup, which must not count against the time that the replica has to respond.
+    async fn wait_for_lookup(&self) {
+        if !self.is_looked_up.load(Ordering::Relaxed) {
+            // If the lookup fails, so does the connection, which reports the error.
+            _ = Box::pin(net::lookup_node(&self.address)).await;
+            self.is_looked_up.store(true, Ordering::Relaxed);
+        }
     }
 }
 
@@ -141,14 +153,15 @@ impl ControlChannel {
     /// Creates the channels without connecting. Must be called within a tokio runtime.
     ///
     /// # Errors
-    /// [`Error::NoEndpoint`], and the errors of [`endpoint`].
+    /// [`Error::NoEndpoint`], and the errors of [`endpoint`](super::endpoint).
     pub fn new<A: AsRef<str>>(addresses: &[A], tls: &Tls, options: Options) -> Result<ControlChannel, Error> {
         let replicas = addresses
             .iter()
             .map(|address| {
                 let address = address.as_ref();
-                let endpoint = Arc::new(endpoint(address, tls, options)?);
-                Ok(ReplicaChannel::new(address, Arc::new(Mutex::new(endpoint)), None))
+                let dialer = Arc::new(ReplicaDialer::new(address, tls, options)?);
+                net::prefetch_node(address);
+                Ok(ReplicaChannel::new(address, Arc::new(Mutex::new(dialer)), None))
             })
             .collect::<Result<Arc<[_]>, Error>>()?;
         if replicas.is_empty() {
@@ -172,7 +185,7 @@ impl ControlChannel {
 
     fn derive(&self, frame_size: Option<u32>) -> ControlChannel {
         let replicas =
-            self.replicas.iter().map(|r| ReplicaChannel::new(&r.address, r.endpoint.clone(), frame_size));
+            self.replicas.iter().map(|r| ReplicaChannel::new(&r.address, r.dialer.clone(), frame_size));
         ControlChannel { replicas: replicas.collect(), preferred: Arc::default() }
     }
 
@@ -180,10 +193,10 @@ impl ControlChannel {
     /// Calls and streams in progress continue.
     ///
     /// # Errors
-    /// The errors of [`endpoint`].
+    /// The errors of [`endpoint`](super::endpoint).
     pub fn reconfigure(&self, tls: &Tls, options: Options) -> Result<(), Error> {
         for replica in &*self.replicas {
-            *lock(&replica.endpoint) = Arc::new(endpoint(&replica.address, tls, options)?);
+            *lock(&replica.dialer) = Arc::new(ReplicaDialer::new(&replica.address, tls, options)?);
         }
         Ok(())
     }
@@ -223,7 +236,7 @@ impl ControlChannel {
     pub async fn skip_missing(&self) {
         for _ in 0..self.replicas.len() {
             let (address, _) = self.current();
-            if !matches!(timeout(LOOKUP_TIMEOUT, lookup_host(address)).await, Ok(Err(_))) {
+            if !matches!(timeout(LOOKUP_TIMEOUT, net::lookup_node(address)).await, Ok(Err(_))) {
                 return;
             }
             self.failed(address);
@@ -242,12 +255,13 @@ impl ControlChannel {
     {
         let mut attempts = Attempts::new(self, persistence);
         loop {
-            let (address, channel) = self.current();
-            let status = match persistence.limit(request(channel)).await {
+            let replica = &self.replicas[self.preferred.load(Ordering::Relaxed)];
+            replica.wait_for_lookup().await;
+            let status = match persistence.limit(request(replica.channel())).await {
                 Ok(response) => return Ok(response),
                 Err(status) => status,
             };
-            attempts.failed(address, status).await?;
+            attempts.failed(&replica.address, status).await?;
         }
     }
 }

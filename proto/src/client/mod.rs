@@ -1,4 +1,5 @@
 //! Channels to the control plane, with mutual TLS and failover between replicas.
+mod dialer;
 mod failover;
 mod frames;
 mod identity;
@@ -7,6 +8,8 @@ use std::time::Duration;
 
 use tonic::transport::Endpoint;
 
+#[doc(hidden)]
+pub use dialer::ReplicaDialer;
 pub use failover::{ControlChannel, Persistence, is_unsent};
 pub use frames::with_small_frames;
 pub use identity::{Identity, Tls};
@@ -24,7 +27,7 @@ pub const MESSAGE_LOG_FRAME_SIZE: u32 = 256 * 1024;
 /// Connection timeouts. The defaults detect a dead replica within the lease (5 s).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Options {
-    /// The timeout for the TCP connection and the TLS handshake together.
+    /// The timeout for the TCP connection, and again for the TLS handshake. It excludes the name lookup.
     pub connect_timeout: Duration,
     /// How long a connection may be idle before it is pinged.
     pub keep_alive_interval: Duration,
@@ -48,13 +51,18 @@ impl Default for Options {
 /// # Errors
 /// [`Error::Address`], [`Error::Pem`] or [`Error::Tls`].
 pub fn endpoint(address: &str, tls: &Tls, options: Options) -> Result<Endpoint, Error> {
+    Ok(endpoint_without_tcp(address, tls, options)?
+        .connect_timeout(options.connect_timeout)
+        .tcp_nodelay(true)
+        .tcp_keepalive(Some(options.keep_alive_interval)))
+}
+
+/// Sets no connect timeout, which tonic would apply to the whole of a custom connector, including its lookup.
+fn endpoint_without_tcp(address: &str, tls: &Tls, options: Options) -> Result<Endpoint, Error> {
     check_address(address)?;
     let wrong = |_| Error::Address { value: address.to_owned() };
     Endpoint::from_shared(format!("https://{address}"))
         .map_err(wrong)?
-        .connect_timeout(options.connect_timeout)
-        .tcp_nodelay(true)
-        .tcp_keepalive(Some(options.keep_alive_interval))
         .http2_keep_alive_interval(options.keep_alive_interval)
         .keep_alive_timeout(options.keep_alive_timeout)
         .keep_alive_while_idle(true)

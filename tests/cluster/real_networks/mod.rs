@@ -2,6 +2,7 @@
 
 mod browser;
 mod handshakes;
+mod names;
 mod proxies;
 mod slow_link;
 

@@ -11,6 +11,7 @@ use futures_util::{Stream, StreamExt};
 use hyper_util::rt::TokioIo;
 use revoq_credentials::{Fingerprint, NodeId, View};
 use revoq_mqtt::PACKET_SIZE_MAX;
+use revoq_proto::net;
 use revoq_proto::open_files::{self, Peer as OpenFiles};
 use revoq_proto::v1::MeshFrame;
 use revoq_proto::v1::mesh_client::MeshClient;
@@ -36,7 +37,7 @@ use crate::config::with_port;
 use crate::error::Error;
 use crate::receive_progress::ReceiveProgress;
 
-/// Covers the TCP handshake. Short, so that a link recovers soon after the peer becomes reachable.
+/// Covers the TCP handshake with each address. Short, so that a link recovers soon after the peer becomes reachable.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long a reachable peer may take for the TLS handshake, and again to open the stream.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(3);
@@ -165,8 +166,7 @@ impl MeshLinkContext {
         let connector = tower::service_fn(move |_| {
             let (tls, address) = (tls.clone(), address.clone());
             async move {
-                let socket = timeout(CONNECT_TIMEOUT, TcpStream::connect(address)).await??;
-                socket.set_nodelay(true)?;
+                let socket = net::connect_node(&address, CONNECT_TIMEOUT).await?;
                 // Nodes identify each other by certificate, so the server name is irrelevant.
                 let name = ServerName::try_from("revoq").map_err(io::Error::other)?;
                 timeout(HANDSHAKE_TIMEOUT, tls.connect(name, socket)).await?.map(TokioIo::new)
@@ -252,18 +252,24 @@ async fn advertised_address(
     }
     let mut failed = io::Error::other("the control plane has no address");
     for replica in control_plane {
-        match own_address(replica).await {
-            Ok(address) => return Ok(SocketAddr::new(address, port).to_string()),
-            Err(error) => failed = error,
+        let mut addresses = net::lookup_node(replica).await.unwrap_or_else(|error| {
+            failed = error;
+            Vec::new()
+        });
+        // An IPv4 listener cannot be reached at an IPv6 address.
+        addresses.sort_by_key(|to| to.is_ipv6() && listener.is_ipv4());
+        for to in addresses {
+            match own_address(to) {
+                Ok(address) => return Ok(SocketAddr::new(address, port).to_string()),
+                Err(error) => failed = error,
+            }
         }
     }
     Err(failed)
 }
 
 /// Returns the local address that routes to a replica. This is only a route lookup: no packet is sent.
-async fn own_address(replica: &str) -> io::Result<IpAddr> {
-    let to =
-        tokio::net::lookup_host(replica).await?.next().ok_or_else(|| io::Error::other("no such host"))?;
+fn own_address(to: SocketAddr) -> io::Result<IpAddr> {
     let any: IpAddr = if to.is_ipv6() { Ipv6Addr::UNSPECIFIED.into() } else { Ipv4Addr::UNSPECIFIED.into() };
     let socket = UdpSocket::bind((any, 0))?;
     socket.connect(to)?;

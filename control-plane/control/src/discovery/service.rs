@@ -6,7 +6,7 @@ use std::time::Duration;
 use revoq_api::{Api, AuthenticatedCaller};
 use revoq_operations::{NodeOperations, check_proof};
 use revoq_pki::AcceptedSecrets;
-use revoq_proto::client::{Options, endpoint};
+use revoq_proto::client::{Options, ReplicaDialer};
 use revoq_proto::secret::{Secret, Sharers};
 use revoq_proto::v1;
 use revoq_proto::v1::founding_client::FoundingClient;
@@ -39,8 +39,8 @@ pub(crate) struct DiscoveryService {
 /// Returns a client for another replica's discovery service.
 fn client(address: &str, secret: &Secret) -> Result<FoundingClient<Channel>, Error> {
     let tls = secret.tls(Sharers::Replicas);
-    let endpoint = tls.and_then(|tls| endpoint(address, &tls, Options::default()));
-    Ok(FoundingClient::new(endpoint.map_err(|error| Error::Transport(error.to_string()))?.connect_lazy()))
+    let dialer = tls.and_then(|tls| ReplicaDialer::new(address, &tls, Options::default()));
+    Ok(FoundingClient::new(dialer.map_err(|error| Error::Transport(error.to_string()))?.connect_lazy()))
 }
 
 /// Builds a request with a timeout.

@@ -235,7 +235,11 @@ impl AdminOperations {
         url: &str,
     ) -> Result<Option<String>, Error> {
         let client = self.resolving_client(target.permit, &target.tenant).await?;
-        match client.endpoint(url).await {
+        let limit = client.timeout;
+        match tokio::time::timeout(limit, client.endpoint(url))
+            .await
+            .unwrap_or(Err(HttpError::Timeout(limit)))
+        {
             Ok(_) => Ok(None),
             Err(error @ HttpError::NotAllowed(_)) => Err(Error::Precondition(error.to_string())),
             Err(error) => Ok(Some(format!("messages are queued until the URL can be reached: {error}"))),

@@ -8,6 +8,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use revoq_mqtt::{Connect, Version};
 use revoq_pki::Seal;
+use revoq_proto::net;
 use revoq_state::bridges::{BridgeAddress, BridgeConfig, BridgeProtocol};
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
@@ -19,7 +20,7 @@ use tokio_rustls::TlsConnector;
 
 use crate::outbound::{AllowList, resolve, tls};
 
-/// The limit for DNS, for each address of the peer, and for the TLS handshake.
+/// The limit for connecting to each address of the peer, and for the TLS handshake.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10); // limit: bridges
 
 pub(crate) trait ByteStream: AsyncRead + AsyncWrite + Send + Unpin {}
@@ -56,18 +57,9 @@ pub(crate) async fn connect(
 }
 
 async fn connect_tcp(allowed: &AllowList, url: &BridgeAddress) -> Result<(TcpStream, SocketAddr), String> {
-    let mut cause = String::new();
-    let resolved =
-        timeout(CONNECT_TIMEOUT, resolve(allowed, &url.host)).await.map_err(|_| "DNS timed out")?;
-    for mut address in resolved.map_err(|error| error.to_string())? {
-        address.set_port(url.port);
-        let connected = within_timeout(TcpStream::connect(address)).await;
-        match connected.and_then(|socket| socket.set_nodelay(true).map(|()| socket)) {
-            Ok(socket) => return Ok((socket, address)),
-            Err(error) => cause = error.to_string(),
-        }
-    }
-    Err(cause)
+    let mut addresses = resolve(allowed, &url.host).await.map_err(|error| error.to_string())?;
+    addresses.iter_mut().for_each(|address| address.set_port(url.port));
+    net::connect(addresses, CONNECT_TIMEOUT).await.map_err(|error| error.to_string())
 }
 
 async fn within_timeout<T>(step: impl Future<Output = io::Result<T>>) -> io::Result<T> {

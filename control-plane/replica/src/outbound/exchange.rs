@@ -11,11 +11,14 @@ impl HttpClient {
         let (head, body) = request.into_parts();
         let url = parse_url(&head.uri.to_string())?;
         let request = self.client_for(&url).await?.request(head.method, url);
-        let received = request.headers(head.headers).body(body).send().await?;
-        let status = received.status();
-        let mut response = HttpResponse::new(self.read(received).await?);
-        *response.status_mut() = status;
-        Ok(response)
+        let exchange = async {
+            let received = request.headers(head.headers).body(body).send().await?;
+            let status = received.status();
+            let mut response = HttpResponse::new(self.read(received).await?);
+            *response.status_mut() = status;
+            Ok(response)
+        };
+        timeout(self.timeout, exchange).await.map_err(|_| HttpError::Timeout(self.timeout))?
     }
 }
 
@@ -25,10 +28,6 @@ impl<'c> AsyncHttpClient<'c> for HttpClient {
     type Future = BoxFuture<'c, Result<HttpResponse, HttpError>>;
 
     fn call(&'c self, request: HttpRequest) -> Self::Future {
-        Box::pin(async move {
-            timeout(self.timeout, self.exchange(request))
-                .await
-                .map_err(|_| HttpError::Timeout(self.timeout))?
-        })
+        Box::pin(self.exchange(request))
     }
 }

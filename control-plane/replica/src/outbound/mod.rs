@@ -7,6 +7,7 @@
 mod allow_list;
 mod authorization;
 mod exchange;
+mod pinned;
 mod post;
 #[cfg(test)]
 mod tests;
@@ -20,12 +21,13 @@ use async_recursion::async_recursion as boxed;
 use reqwest::header::LOCATION;
 use reqwest::{Client, Response, StatusCode, Url, redirect};
 use revoq_credentials::limits::URL_BYTES_MAX;
-use tokio::net::lookup_host;
+use revoq_proto::net;
 use tokio::task::spawn_blocking;
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout_at};
 
 pub use allow_list::AllowList;
 pub use authorization::Authorization;
+use pinned::PinnedAddresses;
 pub use post::{HttpEndpoint, PostFailure, PostFailureKind, PostResponse};
 
 /// The maximum number of redirects in a download of a JWKS or a CRL.
@@ -84,7 +86,7 @@ pub struct HttpClient {
     /// also present one of them as its own certificate.
     pub roots: Vec<Vec<u8>>,
     pub body_bytes_max: usize,
-    /// The limit for a whole request, including redirects.
+    /// The limit for a whole request, including redirects. Name lookups have their own limit.
     pub timeout: Duration,
 }
 
@@ -102,22 +104,20 @@ impl HttpClient {
         url: &str,
         authorization: Authorization,
     ) -> Result<Vec<u8>, HttpError> {
-        let download = timeout(self.timeout, self.follow_redirects(parse_url(url)?, authorization));
-        download.await.map_err(|_| HttpError::Timeout(self.timeout))?
-    }
-
-    async fn follow_redirects(
-        &self,
-        mut url: Url,
-        Authorization(mut headers): Authorization,
-    ) -> Result<Vec<u8>, HttpError> {
+        let (mut url, Authorization(mut headers)) = (parse_url(url)?, authorization);
+        let (mut left, timed_out) = (self.timeout, |_| HttpError::Timeout(self.timeout));
         let has_header = !headers.is_empty();
         for redirects in 0..=REDIRECTS_MAX {
             let request = self.client_for(&url).await?.get(url.clone());
-            let response = request.headers(std::mem::take(&mut headers)).send().await?;
+            let deadline = Instant::now() + left;
+            let sent = request.headers(std::mem::take(&mut headers)).send();
+            let response = timeout_at(deadline, sent).await.map_err(timed_out)??;
+            left = deadline.saturating_duration_since(Instant::now());
             let location = response.headers().get(LOCATION).and_then(|value| value.to_str().ok());
             url = match (response.status(), location) {
-                (StatusCode::OK, _) => return self.read(response).await,
+                (StatusCode::OK, _) => {
+                    return timeout_at(deadline, self.read(response)).await.map_err(timed_out)?;
+                }
                 (status, Some(location)) if status.is_redirection() => redirect_target(&url, location)?,
                 (status @ (StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN), _)
                     if has_header && redirects > 0 =>
@@ -132,9 +132,11 @@ impl HttpClient {
 
     /// Returns a client that is pinned to the allowed addresses of the URL's host.
     async fn client_for(&self, url: &Url) -> Result<Client, HttpError> {
-        let host = url.host_str().unwrap_or_default();
+        let mut addresses = resolve(&self.allowed, url.host_str().unwrap_or_default()).await?;
+        let port = url.port_or_known_default().unwrap_or_default();
+        addresses.iter_mut().for_each(|address| address.set_port(port));
         let builder = Client::builder()
-            .resolve_to_addrs(host, &resolve(&self.allowed, host).await?)
+            .dns_resolver(PinnedAddresses(addresses))
             .http1_only()
             .no_proxy()
             .redirect(redirect::Policy::none())
@@ -175,9 +177,9 @@ pub async fn resolve(allowed: &AllowList, host: &str) -> Result<Vec<SocketAddr>,
     let mut addresses = Vec::new();
     // A DNS query is outbound traffic too.
     if !allowed.is_empty() {
-        let resolved = lookup_host(format!("{host}:0")).await;
+        let resolved = net::lookup(&format!("{host}:0")).await;
         let resolved = resolved.map_err(|error| HttpError::Transport(format!("{host}: {error}")))?;
-        addresses.extend(resolved.filter(|address| allowed.allows(address.ip())));
+        addresses.extend(resolved.into_iter().filter(|address| allowed.allows(address.ip())));
     }
     if addresses.is_empty() { Err(HttpError::NotAllowed(host.to_owned())) } else { Ok(addresses) }
 }

@@ -51,8 +51,7 @@ impl HttpClient {
     #[boxed]
     pub async fn endpoint(self, url: &str) -> Result<HttpEndpoint, HttpError> {
         let url = parse_url(url)?;
-        let client = timeout_at(Instant::now() + self.timeout, self.client_for(&url)).await;
-        let client = client.map_err(|_| HttpError::Timeout(self.timeout))??;
+        let client = self.client_for(&url).await?;
         Ok(HttpEndpoint {
             limits: HttpClient { roots: Vec::new(), ..self },
             client,

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use revoq_consensus::{Dial, Error};
-use revoq_proto::client::{MESSAGE_LOG_FRAME_SIZE, Options, Tls, endpoint};
+use revoq_proto::client::{MESSAGE_LOG_FRAME_SIZE, Options, ReplicaDialer, Tls};
 use tonic::codegen::http::Uri;
 use tonic::transport::Channel;
 
@@ -34,12 +34,12 @@ impl MutualTlsDialer {
             address: address.to_owned(),
             reason: error.to_string(),
         };
-        let endpoint = endpoint(address, &Tls::Mutual(self.identity.current()), options).map_err(wrong)?;
-        let endpoint = match &self.origin {
+        let dialer = ReplicaDialer::new(address, &Tls::Mutual(self.identity.current()), options);
+        let dialer = dialer.map_err(wrong)?.with(|endpoint| match &self.origin {
             Some(origin) => endpoint.origin(origin.clone()).max_frame_size(MESSAGE_LOG_FRAME_SIZE),
             None => endpoint,
-        };
-        Ok(endpoint.connect_lazy())
+        });
+        Ok(dialer.connect_lazy())
     }
 }
 
