@@ -14,6 +14,7 @@ curl                            curl                  curl                  has_
 debootstrap                     debootstrap           debootstrap           has_commands debootstrap
 default-jre-headless            java-headless         jre-openjdk-headless  has_commands keytool
 dpkg-dev                        dpkg-dev              dpkg                  has_commands dpkg-shlibdeps
+e2fsprogs                       e2fsprogs             e2fsprogs             has_commands mkfs.ext4
 easy-rsa                        easy-rsa              easy-rsa              has_commands easyrsa
 g++                             gcc-c++               gcc                   has_compilers
 git                             git                   git                   has_commands git

@@ -28,6 +28,8 @@ pub mod codec;
 pub mod context;
 pub mod convert;
 pub mod diagnostics;
+#[doc(hidden)]
+pub mod durable;
 mod error;
 mod exit;
 pub mod input;

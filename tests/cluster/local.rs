@@ -83,6 +83,11 @@ impl RevoqLocalProcess {
         ClusterAccess::new(bundle, addresses("grpc ")?, brokers, &self.directory)
     }
 
+    /// Sends SIGKILL, and waits for the process to exit.
+    pub(crate) async fn kill(mut self) -> Result<()> {
+        Ok(self.child.kill().await?)
+    }
+
     /// Sends SIGTERM, expects exit code 0, and returns the log.
     pub(crate) async fn stop(mut self) -> Result<String> {
         let pid = self.child.id().and_then(|pid| Pid::from_raw(i32::try_from(pid).ok()?));

@@ -46,6 +46,7 @@ mod passwords;
 mod paused_host;
 mod persistent_sessions;
 mod policies;
+mod power_cuts;
 mod processes;
 mod publishers;
 mod races;

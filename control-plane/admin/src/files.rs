@@ -1,11 +1,11 @@
 //! Reads input files, and writes certificates and keys.
 use std::borrow::Cow;
 use std::fs;
-use std::io::{self, Read, Write as _};
-use std::os::unix::fs::{DirBuilderExt as _, FileTypeExt as _, OpenOptionsExt as _};
+use std::io::{self, Read};
+use std::os::unix::fs::FileTypeExt as _;
 use std::path::{Path, PathBuf};
 
-use revoq_proto::{CRL_BYTES_MAX, input, pem};
+use revoq_proto::{CRL_BYTES_MAX, durable, input, pem};
 
 use crate::error::Error;
 
@@ -158,28 +158,22 @@ pub fn read_export(path: &Path) -> Result<Vec<u8>, Error> {
     read().map_err(Error::file("read", path))
 }
 
-/// Writes a file, overwriting an existing one only if `replace` is set.
+/// Writes a file durably, overwriting an existing one only if `replace` is set.
 ///
 /// The mode is set before any content is written.
 ///
 /// # Errors
 /// [`Error::File`].
 pub fn write(path: &Path, content: &str, mode: u32, replace: bool) -> Result<(), Error> {
-    if replace {
-        return write_atomically(path, content, mode);
-    }
-    let mut options = fs::OpenOptions::new();
-    let opened = options.write(true).create_new(true).mode(mode).open(path);
-    opened.and_then(|mut file| file.write_all(content.as_bytes())).map_err(Error::file("write", path))
-}
-
-/// Writes a temporary file and renames it, so that a crash leaves either the old or the new content.
-fn write_atomically(path: &Path, content: &str, mode: u32) -> Result<(), Error> {
-    let name = path.file_name().unwrap_or_default().to_string_lossy();
-    let temporary = path.with_file_name(format!(".{name}.{}", std::process::id()));
-    let _ = fs::remove_file(&temporary);
-    write(&temporary, content, mode, false)?;
-    fs::rename(&temporary, path).map_err(Error::file("write", path))
+    let written = if replace {
+        // Several commands may write the same file concurrently.
+        let name = path.file_name().unwrap_or_default().to_string_lossy();
+        let temporary = path.with_file_name(format!(".{name}.{}", std::process::id()));
+        durable::write_through(&temporary, path, content.as_bytes(), mode)
+    } else {
+        durable::write_new(path, content.as_bytes(), mode)
+    };
+    written.map_err(Error::file("write", path))
 }
 
 /// Creates a directory and its parents, accessible only to the owner.
@@ -187,7 +181,7 @@ fn write_atomically(path: &Path, content: &str, mode: u32) -> Result<(), Error> 
 /// # Errors
 /// [`Error::File`].
 pub fn create_private_directory(path: &Path) -> Result<(), Error> {
-    fs::DirBuilder::new().recursive(true).mode(0o700).create(path).map_err(Error::file("create", path))
+    durable::create_directory(path, 0o700).map_err(Error::file("create", path))
 }
 
 #[cfg(test)]

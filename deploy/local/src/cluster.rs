@@ -1,8 +1,6 @@
 //! Starts the replicas, then the brokers, which join with tokens from the first replica.
 
-use std::io::Write as _;
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
-use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 use std::task::Poll;
 use std::time::{Duration, Instant};
@@ -11,10 +9,11 @@ use anyhow::{Context, Result, bail, ensure};
 use async_recursion::async_recursion as boxed;
 use revoq_broker::{Broker, Listener};
 use revoq_control::{ExtendedConfig, NodeKind, Replica, Verification};
+use revoq_proto::durable;
 use revoq_proto::secret::Secret;
 
 use crate::config::ConfigFiles;
-use crate::layout::{Layout, Ports};
+use crate::layout::{Layout, Ports, REPLICA_FILE, replica_directory};
 use crate::secret;
 
 /// How long a broker may take to join and get its server certificate, snapshot and first lease. Generous even
@@ -152,7 +151,7 @@ impl Cluster {
             serves_est: false,
         };
         ensure!(
-            cluster.backup.is_none() || !cluster.replica_folder(0).join("node.toml").exists(),
+            cluster.backup.is_none() || !cluster.is_member(0),
             "{} already holds a cluster: start without --restore, or restore into another --data",
             cluster.options.data.display()
         );
@@ -197,24 +196,16 @@ impl Cluster {
             Ok(advertised.unwrap_or_else(|| self.layout.replicas[n].grpc.to_string()).into())
         });
         bundle.insert("endpoints".to_owned(), toml::Value::Array(endpoints.collect::<Result<_>>()?));
-        let mut options = std::fs::OpenOptions::new();
         // The bundle contains a private key.
-        let mut file = options
-            .write(true)
-            .create(true)
-            .truncate(true)
-            .mode(0o600)
-            .open(&path)
-            .with_context(|| format!("writing {}", path.display()))?;
-        file.write_all(toml::to_string(&bundle)?.as_bytes())?;
-        Ok(())
+        durable::write(&path, toml::to_string(&bundle)?.as_bytes(), 0o600)
+            .with_context(|| format!("writing {}", path.display()))
     }
 
     /// Starts existing replicas concurrently, because they need each other to elect a leader. New replicas
     /// then join one at a time.
     async fn start_replicas(&mut self) -> Result<()> {
         let (known, new): (Vec<usize>, Vec<usize>) =
-            (0..self.options.replicas).partition(|n| self.replica_folder(*n).exists());
+            (0..self.options.replicas).partition(|n| self.is_member(*n));
         let mut starting = tokio::task::JoinSet::new();
         for n in known {
             let config = self.replica_config(n)?;
@@ -235,7 +226,7 @@ impl Cluster {
     pub async fn start_replica(&mut self, n: usize) -> Result<()> {
         ensure!(self.replicas[n].is_none(), "replica {} is running", n + 1);
         let mut config = self.replica_config(n)?;
-        if n > 0 && !config.data.exists() {
+        if n > 0 && !self.is_member(n) {
             let endpoints = vec![self.any_replica()?.address().to_string()];
             config.join =
                 Some(revoq_control::Join { token: self.token(NodeKind::Replica).await?, endpoints });
@@ -245,6 +236,11 @@ impl Cluster {
             .with_context(|| format!("starting replica {}", n + 1))?;
         self.register_replica(n, replica);
         Ok(())
+    }
+
+    /// Whether replica `n` has bootstrapped or joined the cluster. A crash can leave a directory without either.
+    fn is_member(&self, n: usize) -> bool {
+        self.replica_folder(n).join(REPLICA_FILE).exists()
     }
 
     fn register_replica(&mut self, n: usize, replica: Replica) {
@@ -385,7 +381,7 @@ impl Cluster {
     /// The data directory of replica `n` (zero-based). `revoqctl` accepts it as a context.
     #[must_use]
     pub fn replica_folder(&self, n: usize) -> PathBuf {
-        self.options.data.join(format!("replica-{}", n + 1))
+        replica_directory(&self.options.data, n)
     }
 
     fn replica_config(&self, n: usize) -> Result<ExtendedConfig> {

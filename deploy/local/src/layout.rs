@@ -5,10 +5,11 @@ use std::hash::BuildHasher as _;
 use std::net::{Ipv4Addr, SocketAddr, TcpListener};
 use std::os::linux::net::SocketAddrExt as _;
 use std::os::unix::net::{SocketAddr as UnixAddr, UnixDatagram};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Mutex;
 
 use anyhow::{Context, Result, bail, ensure};
+use revoq_proto::durable;
 use serde::{Deserialize, Serialize};
 
 /// How ports are chosen at the first start.
@@ -56,12 +57,20 @@ pub struct Layout {
 }
 
 const FILE: &str = "local.toml";
+/// The file in which a replica records its membership and its address.
+pub(crate) const REPLICA_FILE: &str = "node.toml";
+
+/// Returns the data directory of replica `n` (zero-based).
+pub(crate) fn replica_directory(data: &Path, n: usize) -> PathBuf {
+    data.join(format!("replica-{}", n + 1))
+}
 
 impl Layout {
     /// Loads the layout stored in `data`, or creates and stores a new one.
     ///
     /// The number of replicas must match a stored layout, because the replicas form a Raft group. The number
-    /// of brokers may change.
+    /// of brokers may change. If the file is missing or empty, existing replicas keep their gRPC addresses,
+    /// and all other ports are chosen again.
     pub fn load_or_draw(
         data: &Path,
         ports: Ports,
@@ -70,23 +79,21 @@ impl Layout {
         tcp: bool,
     ) -> Result<Layout> {
         let file = data.join(FILE);
-        let kept =
-            match std::fs::read_to_string(&file) {
-                Ok(text) => Some(toml::from_str::<Layout>(&text).with_context(|| {
-                    format!("{}: invalid file; remove the data directory", file.display())
-                })?),
-                Err(error) if error.kind() == std::io::ErrorKind::NotFound => None,
-                Err(error) => return Err(error).with_context(|| format!("reading {}", file.display())),
-            };
-        let mut layout = kept.unwrap_or(Layout { replicas: Vec::new(), brokers: Vec::new() });
-        let kept = layout.replicas.len();
+        let stored = Layout::read(&file)?;
+        let mut layout = stored.clone().unwrap_or(Layout { replicas: Vec::new(), brokers: Vec::new() });
+        let recovered = if stored.is_none() { recorded_addresses(data)? } else { Vec::new() };
+        let kept = layout.replicas.len().max(recovered.len());
+        // A first start that was interrupted may have left fewer replicas than it was asked for.
         ensure!(
-            kept == 0 || kept == replicas,
-            "{}: the existing cluster has {kept} replicas, not {replicas}: pass --replicas {kept}, or use another --data",
+            kept == replicas || (layout.replicas.is_empty() && kept < replicas),
+            "{}: the existing cluster has {kept} replicas, not {replicas}: pass --replicas {}, or use another --data",
             file.display(),
+            // The number of replicas is always odd.
+            kept | 1,
         );
         // The reservation of a stored layout ended with the process that made it.
-        for port in layout.replicas.iter().map(|replica| replica.grpc.port()) {
+        let taken = layout.replicas.iter().map(|replica| &replica.grpc).chain(&recovered);
+        for port in taken.map(SocketAddr::port) {
             if FREE_PORTS.contains(&port) {
                 reserve((port - FREE_PORTS.start) / PORTS_PER_BLOCK);
             }
@@ -95,6 +102,7 @@ impl Layout {
         while layout.replicas.len() < replicas {
             let n = layout.replicas.len();
             let (grpc, http) = (allocator.address(7400, n)?, allocator.address(7440, n)?);
+            let grpc = recovered.get(n).copied().unwrap_or(grpc);
             layout.replicas.push(ReplicaAddresses { grpc, http, console: None });
         }
         for (n, replica) in layout.replicas.iter_mut().enumerate() {
@@ -118,11 +126,44 @@ impl Layout {
                 (true, None) => Some(allocator.address(1883, n)?),
             };
         }
-        std::fs::create_dir_all(data).with_context(|| format!("creating {}", data.display()))?;
-        std::fs::write(&file, toml::to_string(&layout)?)
-            .with_context(|| format!("writing {}", file.display()))?;
+        if stored.as_ref() != Some(&layout) {
+            durable::create_directory(data, 0o777).with_context(|| format!("creating {}", data.display()))?;
+            durable::write(&file, toml::to_string(&layout)?.as_bytes(), 0o666)
+                .with_context(|| format!("writing {}", file.display()))?;
+        }
         Ok(layout)
     }
+
+    /// Returns `None` if the file is missing or empty.
+    fn read(file: &Path) -> Result<Option<Layout>> {
+        let content = match std::fs::read(file) {
+            Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(None),
+            content => content.with_context(|| format!("reading {}", file.display()))?,
+        };
+        // A power cut leaves an unsynced file empty or filled with zeros.
+        if content.iter().all(|byte| *byte == 0) {
+            tracing::warn!(file = %file.display(), "the file is empty, so the ports are chosen again; no data is lost");
+            return Ok(None);
+        }
+        toml::from_slice(&content).map(Some).with_context(|| {
+            format!(
+                "{} is invalid: correct it, or delete only this file to have the ports chosen again; the \
+                 cluster keeps its data",
+                file.display()
+            )
+        })
+    }
+}
+
+/// Returns the gRPC addresses that the replicas in `data` have recorded, at which they expect each other.
+fn recorded_addresses(data: &Path) -> Result<Vec<SocketAddr>> {
+    #[derive(Deserialize)]
+    struct Recorded {
+        listen: SocketAddr,
+    }
+    let read = |file: &Path| -> Result<_> { Ok(toml::from_slice::<Recorded>(&std::fs::read(file)?)?.listen) };
+    let files = (0..).map(|n| replica_directory(data, n).join(REPLICA_FILE)).take_while(|file| file.exists());
+    files.map(|file| read(&file).with_context(|| format!("reading {}", file.display()))).collect()
 }
 
 /// The range of free ports to choose from, below Linux's default ephemeral range.
@@ -230,6 +271,33 @@ mod tests {
         let refused = Layout::load_or_draw(directory.path(), Ports::Free, 5, 2, false);
         let message = refused.expect_err("a different number of replicas").to_string();
         assert!(message.contains("--replicas 3"), "{message}");
+        Ok(())
+    }
+
+    #[test]
+    fn a_lost_layout_is_recovered_from_the_replicas() -> Result<()> {
+        let directory = tempfile::tempdir()?;
+        let (data, file) = (directory.path(), directory.path().join(FILE));
+        let load = |replicas| Layout::load_or_draw(data, Ports::Free, replicas, 1, false);
+        let grpc = |layout: &Layout| layout.replicas.iter().map(|replica| replica.grpc).collect::<Vec<_>>();
+        let first = grpc(&load(3)?);
+        for (n, address) in first.iter().enumerate() {
+            std::fs::create_dir(replica_directory(data, n))?;
+            std::fs::write(replica_directory(data, n).join(REPLICA_FILE), format!("listen = '{address}'"))?;
+        }
+        for damaged in [&b"[[replicas]]\ngrpc = '127."[..], b"\xff"] {
+            std::fs::write(&file, damaged)?;
+            let message = load(3).expect_err("a damaged file").to_string();
+            assert!(message.contains("delete only this file"), "{message}");
+        }
+        std::fs::remove_file(&file)?;
+        let message = load(1).expect_err("a different number of replicas").to_string();
+        assert!(message.contains("--replicas 3"), "{message}");
+        assert_eq!(grpc(&load(3)?), first);
+        for empty in [&b""[..], &[0; 100]] {
+            std::fs::write(&file, empty)?;
+            assert_eq!(grpc(&load(3)?), first);
+        }
         Ok(())
     }
 

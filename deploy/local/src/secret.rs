@@ -1,11 +1,10 @@
 //! The replicas' secret, which encrypts backups.
 
-use std::fs::{self, File};
-use std::io::{self, Write as _};
-use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::Path;
+use std::{fs, io};
 
 use anyhow::{Context, Result, anyhow, ensure};
+use revoq_proto::durable;
 use revoq_proto::secret::Secret;
 
 const FILE: &str = "secret";
@@ -29,9 +28,5 @@ pub(crate) fn load(data: &Path, is_restoring: bool) -> Result<Secret> {
 fn generate(path: &Path) -> io::Result<()> {
     let mut random = [0; 32];
     aws_lc_rs::rand::fill(&mut random).map_err(|_| io::Error::other("the random number generator failed"))?;
-    let temporary = path.with_extension("new");
-    let mut file = File::options().write(true).create(true).truncate(true).mode(0o600).open(&temporary)?;
-    writeln!(file, "{}", hex::encode(random))?;
-    file.sync_all()?;
-    fs::rename(temporary, path)
+    durable::write(path, format!("{}\n", hex::encode(random)).as_bytes(), 0o600)
 }

@@ -1,14 +1,15 @@
 //! Storage in a directory, which may be on a network file system that hangs.
 
-use std::fs::{self, DirBuilder, File};
+use std::fs::{self, File};
 use std::io::{self, Write as _};
 use std::ops::Range;
-use std::os::unix::fs::{DirBuilderExt as _, FileExt as _, OpenOptionsExt as _};
+use std::os::unix::fs::{FileExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use revoq_proto::durable;
 use tokio::sync::Semaphore;
 
 use super::{PAGE_FILES, if_found, with_timeout};
@@ -147,13 +148,12 @@ impl PartialFile {
             None => self.temporary.insert(self.directory.path.join(temporary_name()?)).clone(),
         };
         let append = move |directory: &Path| {
-            create_directory(&std::path::absolute(directory)?)?;
+            durable::create_directory(directory, 0o700)?;
             let mut file = File::options().append(true).create_new(is_first).mode(0o600).open(&temporary)?;
             file.write_all(&part)?;
             file.sync_all()?;
             if is_last {
-                fs::rename(&temporary, target)?;
-                File::open(directory)?.sync_all()?;
+                durable::rename(&temporary, &target)?;
             }
             Ok(())
         };
@@ -178,14 +178,6 @@ fn temporary_name() -> io::Result<String> {
     aws_lc_rs::rand::fill(&mut random)
         .map_err(|_| io::Error::other("the system provides no random numbers"))?;
     Ok(format!("{PARTIAL_PREFIX}{}", hex::encode(random)))
-}
-
-/// Creates a directory and its missing parents durably.
-fn create_directory(path: &Path) -> io::Result<()> {
-    let Some(parent) = path.parent().filter(|_| !path.exists()) else { return Ok(()) };
-    create_directory(parent)?;
-    DirBuilder::new().recursive(true).mode(0o700).create(path)?;
-    File::open(parent)?.sync_all()
 }
 
 #[cfg(test)]

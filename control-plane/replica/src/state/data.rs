@@ -20,16 +20,14 @@
 //! | `former/` | the previous data of a replica that was removed and has rejoined |
 
 use std::fs;
-use std::fs::{File, OpenOptions};
-use std::io::{ErrorKind, Write};
+use std::io::ErrorKind;
 use std::net::SocketAddr;
-use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
 use revoq_consensus::Store;
 use revoq_pki::Keyring;
 use revoq_proto::client::Identity;
-use revoq_proto::pem;
+use revoq_proto::{durable, pem};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use zeroize::Zeroizing;
@@ -94,7 +92,7 @@ pub struct DataDirectory {
 impl DataDirectory {
     /// Opens the directory, and creates it if necessary.
     pub fn open(path: &Path) -> Result<DataDirectory, Error> {
-        fs::DirBuilder::new().recursive(true).mode(0o700).create(path).map_err(Error::file(path))?;
+        durable::create_directory(path, 0o700).map_err(Error::file(path))?;
         let directory = DataDirectory { path: path.to_owned() };
         directory.clear_unfinished()?;
         Ok(directory)
@@ -195,9 +193,9 @@ impl DataDirectory {
         if self.state().exists() && former.exists() {
             fs::remove_dir_all(&former).map_err(Error::file(&former))?;
         }
-        fs::DirBuilder::new().recursive(true).mode(0o700).create(&former).map_err(Error::file(&former))?;
+        durable::create_directory(&former, 0o700).map_err(Error::file(&former))?;
         for name in MEMBER_FILES {
-            match fs::rename(self.path.join(name), former.join(name)) {
+            match durable::rename(&self.path.join(name), &former.join(name)) {
                 Err(error) if error.kind() != ErrorKind::NotFound => return Err(Error::file(&former)(error)),
                 _ => {}
             }
@@ -373,25 +371,12 @@ impl DataDirectory {
     /// Writes a file atomically and durably.
     fn write(&self, name: &str, mode: u32, content: &[u8]) -> Result<(), Error> {
         let path = self.path.join(name);
-        let temporary = self.path.join(format!("{name}.new"));
-        let write = || {
-            remove_if_exists(&temporary)?;
-            let mut file = OpenOptions::new().write(true).create_new(true).mode(mode).open(&temporary)?;
-            file.write_all(content)?;
-            file.sync_all()?;
-            fs::rename(&temporary, &path)?;
-            File::open(&self.path)?.sync_all()
-        };
-        write().map_err(Error::file(&path))
+        durable::write(&path, content, mode).map_err(Error::file(&path))
     }
 
     fn remove(&self, name: &str) -> Result<(), Error> {
         let path = self.path.join(name);
-        let remove = || {
-            remove_if_exists(&path)?;
-            File::open(&self.path)?.sync_all()
-        };
-        remove().map_err(Error::file(&path))
+        remove_if_exists(&path).and_then(|()| durable::sync_parent(&path)).map_err(Error::file(&path))
     }
 }
 

@@ -4,7 +4,6 @@
 //! An archive is a directory of files `archive-FIRST-LAST.json`. Their names differ from those of the exports
 //! in a backup directory, which `cluster backup --keep` deletes.
 
-use std::fs::File;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -166,10 +165,7 @@ impl AuditArchive<'_> {
         files::create_private_directory(self.directory)?;
         let path = self.directory.join(name);
         let text = serde_json::to_string(list).expect("output types always serialize");
-        files::write(&path, &text, files::PRIVATE, true)?;
-        let sync =
-            |path| File::open(path).and_then(|file| file.sync_all()).map_err(Error::file("write", path));
-        [path.as_path(), self.directory].into_iter().try_for_each(sync)
+        files::write(&path, &text, files::PRIVATE, true)
     }
 }
 

@@ -14,6 +14,7 @@ use clap::Args;
 use revoq_archive::Retention;
 use revoq_proto::backup::{LINE_BYTES_MAX, Summary};
 use revoq_proto::client::{ControlChannel, Persistence};
+use revoq_proto::durable;
 use revoq_proto::secret::Secret;
 use revoq_proto::v1;
 use revoq_proto::v1::audit_client::AuditClient;
@@ -222,7 +223,7 @@ impl BackupSource {
         let written: Result<(), BackupTransferError> = async {
             self.write(&mut file).await?;
             file.sync_all().await?;
-            Ok(fs::rename(&temporary, path)?)
+            Ok(durable::rename(&temporary, path)?)
         }
         .await;
         written.map_err(|failure| {
