@@ -27,7 +27,7 @@ const OUTBOUND_MAX: usize = 256;
 const SEND_TIMEOUT: Duration = Duration::from_secs(2);
 /// A replica that does not open the stream within this time is considered lost.
 const OPEN_TIMEOUT: Duration = Duration::from_secs(5);
-/// How long to wait for the farewell to be delivered.
+/// How long to wait for the farewell, or the acknowledgement of a removal, to be delivered.
 const FAREWELL_TIMEOUT: Duration = Duration::from_secs(1);
 /// The number of renewals per lease period.
 const RENEWALS: u32 = 3;
@@ -161,14 +161,17 @@ impl WatchStream<'_> {
         self.last_received = Instant::now();
         (self.renewed, self.renew_at) = (tokio::time::Instant::now(), tokio::time::Instant::now());
         let mut reporting = Box::pin(usage::report(&context.access, self.out.clone()));
-        loop {
+        let removal = loop {
             tokio::select! {
                 biased;
                 message = inbound.message() => {
                     let received = Instant::now();
                     let message = message?.ok_or_else(|| Status::unavailable("the replica ended the stream"))?;
                     self.last_received = received;
-                    self.handle(message, received).await?;
+                    match self.handle(message, received).await {
+                        Err(removal) if self.is_removed => break removal,
+                        handled => handled?,
+                    }
                 }
                 () = tokio::time::sleep_until(self.renew_at) => {
                     self.check_liveness()?;
@@ -176,11 +179,16 @@ impl WatchStream<'_> {
                     self.renew_at = self.renewed + self.lease() / RENEWALS;
                 }
                 () = &mut reporting => return Err(Status::unavailable("the replica is not accepting messages")),
-                () = self.driver.farewell.cancelled() => break,
+                () = self.driver.farewell.cancelled() => {
+                    drop(reporting);
+                    return self.send_farewell(inbound).await;
+                }
             }
-        }
+        };
         drop(reporting);
-        self.send_farewell(inbound).await
+        // Without the acknowledgement of the removal, fences and subscriptions wait for this node's lease.
+        self.close(inbound).await;
+        Err(removal)
     }
 
     fn lease(&self) -> Duration {
@@ -327,18 +335,22 @@ impl WatchStream<'_> {
         if is_removed { Err(Status::aborted("this node was removed from the cluster")) } else { sent }
     }
 
-    /// Sends the farewell, and waits briefly for it to arrive.
-    async fn send_farewell(&mut self, mut inbound: Streaming<v1::ControlMessage>) -> Result<(), Status> {
+    async fn send_farewell(&mut self, inbound: Streaming<v1::ControlMessage>) -> Result<(), Status> {
         while let Some(report) = self.driver.context.access.usage.take(usage::STREAMED_MAX) {
             self.send(usage::streamed(report.encode())).await?;
             report.confirm();
         }
         self.send(Outbound::Farewell(Farewell {})).await?;
+        self.close(inbound).await;
+        Ok(())
+    }
+
+    /// Ends the stream, and waits briefly for the queued messages to arrive.
+    async fn close(&mut self, mut inbound: Streaming<v1::ControlMessage>) {
         // Dropping the sender closes our half of the stream once everything is sent.
         self.out = mpsc::channel(1).0;
         let drained = async { while let Ok(Some(_)) = inbound.message().await {} };
         let _ = tokio::time::timeout(FAREWELL_TIMEOUT, drained).await;
-        Ok(())
     }
 }
 
