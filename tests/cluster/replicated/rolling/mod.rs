@@ -1,5 +1,5 @@
-//! A rolling restart of all nodes, a drain and a crash lose no client, and no acknowledged message to a
-//! persistent session.
+//! A rolling restart of all nodes, a drain, a rebalance and a crash lose no client, and no acknowledged message
+//! to a persistent session.
 
 mod libraries;
 
@@ -168,6 +168,16 @@ async fn drain(fleet: &ProcessFleet) -> Result<()> {
     fleet.revoqctl_ok(&["node", "undrain", "broker-1"]).await.map(drop)
 }
 
+/// Waits until the libraries' node has disconnected a client. They are most of the cluster's clients.
+async fn rebalance(fleet: &ProcessFleet) -> Result<()> {
+    let moved = async || fleet.metric(0, "revoq_broker_gates_shut_total", "moved").await;
+    let before = moved().await?;
+    fleet.revoqctl_ok(&["node", "rebalance", "--duration", "1s"]).await?;
+    sleep(RETRY_DELAY).await;
+    until("clients are moved", RESTART_TIMEOUT, || async { Ok((moved().await? > before).then_some(())) })
+        .await
+}
+
 /// Disrupts the libraries' node in each way, and checks that they return every time.
 async fn disrupt(fleet: &ProcessFleet, libraries: &mut LibrarySubscribers) -> Result<()> {
     let rounds = if is_long() { 20 } else { 1 };
@@ -177,9 +187,11 @@ async fn disrupt(fleet: &ProcessFleet, libraries: &mut LibrarySubscribers) -> Re
     }
     drain(fleet).await?;
     roll_call(fleet, libraries, rounds + 1).await.context("after the drain")?;
+    rebalance(fleet).await?;
+    roll_call(fleet, libraries, rounds + 2).await.context("after the rebalance")?;
     fleet.broker_process(0).kill().await?;
     fleet.start_broker(0).await?;
-    roll_call(fleet, libraries, rounds + 2).await.context("after the crash")
+    roll_call(fleet, libraries, rounds + 3).await.context("after the crash")
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
