@@ -6,7 +6,7 @@ use std::num::NonZeroU16;
 
 use anyhow::Context as _;
 use futures_util::stream::{self, Stream, StreamExt as _, TryStreamExt as _};
-use revoq_mqtt::Version;
+use revoq_mqtt::{Unsubscribe, Version};
 use revoq_tests::{FleetConfig, TestClusterHost};
 
 use super::*;
@@ -142,6 +142,27 @@ async fn messages_that_a_clean_member_holds_outlive_the_node_of_their_publisher(
     }
     drop(clean);
     expect_jobs(&mut persistent, (20..40).filter(|job| !received.contains(job))).await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_member_that_unsubscribes_while_its_backlog_is_read_leaves_it_to_the_others() -> Result<()> {
+    let (fleet, device) = start_fleet(1).await?;
+    connect_persistent(&fleet, 0, &device, "staying").await?.0.subscribe(GROUP).await?;
+    let mut publisher = fleet.connect(0, &device, "publisher").await?;
+    for round in 0..5 {
+        connect_persistent(&fleet, 0, &device, "leaving").await?.0.subscribe(GROUP).await?;
+        for job in 10 * round..10 * (round + 1) {
+            publisher.publish_acknowledged("jobs/1", &job.to_string()).await?;
+        }
+        let stream = mqtt::connect_tls(fleet.broker(0), fleet.tls(Some(&device.leaf))?).await?;
+        let mut leaving = MqttTestClient::over(stream, Version::V5);
+        let (packet_id, filters) = (PacketId::FIRST, vec![GROUP.parse()?]);
+        let unsubscribe = Unsubscribe { packet_id, user_properties: Default::default(), filters };
+        let connect = Packet::Connect(Box::new(persistent_connect_packet("leaving")?));
+        leaving.send_all(&[connect, Packet::Unsubscribe(unsubscribe)]).await?;
+        while !matches!(leaving.receive().await?, Packet::UnsubAck(_)) {}
+    }
+    expect_jobs(&mut connect_persistent(&fleet, 0, &device, "staying").await?.0, 0..50).await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

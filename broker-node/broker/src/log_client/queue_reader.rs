@@ -440,7 +440,12 @@ impl QueueReaderState {
                 self.unfinished.insert(position.0);
                 self.buffered.push_back(delivery.with_position(position.0));
             }
-            None => self.dropped.push(position.0),
+            None if queues.iter().any(|queue| self.queues.contains_key(queue)) => {
+                self.dropped.push(position.0);
+            }
+            // The client has unsubscribed. A report would delete the message before the log moves it to another
+            // member of a shared subscription, and the log empties other queues by itself.
+            None => {}
         }
     }
 }
