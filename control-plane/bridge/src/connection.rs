@@ -248,6 +248,7 @@ impl Connection {
 }
 
 pub(crate) fn describe_reason(reason: ReasonCode, detail: Option<&Text>) -> String {
+    let detail = detail.filter(|text| text.as_str() != reason.name());
     let detail = detail.map(|text| format!(", {text}")).unwrap_or_default();
     format!("{reason} (0x{:02X}){detail}", reason.code())
 }
