@@ -78,12 +78,7 @@ async fn no_acknowledged_message_is_lost_while_subscribers_join_and_leave() -> R
     stranger.publish("marker", "").await?;
     let first = stranger.next_message().await?;
     ensure!(first.topic.as_str() == "marker", "another tenant received {first:?}");
-    until("the queues are empty", RESPONSE_TIMEOUT, || async {
-        let listed = fleet.revoqctl_json(&["session", "queues"]).await?;
-        let tenants = listed["tenants"].as_array().context("no tenants are listed")?;
-        Ok(tenants.iter().all(|tenant| tenant["queued_bytes"] == 0).then_some(()))
-    })
-    .await
+    Ok(())
 }
 
 impl Round<'_> {
@@ -127,9 +122,29 @@ impl Round<'_> {
             }))
             .await?;
         publisher.expect_puback().await?;
-        // Duplicates may remain in the persistent sessions.
+        tokio::select! {
+            drained = async { tokio::try_join!(self.drain(OFFLINE), self.drain(PERSISTENT)) } => drained.map(drop)?,
+            emptied = self.wait_for_empty_queues() => emptied?,
+        }
         self.end_session(OFFLINE).await?;
         self.end_session(PERSISTENT).await
+    }
+
+    /// Receives the duplicates that remain in a persistent session. Returns only if that fails.
+    async fn drain(&self, filter: &str) -> Result<()> {
+        let mut member = self.connect(0, connect(filter, Version::V5, true)?).await?;
+        loop {
+            member.next_message().await.with_context(|| format!("the queues of {filter} are not empty"))?;
+        }
+    }
+
+    async fn wait_for_empty_queues(&self) -> Result<()> {
+        until("the queues are empty", RESPONSE_TIMEOUT, || async {
+            let listed = self.fleet.revoqctl_json(&["session", "queues"]).await?;
+            let tenants = listed["tenants"].as_array().context("no tenants are listed")?;
+            Ok(tenants.iter().all(|tenant| tenant["queued_bytes"] == 0).then_some(()))
+        })
+        .await
     }
 
     async fn connect(&self, node: usize, connect: Connect) -> Result<MqttTestClient> {

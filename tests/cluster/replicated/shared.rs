@@ -166,6 +166,25 @@ async fn a_member_that_unsubscribes_while_its_backlog_is_read_leaves_it_to_the_o
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_last_member_gets_the_queue_of_one_that_left_while_it_was_offline() -> Result<()> {
+    let (fleet, device) = start_fleet(1).await?;
+    for name in ["staying", "leaving"] {
+        connect_persistent(&fleet, 0, &device, name).await?.0.subscribe_at(GROUP, QoS::ExactlyOnce).await?;
+    }
+    let mut publisher = fleet.connect(0, &device, "publisher").await?;
+    for job in 0..250 {
+        let qos = if job % 4 < 2 { QoS::AtLeastOnce } else { QoS::ExactlyOnce };
+        let publish = packets::publish("jobs/1", job.to_string(), qos)?;
+        publisher.send(&Packet::Publish(Publish { packet_id: PacketId::new(job + 1), ..publish })).await?;
+        ensure!(matches!(publisher.receive().await?, Packet::PubAck(_) | Packet::PubRec(_)));
+    }
+    // A clean start ends the session. The log then tries to move its queue, and finds no connected member.
+    fleet.connect(0, &device, "leaving").await?;
+    tokio::time::sleep(Duration::from_secs(2)).await;
+    expect_jobs(&mut connect_persistent(&fleet, 0, &device, "staying").await?.0, 0..250).await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn messages_that_overflow_a_clean_member_go_to_another_member() -> Result<()> {
     let broker_environment = vec![("REVOQ_BROKER_QUEUE_MESSAGES_MAX", "10")];
     let fleet = ProcessFleet::start(FleetConfig { broker_environment, ..FleetConfig::sized(1, 1) }).await?;
