@@ -150,7 +150,11 @@ async fn a_member_that_unsubscribes_while_its_backlog_is_read_leaves_it_to_the_o
     connect_persistent(&fleet, 0, &device, "staying").await?.0.subscribe(GROUP).await?;
     let mut publisher = fleet.connect(0, &device, "publisher").await?;
     for round in 0..5 {
-        connect_persistent(&fleet, 0, &device, "leaving").await?.0.subscribe(GROUP).await?;
+        let (mut joining, _) = connect_persistent(&fleet, 0, &device, "leaving").await?;
+        joining.send(&packets::subscribe(PacketId::FIRST, [GROUP], QoS::AtLeastOnce)?).await?;
+        // Messages of earlier rounds may come first.
+        while !matches!(joining.receive().await?, Packet::SubAck(_)) {}
+        drop(joining);
         for job in 10 * round..10 * (round + 1) {
             publisher.publish_acknowledged("jobs/1", &job.to_string()).await?;
         }
