@@ -157,7 +157,7 @@ async fn access(directory: &Path) -> Result<ClusterAccess> {
     ClusterAccess::new(path, replicas, (1..=2).map(broker).collect(), directory)
 }
 
-/// Has the replicas download a JWKS and a CRL. The commands fail if they cannot.
+/// Makes the replicas download a JWKS and a CRL. The commands fail if they cannot.
 async fn download(cluster: &ClusterAccess) -> Result<()> {
     let root = ExternalAuthority::root("Plant")?;
     fs::write(cluster.directory().join("plant.pem"), root.pem())?;

@@ -311,7 +311,7 @@ impl MqttConnection {
         None
     }
 
-    /// Has the transport probe a client that has no Keep Alive. Other clients are never probed, because a probe
+    /// Enables TCP keep-alive for a client without a Keep Alive. Other clients are never probed, because a probe
     /// would wake a sleeping device.
     fn detect_loss(&self, request: &ConnectRequest) {
         let keepalive_s_max = self.server.session_config.keepalive_s_max;

@@ -46,7 +46,7 @@ struct OfflineGroup {
     read_interval: Duration,
 }
 
-/// Who gets the messages that are moved.
+/// The destination of moved messages.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Recipient {
     /// A member on this node that has no queue in the log.
