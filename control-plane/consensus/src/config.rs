@@ -53,9 +53,10 @@ pub struct Config {
     /// The maximum election timeout. A dead leader is replaced within twice this time, unless the vote is
     /// split. Both timeouts double with each election that fails.
     pub election_max: Duration,
-    /// How long the leader waits for another entry to carry a new commit index to a follower, before it sends
-    /// the index alone. [`crate::Group::wait_applied`] on the follower ends the wait.
-    pub commit_notice_delay: Duration,
+    /// How long the leader may hold back a new commit index, and small entries for a follower that the fastest
+    /// quorum does not include. It sends them early if a commit takes a tenth of this time, or if
+    /// [`crate::Group::wait_applied`] is called on the follower.
+    pub replication_delay: Duration,
     /// The interval between comparisons of the replicas' state digests.
     pub compare: Duration,
     /// The log is compacted after this many entries, and a compaction retains at most this many entries.
@@ -86,7 +87,7 @@ impl Config {
             heartbeat: Duration::from_millis(100),
             election_min: Duration::from_millis(300),
             election_max: Duration::from_millis(600),
-            commit_notice_delay: Duration::ZERO,
+            replication_delay: Duration::ZERO,
             compare: Duration::from_secs(1),
             snapshot_logs: 20_000,
             log_bytes_max: None,

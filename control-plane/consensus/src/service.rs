@@ -73,7 +73,7 @@ struct IncomingAppends {
     caller: Option<CallerCheck>,
     /// The group of the last call.
     group: Option<Group>,
-    /// The commit index of the last call, while the leader may be holding back a later one.
+    /// The commit index of the last call, until this follower has requested a later one.
     committed: Option<u64>,
     /// The keepalives sent since the last call.
     keepalives: u32,
@@ -109,9 +109,7 @@ impl IncomingAppends {
         };
         let request: AppendEntriesRequest<TypeConfig> = decode_raft(&call.payload)?;
         drop(call);
-        let last = request.last_log_id();
-        self.committed =
-            (last > request.leader_commit).then(|| request.leader_commit.map_or(0, |id| id.index));
+        self.committed = Some(request.leader_commit.map_or(0, |id| id.index));
         self.group.insert(group.clone()).append(request).await.map(Some)
     }
 }

@@ -1,11 +1,15 @@
 //! Publishes the current leader to the users of a group.
+use std::sync::Arc;
+
 use openraft::ServerState;
 use openraft::alias::WatchReceiverOf;
 use openraft::async_runtime::WatchReceiver as _;
 use openraft::metrics::RaftServerMetrics;
+use parking_lot::Mutex;
 use tokio::sync::watch;
 
 use super::Leadership;
+use crate::network::standby::Standbys;
 use crate::store::disk_stall::StallDetector;
 use crate::types::TypeConfig;
 
@@ -29,6 +33,15 @@ pub(super) fn watch_role(
         }
     });
     receiver
+}
+
+/// Tells `standbys` of each new role and membership, until the replica stops.
+pub(super) async fn reset_standbys(standbys: Arc<Mutex<Standbys>>, mut role: RoleWatch) {
+    role.mark_changed();
+    while role.changed().await.is_ok() {
+        let voters = role.borrow_and_update().membership_config.membership().get_joint_config().clone();
+        standbys.lock().reset(voters);
+    }
 }
 
 /// Derives the leadership watch until the replica stops.

@@ -33,6 +33,7 @@ use crate::log::size::LogSize;
 use crate::machine::{AnyMachine, Machine, erase};
 use crate::network::NetworkFactory;
 use crate::network::channels::{Dial, ReplicaChannels};
+use crate::network::standby::Standbys;
 use crate::opaque::Opaque;
 use crate::reader::StateReader;
 use crate::snapshot::{SnapshotTransfers, TransferCounts};
@@ -45,7 +46,7 @@ use compaction::run_compaction;
 use compare::run_comparison;
 use election::ElectionTimer;
 use heartbeat::HeartbeatPacer;
-use leadership::{RoleWatch, watch_leadership, watch_role};
+use leadership::{RoleWatch, reset_standbys, watch_leadership, watch_role};
 use shutdown::{check_not_diverged, supervise};
 use timers::run_timers;
 
@@ -211,9 +212,11 @@ impl Group {
         let (vote, log_size) = (log.read_vote().await?, Arc::clone(log.log_size()));
         let disk = store.stall_detector(config.response_timeout() + DISK_STALL_MARGIN);
         let (ended, closing) = (watch::channel(None).0, watch::channel(false).0);
+        let standbys = Arc::new(Mutex::new(Standbys::new(config.node, config.replication_delay)));
         let network = NetworkFactory {
             node: config.node,
-            commit_notice_delay: config.commit_notice_delay,
+            replication_delay: config.replication_delay,
+            standbys: Arc::clone(&standbys),
             channels: Arc::clone(&channels),
             store: rows,
             disk: disk.clone(),
@@ -237,6 +240,7 @@ impl Group {
         shared_state.start_publishing();
         let role = watch_role(raft.server_metrics());
         let leadership = watch_leadership(config.node, disk.clone(), role.clone());
+        tokio::spawn(reset_standbys(standbys, role.clone()));
         raft.run();
         let (differing, last_append) = (Mutex::default(), Mutex::new(Instant::now()));
         let election =
@@ -385,7 +389,7 @@ impl Group {
         }
     }
 
-    /// Suspends [`Config::commit_notice_delay`] for this replica's next few entries. A reader that polls until it
+    /// Suspends [`Config::replication_delay`] for this replica's next few entries. A reader that polls until it
     /// has caught up with the leader would otherwise always be one entry behind.
     pub fn keep_current(&self) {
         let applied = *self.applied().borrow();
@@ -393,7 +397,7 @@ impl Group {
     }
 
     fn request_commit_notices(&self, until: u64) {
-        if !self.config().commit_notice_delay.is_zero() {
+        if !self.config().replication_delay.is_zero() {
             self.inner
                 .awaited
                 .send_if_modified(|awaited| std::mem::replace(awaited, until.max(*awaited)) < until);

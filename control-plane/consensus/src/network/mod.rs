@@ -2,6 +2,9 @@
 
 mod append_stream;
 pub(crate) mod channels;
+mod held;
+pub(crate) mod standby;
+
 use std::future::{Future, ready};
 use std::io;
 use std::sync::Arc;
@@ -18,6 +21,7 @@ use openraft::raft::{
     VoteRequest, VoteResponse,
 };
 use openraft::{BasicNode, OptionalSend, RPCTypes, RaftNetworkFactory, RaftNetworkV2};
+use parking_lot::Mutex;
 use revoq_proto::v1::raft_call::Kind;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, sleep_until};
@@ -34,6 +38,8 @@ use crate::store::disk_stall::StallDetector;
 use crate::types::{TypeConfig, Vote, decode, encode, encode_with_entries};
 use append_stream::AppendStream;
 use channels::{CallError, ReplicaChannels, TrafficClass};
+use held::HeldRequest;
+use standby::Standbys;
 
 /// The delay before another snapshot is sent to a replica that had no space for the last one.
 const REFUSAL_DELAY: Duration = Duration::from_secs(10);
@@ -45,7 +51,8 @@ type AppendResults<'a> = BoxStream<'a, Result<AppendResult<TypeConfig>, RPCError
 /// Creates the per-peer clients for openraft.
 pub(crate) struct NetworkFactory {
     pub(crate) node: u64,
-    pub(crate) commit_notice_delay: Duration,
+    pub(crate) replication_delay: Duration,
+    pub(crate) standbys: Arc<Mutex<Standbys>>,
     pub(crate) channels: Arc<ReplicaChannels>,
     pub(crate) store: Arc<GroupStore>,
     pub(crate) disk: StallDetector,
@@ -62,7 +69,8 @@ impl NetworkFactory {
             address: node.addr.clone(),
             class,
             appends: AppendStream::new(Arc::clone(&self.channels), node.addr.clone(), target, class),
-            commit_notice_delay: self.commit_notice_delay,
+            replication_delay: self.replication_delay,
+            standbys: Arc::clone(&self.standbys),
             channels: Arc::clone(&self.channels),
             store: Arc::clone(&self.store),
             disk: self.disk.clone(),
@@ -96,7 +104,8 @@ pub(crate) struct PeerClient {
     address: String,
     class: TrafficClass,
     appends: AppendStream,
-    commit_notice_delay: Duration,
+    replication_delay: Duration,
+    standbys: Arc<Mutex<Standbys>>,
     channels: Arc<ReplicaChannels>,
     store: Arc<GroupStore>,
     disk: StallDetector,
@@ -119,25 +128,32 @@ impl PeerClient {
         response.map_err(|e| self.rpc_error(&e, action)).and_then(|bytes| parse(&bytes))
     }
 
-    /// Returns the next request to send. A request without entries is held back, because the request after it
-    /// carries the same information. The input of a heartbeat or a probe ends at once, so neither is delayed.
+    /// Returns the next request to send. One that no commit waits for is held back, and joined by those after it.
+    /// The input of a heartbeat or a probe ends at once, so neither is delayed.
     async fn next_request(
         &mut self,
         input: &mut (impl Stream<Item = AppendEntriesRequest<TypeConfig>> + Unpin),
     ) -> Option<AppendEntriesRequest<TypeConfig>> {
-        let mut request = input.next().await?;
-        let deadline = Instant::now() + self.commit_notice_delay;
-        while request.entries.is_empty() && !self.commit_notice_delay.is_zero() {
+        let mut held = HeldRequest::new(input.next().await?, self.replication_delay, Instant::now());
+        while !self.replication_delay.is_zero()
+            && !held.is_full()
+            && (held.request.entries.is_empty() || self.standbys.lock().decide(self.target))
+        {
             let later = tokio::select! {
                 biased;
                 later = input.next() => later,
                 () = self.appends.commit_requested() => None,
-                () = sleep_until(deadline) => None,
+                () = sleep_until(held.deadline()) => {
+                    if held.is_commit_late(Instant::now()) {
+                        self.standbys.lock().record_late_commit(self.target);
+                    }
+                    None
+                }
             };
             let Some(later) = later else { break };
-            request = later;
+            held.extend(later, Instant::now());
         }
-        Some(request)
+        Some(held.request)
     }
 
     fn rpc_error(&self, error: &CallError, action: RPCTypes) -> RPCError<TypeConfig> {
@@ -246,13 +262,16 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
     where
         S: Stream<Item = AppendEntriesRequest<TypeConfig>> + OptionalSend + Unpin + 'static,
     {
-        // Like openraft's default, except that `next_request` holds back commit notices.
+        // Like openraft's default, except that `next_request` holds back requests.
         let results = stream::unfold(Some((self, input.fuse(), option)), |state| async move {
             let (peer, mut input, option) = state?;
             let request = peer.next_request(&mut input).await?;
-            let last = request.last_log_id();
+            let (last, sent_at) = (request.last_log_id(), (!request.entries.is_empty()).then(Instant::now));
             let result = peer.append_entries(request, option.clone()).await;
             let is_accepted = matches!(result, Ok(Ok(matching)) if matching == last);
+            if let Some(sent_at) = sent_at.filter(|_| is_accepted) {
+                peer.standbys.lock().record_round_trip(peer.target, sent_at.elapsed());
+            }
             Some((result, is_accepted.then_some((peer, input, option))))
         });
         let results: AppendResults<'s> = Box::pin(results);

@@ -354,10 +354,52 @@ async fn a_commit_notice_is_sent_after_its_delay() -> Result<()> {
     Ok(())
 }
 
+/// Returns the positions of the leader, its prompt follower and its standby.
+async fn standby_roles(replicas: &[TestReplica]) -> Result<(usize, usize, usize)> {
+    let at = leader(replicas).await?;
+    let mut roles = (at, (at + 1) % 3, (at + 2) % 3);
+    let last_log = |position: usize| replicas[position].group.status().last_log;
+    eventually("one follower lags by 20 entries", async || {
+        propose(&replicas[at], "k=1").await?;
+        if last_log(roles.1) < last_log(roles.2) {
+            roles = (at, roles.2, roles.1);
+        }
+        Ok(last_log(roles.2) + 20 <= last_log(roles.1))
+    })
+    .await?;
+    Ok(roles)
+}
+
+#[tokio::test]
+async fn a_standby_receives_entries_when_it_is_read() -> Result<()> {
+    let root = tempfile::tempdir()?;
+    let replicas =
+        crate::common::cluster_with(root.path(), 3, |node| without_heartbeats(node, 10 * TIMEOUT)).await?;
+    for _ in 0..3 {
+        let (at, _, standby) = standby_roles(&replicas).await?;
+        replicas[standby].group.wait_applied(replicas[at].group.status().last_log, TIMEOUT).await?;
+    }
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_standby_completes_the_quorum_when_the_other_follower_fails() -> Result<()> {
+    let root = tempfile::tempdir()?;
+    let config = |node| without_heartbeats(node, Duration::from_secs(5));
+    let mut replicas = crate::common::cluster_with(root.path(), 3, config).await?;
+    let (_, prompt, _) = standby_roles(&replicas).await?;
+    replicas.remove(prompt).kill().await;
+    let at = leader(&replicas).await?;
+    for round in 0..100 {
+        propose(&replicas[at], &format!("k={round}")).await?;
+    }
+    wait_for_convergence(&replicas).await
+}
+
 /// Heartbeats would carry the commit index too.
-fn without_heartbeats(node: u64, commit_notice_delay: Duration) -> Config {
+fn without_heartbeats(node: u64, replication_delay: Duration) -> Config {
     let (heartbeat, election_min, election_max) = (10 * TIMEOUT, 20 * TIMEOUT, 30 * TIMEOUT);
-    Config { heartbeat, election_min, election_max, commit_notice_delay, ..config(node) }
+    Config { heartbeat, election_min, election_max, replication_delay, ..config(node) }
 }
 
 /// A proxy that has no `Raft.Append`, like a replica of release 0.2.0.

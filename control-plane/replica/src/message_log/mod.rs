@@ -57,8 +57,8 @@ use workers::MessageLogRuntime;
 
 /// How long shutdown waits for the last call to release the store.
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(5);
-/// Only the leader acts on applied entries, so a follower need not learn of each commit at once.
-const COMMIT_NOTICE_DELAY: Duration = Duration::from_millis(25);
+/// Only the leader acts on applied entries, so a follower need not learn of each entry and commit at once.
+const REPLICATION_DELAY: Duration = Duration::from_millis(50);
 
 /// The tenant limits in the entries of [`MessageLogHost::propose`]. They apply only until quotas are in force.
 const NO_LIMITS: TenantLimits = TenantLimits {
@@ -130,7 +130,7 @@ impl MessageLogHost {
         let config = Config {
             group: MESSAGES_GROUP,
             command_size_max: revoq_consensus::COMMAND_SIZE_MAX,
-            commit_notice_delay: COMMIT_NOTICE_DELAY,
+            replication_delay: REPLICATION_DELAY,
             ..config
         };
         let recovery =
