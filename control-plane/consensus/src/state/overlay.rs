@@ -20,7 +20,7 @@ pub(crate) struct WriteBackReader<'a> {
     pub(crate) machine: &'a AnyMachine,
     pub(crate) dirty: DirtyRows,
     pub(crate) prefetched: &'a PrefetchedRows,
-    /// Counts the rows that came from RocksDB.
+    /// Counts the existing rows that came from RocksDB.
     pub(crate) reads: &'a Cell<usize>,
     pub(crate) cache: RefCell<&'a mut ReadCache>,
     pub(crate) sizes: RefCell<&'a mut StoredValueSizes>,
@@ -46,7 +46,7 @@ impl Reader for WriteBackReader<'_> {
         };
         let mut cache = self.cache.borrow_mut();
         if let Some(value) = self.prefetched.get(key) {
-            self.reads.update(|reads| reads + 1);
+            self.reads.update(|reads| reads + usize::from(value.is_some()));
             if value.is_some() && self.machine.is_worth_caching(key) {
                 cache.insert(key, value);
             }
@@ -56,8 +56,8 @@ impl Reader for WriteBackReader<'_> {
         if cache.visit(key, &mut visit_stored).is_some() {
             return Ok(());
         }
-        self.reads.update(|reads| reads + 1);
         let read = self.store.with_stored_row(key, |value| {
+            self.reads.update(|reads| reads + usize::from(value.is_some()));
             if value.is_some() && self.machine.is_worth_caching(key) {
                 cache.insert(key, value);
             } else {

@@ -17,7 +17,8 @@ const ENTRIES_MAX: usize = 16;
 const READS_MIN: usize = 32;
 const ENTRY_BYTES_MIN: usize = 1024;
 
-/// Active only while entries need many rows that are not in memory, as when a fleet reconnects.
+/// Active only while entries need many stored rows that are not in memory, as when a fleet reconnects that exceeds
+/// the cache. Absent rows do not count, because Bloom filters rule them out cheaply.
 pub(super) struct Prefetcher {
     store: Arc<GroupStore>,
     machine: AnyMachine,
@@ -61,7 +62,7 @@ impl Prefetcher {
         }
     }
 
-    /// Records how many rows an entry needed from RocksDB, whether or not they were prefetched.
+    /// Records how many existing rows an entry needed from RocksDB, whether or not they were prefetched.
     pub(super) fn record_reads(&self, reads: usize) {
         let left = &mut self.state.lock().entries_left;
         *left = if reads >= READS_MIN { ENTRIES_MAX } else { left.saturating_sub(1) };

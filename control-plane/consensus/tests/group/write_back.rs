@@ -203,6 +203,19 @@ async fn rows_that_are_worth_caching_are_read_from_rocksdb_only_after_a_restart(
 }
 
 #[tokio::test]
+async fn absent_rows_do_not_start_the_prefetching() -> Result<()> {
+    let (dir, mut model) = (tempfile::tempdir()?, Model::default());
+    let replica = bootstrap(config(1), dir.path()).await?;
+    for last in 0..3 {
+        let gets = (0..500_u16).map(|n| [&n.to_be_bytes()[..], &[last]].concat()).collect();
+        model.run(&replica, Script { gets, ..Script::default() }).await?;
+    }
+    ensure!(replica.machine.prefetched.load(Ordering::Relaxed) == 0);
+    replica.stop().await;
+    Ok(())
+}
+
+#[tokio::test]
 async fn a_crash_loses_the_buffer_and_the_log_restores_it() -> Result<()> {
     let (dir, mut model) = (tempfile::tempdir()?, Model::default());
     let mut replica = bootstrap(Config { snapshot_logs: 20, ..config(1) }, dir.path()).await?;
