@@ -272,6 +272,10 @@ async fn the_example_of_the_guide_applies() -> Result<()> {
     succeed(&lab, "policy attach services --all --tenant acme").await?;
     expect(&lab, &example, &["--fail-on-drift"], 10, &["~ policy acme/services"]).await?;
     expect(&lab, &example, &[], 0, &["policy acme/services: it stays attached"]).await?;
+    for label in 0..21 {
+        succeed(&lab, &format!("policy attach services --label site-{label} --tenant acme")).await?;
+    }
+    expect(&lab, &example, &[], 0, &["it stays attached to 2 more"]).await?;
     let open = example.replace("anonymous = \"refuse\"", "");
     expect(&lab, &open, &["--prune", "--dry-run"], 0, &["clients without credentials are accepted"]).await?;
     lab.cluster.shutdown().await;

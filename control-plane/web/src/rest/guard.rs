@@ -98,7 +98,10 @@ pub(super) async fn check(
     };
     normalize_flags(route, &mut parts);
     let response = next.run(Request::from_parts(parts, body)).await;
-    warnings.truncate(WARNINGS_MAX);
+    if warnings.len() > WARNINGS_MAX {
+        let omitted = warnings.drain(WARNINGS_MAX - 1..).count();
+        warnings.push(format!("{omitted} more warnings are omitted; correct these to see them"));
+    }
     annotate(response, warnings, client.api.is_repeated()).await
 }
 

@@ -71,6 +71,7 @@ async fn an_unknown_name_is_refused_or_earns_a_warning() -> Result<()> {
     for (line, name) in [
         ("GET devices?_=17", "`_`"),
         ("GET tenants?limit=5", "`limit`"),
+        ("GET devices?_=1&_=2&_=3&_=4&_=5&_=6&_=7&_=8&_=9&_=10", "3 more warnings"),
         ("GET sessions?client_id=", "`client_id`"),
         ("GET certificates?needs_renewal=True&expires_within=1d", "`expires_within`"),
         (r#"PUT devices/pump/state?wait=30 {"state":"suspended"}"#, "`wait`"),

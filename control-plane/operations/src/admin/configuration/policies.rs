@@ -54,9 +54,13 @@ pub(super) fn compare_policy<'a>(
     if !target.remove {
         new = wanted_attachments(rehearsal, tenant, declared.clients)?;
         if !rehearsal.prune {
-            let kept =
-                old.difference(&new).map(|kept| format!("it stays attached to {kept} without --prune"));
-            rehearsal.warnings.extend(kept.take(KEPT_SHOWN_MAX));
+            let warning = |kept: String| format!("it stays attached to {kept} without --prune");
+            let mut kept = old.difference(&new);
+            rehearsal
+                .warnings
+                .extend(kept.by_ref().take(KEPT_SHOWN_MAX).map(ToString::to_string).map(warning));
+            let unnamed = kept.count();
+            rehearsal.warnings.extend((unnamed > 0).then(|| warning(format!("{unnamed} more"))));
             new.extend(old.iter().cloned());
         }
         let source = v1::Policy { tenant: tenant.to_string(), name: name.to_string(), text: declared.text };
