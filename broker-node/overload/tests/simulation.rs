@@ -93,7 +93,7 @@ struct World {
 impl Scenario {
     /// Runs for this percentage of the time that the valid devices need at the best pace.
     fn run(self, percent: u64) -> Outcome {
-        // What the log applies in a round trip plus 50 ms.
+        // The commands that the log applies in a round trip plus 50 ms.
         let budget = u64::from(self.claims_per_s) * (self.commit_ms + 50) / 1_000;
         let node = |number| {
             let mut control = AdmissionControl::new(1, 256, self.seed + u64::from(number));

@@ -24,10 +24,10 @@ pub struct StoredFinding {
     /// Such as `cloned_credential`.
     #[n(3)]
     pub kind: String,
-    /// What was observed.
+    /// The observation.
     #[n(4)]
     pub evidence: String,
-    /// What the operator should do.
+    /// The recommended action.
     #[n(5)]
     pub next_step: String,
     /// The time of the first evidence, in milliseconds since the Unix epoch.

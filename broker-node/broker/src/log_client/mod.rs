@@ -319,7 +319,7 @@ impl LogClient {
         let _ = tell.send(result);
     }
 
-    /// What this node knows of the log's time.
+    /// This node's estimate of the log's time.
     pub(crate) fn clock(&self) -> LogClock {
         self.state.lock().clock
     }

@@ -12,14 +12,14 @@ use super::retained::text;
 pub struct PublishedMessage {
     /// Whether the topic has a subscriber.
     pub has_subscribers: bool,
-    /// What became of the message.
+    /// The outcome for the message.
     pub outcome: PublishOutcome,
     /// The reply, if the outcome is `replied`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub reply: Option<MessageReply>,
 }
 
-/// What became of a published message.
+/// The outcome of publishing a message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, ToSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum PublishOutcome {

@@ -29,7 +29,7 @@ const HANDOVER_MS: u64 = 5_000;
 /// A younger connection may be the successor of one that has just closed on another node.
 const SETTLING_MS: u64 = 1_000;
 
-/// What a report proves.
+/// The conclusion that a report supports.
 pub(super) struct Confirmation {
     pub(super) evidence: String,
     pub(super) next_step: String,

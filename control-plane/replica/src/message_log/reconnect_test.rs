@@ -1,4 +1,4 @@
-//! What a reconnecting fleet reads from RocksDB.
+//! Counts the RocksDB reads of a reconnecting fleet.
 use std::sync::Arc;
 use std::time::Duration;
 

@@ -195,7 +195,7 @@ fn overlaps_are_found_among_namesakes() {
             site.add_tenant(number, ids);
         }
         site.add_fleet(size, Trusted::Root, ids);
-        // What the other tenant has of the intermediate, and which CA is then trusted.
+        // The other tenant's record of the intermediate, and the CA that is then trusted.
         for case in ["authority-root", "chain-root", "chain-issuer", "nothing-issuer"] {
             let [root, intermediate, leaf] = hierarchy(ids);
             if case.starts_with("authority") {

@@ -55,7 +55,7 @@ struct Selection {
     comment: String,
 }
 
-/// What a change does to one device.
+/// The effect of a change on one device.
 #[derive(Default)]
 struct Effect {
     text: String,

@@ -58,7 +58,7 @@ impl Routes {
     }
 }
 
-/// What one route accepts.
+/// The inputs that one route accepts.
 #[derive(Default)]
 pub(super) struct RouteInputs {
     pub(super) parameters: Vec<String>,

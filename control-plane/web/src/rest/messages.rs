@@ -90,7 +90,7 @@ pub(super) struct NewMessage {
     wait: u64,
     /// The topic of the reply. With `wait`, it defaults to `TOPIC/reply`.
     response_topic: Option<String>,
-    /// What an MQTT 5 device copies to its reply, as text. With `wait`, it defaults to a random value.
+    /// The data that an MQTT 5 device copies to its reply, as text. With `wait`, it defaults to a random value.
     correlation_data: Option<String>,
     /// The correlation data in base64, instead of `correlation_data`.
     correlation_data_base64: Option<String>,

@@ -31,8 +31,8 @@ pub(super) struct RecordLimits {
 }
 
 impl RecordLimits {
-    /// Without a configured size, handshake messages stay whole, because cutting one locks out more devices
-    /// than it lets in.
+    /// Without a configured size, handshake messages stay whole, because more devices fail on a fragmented
+    /// handshake message than on a large record.
     pub(super) fn of(record_size_max: Option<usize>) -> RecordLimits {
         RecordLimits {
             data: record_size_max.unwrap_or(DEFAULT_DATA_MAX),

@@ -17,7 +17,7 @@ tokio::task_local! {
     static HERE: Arc<CertificateRejection>;
 }
 
-/// What is known about one handshake, in case it fails.
+/// The details of one handshake, recorded in case it fails.
 #[derive(Debug, Default)]
 pub(crate) struct CertificateRejection {
     device: OnceLock<(TenantName, DeviceName)>,

@@ -71,7 +71,7 @@ impl References for LocalReferences<'_> {
 pub async fn apply(app: &mut CommandContext<'_>, arguments: &ApplyArgs) -> Result<(), Error> {
     app.accept_replicas_secret()?;
     let path = arguments.file.as_path();
-    // What someone has added by hand is drift too.
+    // An object that was added by hand is drift too.
     let [prune, dry_run] = [arguments.prune, arguments.dry_run].map(|flag| flag || arguments.fail_on_drift);
     let file = configuration::parse(&files::read_list(path)?, &LocalReferences(path));
     let file = file.map_err(|problems| invalid(path, &problems))?;

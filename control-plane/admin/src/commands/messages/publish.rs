@@ -37,7 +37,7 @@ pub struct PublishArgs {
     /// The topic of the reply [default with --wait: TOPIC/reply]
     #[arg(long, value_name = "TOPIC")]
     pub response_topic: Option<String>,
-    /// What an MQTT 5 device copies to its reply [default with --wait: random]
+    /// The data that an MQTT 5 device copies to its reply [default with --wait: random]
     #[arg(long, value_name = "TEXT")]
     pub correlation_data: Option<String>,
     /// Discard the message if it is still queued or retained after this time

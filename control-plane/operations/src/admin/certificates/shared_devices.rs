@@ -17,7 +17,7 @@ const SAMPLES_TOTAL: usize = 1_024;
 
 /// A device with many keys.
 pub(crate) struct SharedDevice {
-    /// What is wrong, as a clause.
+    /// The problem, as a clause.
     pub(crate) cause: String,
     /// A sentence without its full stop.
     pub(crate) remedy: String,
