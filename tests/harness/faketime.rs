@@ -1,11 +1,13 @@
 //! Skews the wall clocks of real processes with libfaketime.
 
 use std::path::PathBuf;
+use std::time::Duration;
 
 use anyhow::{Context, Result};
 
 use crate::fleet::ProcessFleet;
 use crate::process::system_library;
+use crate::wait::until;
 
 /// The wall clock of one replica, which a test can set at run time. Monotonic clocks are unaffected.
 pub struct FakeClock {
@@ -46,10 +48,26 @@ impl FakeClock {
         Ok(variables.map(|(name, value)| (name, value.to_owned())))
     }
 
-    /// Puts the clock this many seconds ahead of the true time. The process notices within about two seconds.
+    /// Puts the clock this many seconds ahead of the true time. The process notices within two seconds.
     pub fn set(&self, seconds: i64) -> Result<()> {
         let new = self.file.with_extension("new");
         std::fs::write(&new, format!("{seconds:+}\n"))?;
         Ok(std::fs::rename(new, &self.file)?)
+    }
+
+    /// Sets a clock that all replicas share, and waits until they and the first broker node follow it.
+    pub async fn set_cluster_time(&self, fleet: &ProcessFleet, seconds: i64) -> Result<()> {
+        self.set(seconds)?;
+        // libfaketime counts its cache in whole seconds. A replica with the cached offset also reports no skew.
+        tokio::time::sleep(Duration::from_secs(2)).await;
+        until("cluster time follows the clock", Duration::from_secs(90), || async {
+            let mut error =
+                (fleet.metric(0, "revoq_broker_clock_skew_seconds", "").await? - seconds as f64).abs();
+            for n in 0..fleet.replicas() {
+                error += fleet.replica_metric(n, "revoq_control_clock_skew_seconds").await?.abs();
+            }
+            Ok((error < 60.0).then_some(()))
+        })
+        .await
     }
 }

@@ -131,20 +131,6 @@ fn is_fence_of(event: &Value, revision: u64) -> bool {
     event["type"] == "fence.completed" && event["revision"] == revision
 }
 
-/// Sets the clock that all replicas share, and waits until every node follows it.
-async fn set_cluster_time(fleet: &ProcessFleet, clock: &FakeClock, seconds: i64) -> Result<()> {
-    clock.set(seconds)?;
-    until("cluster time follows the clock", TIMEOUT, || async {
-        let mut error =
-            (fleet.metric(0, "revoq_broker_clock_skew_seconds", "").await? - seconds as f64).abs();
-        for n in 0..fleet.replicas() {
-            error += fleet.replica_metric(n, "revoq_control_clock_skew_seconds").await?.abs();
-        }
-        Ok((error < 60.0).then_some(()))
-    })
-    .await
-}
-
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_denial_by_time_warns_of_a_future_date_and_has_a_fence_event() -> Result<()> {
     const CAUSE: &str = "cluster time was ahead";
@@ -158,9 +144,9 @@ async fn a_denial_by_time_warns_of_a_future_date_and_has_a_fence_event() -> Resu
     disconnect(subscribe_to_changes(&fleet, &monitor, true).await?).await?;
     fleet.create_authority("second").await?;
     fleet.issue_by("second", "valve").await?;
-    set_cluster_time(&fleet, &clock, 1_800).await?;
+    clock.set_cluster_time(&fleet, 1_800).await?;
     let misdated = fleet.issue_by("second", "meter").await?;
-    set_cluster_time(&fleet, &clock, 0).await?;
+    clock.set_cluster_time(&fleet, 0).await?;
 
     let denial = "certificate suspend --authority second --issued-before now --yes --wait";
     let warned = revoqctl::succeed(&fleet, denial).await?;

@@ -21,16 +21,7 @@ async fn miss_a_date(fleet: &ProcessFleet) -> Result<()> {
         clock.restart(fleet, n).await?;
     }
     for (seconds, device) in [(1_800, "misdated"), (0, "timely")] {
-        clock.set(seconds)?;
-        until("cluster time follows the clocks", TIMEOUT, || async {
-            let mut error =
-                (fleet.metric(0, "revoq_broker_clock_skew_seconds", "").await? - seconds as f64).abs();
-            for n in 0..fleet.replicas() {
-                error += fleet.replica_metric(n, "revoq_control_clock_skew_seconds").await?.abs();
-            }
-            Ok((error < 60.0).then_some(()))
-        })
-        .await?;
+        clock.set_cluster_time(fleet, seconds).await?;
         fleet.issue(device).await?;
     }
     fails(fleet, "certificate revoke --authority factory --issued-before now --yes", "cluster time was ahead")
