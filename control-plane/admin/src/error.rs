@@ -48,7 +48,7 @@ Exit codes:
   7  unconfirmed: the change is committed, but not confirmed on every broker node or in the archive
   8  unknown: the change may have been made; check before you retry anything but a denial
   9  the audit log failed verification
-  10 drift: the cluster differs from the file of `apply --fail-on-drift`";
+  10  drift: the cluster differs from the file of `apply --fail-on-drift`";
 
 /// A command's failure. `Display` describes the problem, and [`Error::remedy`] suggests the next step.
 #[derive(Debug, thiserror::Error)]

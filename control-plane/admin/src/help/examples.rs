@@ -99,7 +99,7 @@ const EXAMPLES: &[Example] = &[
     ("Give each device its own copy of a topic", "topic-map set 'meters/self/#' 'meters/${device}/#'"),
     ("Create a tenant", "tenant create acme"),
     ("List the live sessions of a device", "session list --device pump-7"),
-    ("Show a client's subscriptions and queued messages", "session show pump-7"),
+    ("Show an offline client's subscriptions and queued messages", "session show pump-7"),
     ("Find out why clients are rejected", "session refused"),
     ("Make a client reconnect", "session disconnect --client-id pump-7"),
     ("Print the messages of a device", "message follow pump-7"),

@@ -25,7 +25,7 @@ pub enum SessionCommand {
     /// Show a client's live and persistent sessions
     ///
     /// For a persistent session, this shows when the client went offline, its subscriptions and its queued
-    /// messages.
+    /// messages. While the client is connected, it shows these only if messages are queued or were dropped.
     Show {
         /// The client id
         client_id: String,
