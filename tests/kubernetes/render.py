@@ -264,7 +264,7 @@ class Chart(unittest.TestCase):
         self.assertIn("Deployment/revoq-broker", render({"revoq": {"enabled": True}}, parent))
         self.assertEqual(render({"revoq": {"enabled": False}}, parent), {})
 
-    def test_it_renders_with_the_defaults_of_the_previous_release(self) -> None:
+    def test_it_renders_with_the_defaults_of_an_earlier_release(self) -> None:
         """`helm upgrade --reuse-values` uses those in place of the chart's own."""
         chart = shutil.copytree(CHART, self.directory() / "revoq")
         values = yaml.safe_load((chart / "values.yaml").read_text())

@@ -1,7 +1,7 @@
 {{/*
 Templates that several manifests share. Those that depend on the component take (list $ COMPONENT).
 
-`helm upgrade --reuse-values` does not add the defaults of a newer chart, so any value that the previous release lacks may be
+`helm upgrade --reuse-values` does not add the defaults of a newer chart, so any value that an earlier release lacks may be
 absent.
 */}}
 

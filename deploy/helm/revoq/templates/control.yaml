@@ -11,16 +11,6 @@
 {{- if ne $size $deployedSize }}
 {{- fail (printf "control.storage.size is %s in the StatefulSet %s, which cannot change it: follow docs/operations/kubernetes.md#grow-the-volumes" $deployedSize $name) }}
 {{- end }}
-{{- /* The replicas of 0.5.0 do not wait for a quorum, and the rollout stops the last one even if another is down. */}}
-{{- if and $deployed (not (lookup "v1" "ConfigMap" .Release.Namespace $name)) }}
-{{- $count := int $deployed.spec.replicas }}
-{{- $ready := dig "status" "readyReplicas" 0 $deployed | int }}
-{{- range lookup "v1" "Pod" .Release.Namespace (printf "%s-%d" $name (sub $count 1)) | dig "status" "conditions" list }}
-{{- if and (eq .type "Ready") (eq .status "True") (gt $count 2) (eq $ready (div $count 2 | add1)) }}
-{{- fail (printf "only %d of the %d replicas are ready, so this upgrade would lose the quorum: repair the others first" $ready $count) }}
-{{- end }}
-{{- end }}
-{{- end }}
 apiVersion: v1
 kind: ConfigMap
 metadata:

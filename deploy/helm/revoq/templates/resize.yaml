@@ -21,16 +21,11 @@ containers:
 Updates the cluster's membership. As a hook, it does so before the number of pods changes. Otherwise the pods that are removed keep
 serving until the quorum no longer depends on them.
 
-An upgrade runs the hook only if the replica list changes. The chart of 0.5.0 has that list in the pod template, or in the first pod
-while the StatefulSet is being recreated. A rollback always runs the hook, because Helm does not render the chart again for it.
+An upgrade runs the hook only if the replica list changes. A rollback always runs the hook, because Helm does not render the chart
+again for it.
 */}}
 {{- $name := printf "%s-control" (include "revoq.name" .) }}
 {{- $replicas := include "revoq.replicas" (list . "named") }}
 {{- $deployed := lookup "v1" "ConfigMap" .Release.Namespace $name | dig "data" "replicas" "" }}
-{{- $statefulSet := lookup "apps/v1" "StatefulSet" .Release.Namespace $name }}
-{{- $pod := dig "spec" "template" dict $statefulSet | default (lookup "v1" "Pod" .Release.Namespace (printf "%s-0" $name)) }}
-{{- range dig "spec" "containers" list $pod }}
-{{- range .env }}{{ if eq .name "REVOQ_CONTROL_REPLICAS" }}{{ $deployed = .value | default $deployed }}{{ end }}{{ end }}
-{{- end }}
 {{- $hooks := eq $deployed $replicas | ternary "pre-rollback" "pre-upgrade,pre-rollback" }}
 {{ include "revoq.release-job" (list . "resize" .Values.jobs (include "revoq.resize-pod" .) $hooks 180) }}
