@@ -118,8 +118,6 @@ impl Config {
             heartbeat_interval: response_ms - 2,
             election_timeout_min: response_ms - 1,
             election_timeout_max: response_ms,
-            // Requests from a leader without a quorum would keep the followers that it reaches from voting.
-            quorum_loss_probe_interval: Some(response_ms.saturating_mul(2)),
             install_snapshot_timeout: millis(SNAPSHOT_STALL_TIMEOUT),
             max_payload_entries: 1024,
             // Only `run_compaction` triggers snapshots and purges.

@@ -6,6 +6,7 @@ pub(crate) mod forward;
 mod heartbeat;
 mod leadership;
 mod membership;
+mod quorum;
 pub(crate) mod shutdown;
 mod submit;
 mod timers;
@@ -47,6 +48,7 @@ use compare::run_comparison;
 use election::ElectionTimer;
 use heartbeat::HeartbeatPacer;
 use leadership::{RoleWatch, reset_standbys, watch_leadership, watch_role};
+use quorum::QuorumCheck;
 use shutdown::{check_not_diverged, supervise};
 use timers::run_timers;
 
@@ -213,6 +215,7 @@ impl Group {
         let disk = store.stall_detector(config.response_timeout() + DISK_STALL_MARGIN);
         let (ended, closing) = (watch::channel(None).0, watch::channel(false).0);
         let standbys = Arc::new(Mutex::new(Standbys::new(config.node, config.replication_delay)));
+        let gate = watch::Sender::new(true);
         let network = NetworkFactory {
             node: config.node,
             replication_delay: config.replication_delay,
@@ -222,15 +225,13 @@ impl Group {
             disk: disk.clone(),
             log_size: Arc::clone(&log_size),
             transfers: Arc::clone(&shared_state.transfers),
+            gate: gate.subscribe(),
             closing: closing.subscribe(),
         };
         let mut states = StateMachine::open(Arc::clone(&shared_state), Arc::clone(&machine))?;
         states.replay(&mut log).await?;
         states.follow(&mut log);
-        // An interrupted `Survivor::restart` can leave nothing but this replica's vote for itself.
-        let was_initialized = vote.is_some_and(|vote| vote.leader_id.voted_for != config.node)
-            || log.get_log_state().await?.last_log_id.is_some()
-            || StateReader::new(&shared_state.store)?.applied() > 0;
+        let was_initialized = belongs_to_group(config.node, &mut log, &shared_state).await?;
         let raft = Raft::build(config.node, config.raft()?, network, log, states)
             .await
             .map_err(|e| Error::Storage(e.to_string()))?;
@@ -262,13 +263,14 @@ impl Group {
             awaited: watch::channel(0).0,
         };
         let group = Self { inner: Arc::new(Opaque::new(inner)) };
-        group.spawn_tasks(role, fault);
+        group.spawn_tasks(role, fault, gate);
         group.elect_if_sole_voter().await.map_err(|e| Error::Stopped(e.to_string()))?;
         Ok(group)
     }
 
-    fn spawn_tasks(&self, role: RoleWatch, fault: watch::Receiver<Option<Error>>) {
+    fn spawn_tasks(&self, role: RoleWatch, fault: watch::Receiver<Option<Error>>, gate: watch::Sender<bool>) {
         tokio::spawn(supervise(Arc::downgrade(&self.inner), role.clone(), fault));
+        self.spawn_until_closed(QuorumCheck::new(self, gate).run(role.clone()));
         let pacer = HeartbeatPacer::new(self.config(), Instant::now());
         self.spawn_until_closed(run_timers(Arc::downgrade(&self.inner), role, pacer));
         self.spawn_until_closed(run_comparison(
@@ -577,4 +579,12 @@ impl Group {
     pub(crate) fn channels(&self) -> &ReplicaChannels {
         &self.inner.channels
     }
+}
+
+/// Returns whether the store of replica `node` belongs to a group.
+async fn belongs_to_group(node: u64, log: &mut LogStore, state: &SharedMachineState) -> Result<bool, Error> {
+    // An interrupted `Survivor::restart` can leave nothing but this replica's vote for itself.
+    Ok(log.read_vote().await?.is_some_and(|vote| vote.leader_id.voted_for != node)
+        || log.get_log_state().await?.last_log_id.is_some()
+        || StateReader::new(&state.store)?.applied() > 0)
 }

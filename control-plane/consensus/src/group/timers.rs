@@ -107,6 +107,10 @@ impl Group {
         if silence.is_some() {
             self.inner.election.lock().record_leader(now.vote.leader_id.term);
         }
+        if silence.is_none_or(|silence| silence > self.config().election_max) {
+            // Commits are waiting, so a follower that returns must not wait for its next retry.
+            self.raft().trigger().reset_backoff([]).await.ok()?;
+        }
         self.raft().trigger().heartbeat().await.ok()?;
         let is_removed = |members: &Membership| members.membership().get_node(&own).is_none();
         if is_removed(&now.membership_config) && is_removed(&now.committed_membership_config) {

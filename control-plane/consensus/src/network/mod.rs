@@ -58,6 +58,8 @@ pub(crate) struct NetworkFactory {
     pub(crate) disk: StallDetector,
     pub(crate) log_size: Arc<LogSize>,
     pub(crate) transfers: Arc<SnapshotTransfers>,
+    /// Whether append requests may be sent. It is closed while the leader cannot reach a quorum.
+    pub(crate) gate: watch::Receiver<bool>,
     pub(crate) closing: watch::Receiver<bool>,
 }
 
@@ -76,6 +78,7 @@ impl NetworkFactory {
             disk: self.disk.clone(),
             log_size: Arc::clone(&self.log_size),
             transfers: Arc::clone(&self.transfers),
+            gate: self.gate.clone(),
             closing: self.closing.clone(),
         }
     }
@@ -111,6 +114,7 @@ pub(crate) struct PeerClient {
     disk: StallDetector,
     log_size: Arc<LogSize>,
     transfers: Arc<SnapshotTransfers>,
+    gate: watch::Receiver<bool>,
     closing: watch::Receiver<bool>,
 }
 
@@ -228,6 +232,9 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
         rpc: AppendEntriesRequest<TypeConfig>,
         option: RPCOption,
     ) -> Result<AppendResult<TypeConfig>, RPCError<TypeConfig>> {
+        if self.gate.wait_for(|is_open| *is_open).await.is_err() {
+            return Err(Unreachable::new(&io::Error::other("this replica has stopped")).into());
+        }
         if let Some(stall) = self.disk.stall() {
             return Err(Unreachable::new(&stall).into());
         }
