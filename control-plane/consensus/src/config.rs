@@ -104,21 +104,27 @@ impl Config {
         RESPONSE_TIMEOUT_MIN.max(2 * self.election_max)
     }
 
+    /// Returns how long openraft accepts proposals after the last response of a quorum. It must exceed openraft's
+    /// other two timeouts.
+    pub(crate) fn leader_lease(&self) -> Duration {
+        hard_ttl(self.response_timeout()) + Duration::from_millis(2)
+    }
+
     pub(crate) fn raft(&self) -> Result<Arc<openraft::Config>, Error> {
         if self.heartbeat >= self.election_min || self.election_min >= self.election_max {
             return Err(Error::Config("heartbeat, election_min and election_max must increase".to_owned()));
         }
-        let response_ms = millis(self.response_timeout());
+        let lease_ms = millis(self.leader_lease());
         let config = openraft::Config {
             cluster_name: format!("group-{}", self.group),
             // `run_timers` replaces both timers. The three values after them, which must increase, are then only
             // the timeouts of a heartbeat, of a vote request, and of the leader's contact with a quorum.
             enable_tick: false,
             enable_elect: false,
-            heartbeat_interval: response_ms - 2,
-            election_timeout_min: response_ms - 1,
-            election_timeout_max: response_ms,
-            install_snapshot_timeout: millis(SNAPSHOT_STALL_TIMEOUT),
+            heartbeat_interval: lease_ms - 2,
+            election_timeout_min: lease_ms - 1,
+            election_timeout_max: lease_ms,
+            install_snapshot_timeout: millis(hard_ttl(SNAPSHOT_STALL_TIMEOUT)),
             max_payload_entries: 1024,
             // Only `run_compaction` triggers snapshots and purges.
             snapshot_policy: SnapshotPolicy::Never,
@@ -136,6 +142,30 @@ impl Config {
     }
 }
 
+/// Returns the limit to configure in openraft, so that the network is told to time out after `soft_ttl`.
+fn hard_ttl(soft_ttl: Duration) -> Duration {
+    soft_ttl * 4 / 3
+}
+
 fn millis(duration: Duration) -> u64 {
     u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
+}
+
+#[cfg(test)]
+mod tests {
+    use openraft::network::RPCOption;
+
+    use super::*;
+
+    /// openraft does not promise the ratio that `hard_ttl` assumes.
+    #[test]
+    fn the_network_is_told_to_wait_for_the_response_timeout() -> Result<(), Error> {
+        let config = Config::new(1, 1);
+        let raft = config.raft()?;
+        let soft_ttl = |hard_ms| RPCOption::new(Duration::from_millis(hard_ms)).soft_ttl().as_millis();
+        assert_eq!(soft_ttl(raft.heartbeat_interval), config.response_timeout().as_millis());
+        assert_eq!(soft_ttl(raft.election_timeout_min), config.response_timeout().as_millis());
+        assert_eq!(soft_ttl(raft.install_snapshot_timeout), SNAPSHOT_STALL_TIMEOUT.as_millis());
+        Ok(())
+    }
 }

@@ -247,7 +247,7 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
         let (previous, last) = (rpc.prev_log_id, rpc.last_log_id());
         drop(rpc);
         let transfer = Duration::from_millis(payload.len() as u64 * 1000 / APPEND_RATE_MIN);
-        let timeout = option.hard_ttl() + transfer;
+        let timeout = option.soft_ttl() + transfer;
         let response = tokio::select! {
             biased;
             response = self.appends.send(payload) => response,
@@ -290,7 +290,7 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
         rpc: VoteRequest<TypeConfig>,
         option: RPCOption,
     ) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
-        self.call(Kind::Vote, RPCTypes::Vote, &rpc, option.hard_ttl()).await
+        self.call(Kind::Vote, RPCTypes::Vote, &rpc, option.soft_ttl()).await
     }
 
     async fn pre_vote(
@@ -298,7 +298,7 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
         rpc: VoteRequest<TypeConfig>,
         option: RPCOption,
     ) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
-        self.call(Kind::PreVote, RPCTypes::PreVote, &rpc, option.hard_ttl()).await
+        self.call(Kind::PreVote, RPCTypes::PreVote, &rpc, option.soft_ttl()).await
     }
 
     async fn full_snapshot(
@@ -308,7 +308,7 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
         cancel: impl Future<Output = ReplicationClosed> + OptionalSend + 'static,
         option: RPCOption,
     ) -> Result<SnapshotResponse<TypeConfig>, StreamingError<TypeConfig>> {
-        let (timeout, has_progressed) = (option.hard_ttl(), Arc::new(AtomicBool::new(false)));
+        let (timeout, has_progressed) = (option.soft_ttl(), Arc::new(AtomicBool::new(false)));
         tokio::select! {
             sent = self.send(vote, snapshot, Arc::clone(&has_progressed)) => Ok(sent?),
             () = stalled(&has_progressed, timeout) => {
@@ -323,7 +323,7 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
         req: TransferLeaderRequest<TypeConfig>,
         option: RPCOption,
     ) -> Result<TransferLeaderResponse<TypeConfig>, RPCError<TypeConfig>> {
-        self.call(Kind::TransferLeader, RPCTypes::TransferLeader, &req, option.hard_ttl()).await
+        self.call(Kind::TransferLeader, RPCTypes::TransferLeader, &req, option.soft_ttl()).await
     }
 }
 
