@@ -16,10 +16,11 @@ use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
 use async_recursion::async_recursion as boxed;
+use openraft::alias::InstantOf;
 use openraft::async_runtime::WatchReceiver as _;
 use openraft::errors::Fatal;
 use openraft::storage::RaftLogStorage as _;
-use openraft::{BasicNode, Instant as _, Raft, RaftLogReader as _, RaftState, ServerState};
+use openraft::{BasicNode, Instant as _, Raft, RaftLogReader as _, RaftMetrics, RaftState, ServerState};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
@@ -521,7 +522,7 @@ impl Group {
     #[boxed]
     pub async fn shutdown(&self) {
         if self.inner.leadership.borrow().is_leader
-            && let Some(heir) = self.best_successor()
+            && let Some(heir) = self.best_successor().await
         {
             self.transfer_leadership(heir).await;
         }
@@ -533,10 +534,27 @@ impl Group {
         }
     }
 
-    /// Returns the other voter with the most complete log.
-    fn best_successor(&self) -> Option<u64> {
-        let others = self.status().members.into_iter().filter(|m| m.voter && m.node != self.config().node);
-        others.max_by_key(|member| member.matched).map(|member| member.node)
+    /// Returns another voter that has the whole log and responds to a new heartbeat, because a silent voter can
+    /// have the whole log too. After one heartbeat interval, it settles for the most complete log.
+    async fn best_successor(&self) -> Option<u64> {
+        let status = self.status();
+        let asked_at = InstantOf::<TypeConfig>::now();
+        let best = |metrics: &RaftMetrics<TypeConfig>| {
+            let others = status.members.iter().filter(|member| member.voter && member.node != status.node);
+            let ranked = others.map(|Member { node, .. }| {
+                let matched =
+                    metrics.replication.as_ref().and_then(|all| Some(all.get(node)?.as_ref()?.index));
+                let responded = metrics.heartbeat.as_ref().and_then(|all| Some(**all.get(node)?.as_ref()?));
+                let is_ready = matched >= Some(status.last_log) && responded >= Some(asked_at);
+                (is_ready, matched, responded, *node)
+            });
+            ranked.max()
+        };
+        self.raft().trigger().heartbeat().await.ok()?;
+        let is_decided =
+            |metrics: &RaftMetrics<TypeConfig>| best(metrics).is_none_or(|(is_ready, ..)| is_ready);
+        _ = self.raft().wait(Some(self.config().heartbeat)).metrics(is_decided, "a successor").await;
+        best(&self.raft().metrics().borrow_watched()).map(|(.., node)| node)
     }
 
     async fn transfer_leadership(&self, heir: u64) {

@@ -75,8 +75,10 @@ impl Group {
     ) -> Result<VoteResponse<TypeConfig>, Fatal<TypeConfig>> {
         let vote = self.current_vote().await?;
         let has_leader = vote.committed && self.inner.election.lock().has_leader(Instant::now());
-        // A request says only that some leader asked for it, and openraft accepts only the current one.
-        request.leadership_transfer_from = request.leadership_transfer_from.and(Some(vote));
+        // A request does not name the leader that asked for it, but a successor campaigns in the term after that
+        // leader's. A request from any other term must not depose the current leader.
+        let is_successor = vote.committed && request.vote.leader_id.term == vote.leader_id.term + 1;
+        request.leadership_transfer_from = request.leadership_transfer_from.and(is_successor.then_some(vote));
         if has_leader && request.leadership_transfer_from.is_none() {
             return Ok(VoteResponse::new(vote, None, false));
         }
