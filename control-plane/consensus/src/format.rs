@@ -3,12 +3,13 @@
 //! openraft's types change between its releases, but these formats must not: every release reads the data of
 //! earlier ones, and runs beside the previous one. Each value is therefore converted to a layout of our own.
 //! The order of a layout's fields and the names of its variants are part of the format, and
-//! `format_test.rs` pins them. A replica rejects a layout with an additional field.
+//! `format_test.rs` pins them. A replica rejects a layout with an additional field, but ignores an
+//! [extension](encode_extended) after it.
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 
 use openraft::raft::{
-    AppendEntriesRequest, AppendError, AppendResult, SnapshotResponse, TransferLeaderError,
+    AppendEntriesRequest, AppendError, AppendResult, ConflictHint, SnapshotResponse, TransferLeaderError,
     TransferLeaderRequest, TransferLeaderResponse, VoteRequest, VoteResponse,
 };
 use openraft::{BasicNode, EntryPayload};
@@ -16,7 +17,8 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use crate::types::{
-    LogEntry, LogId, Membership, OpaquePayload, SnapshotMeta, TypeConfig, Vote, decode, encode,
+    LogEntry, LogId, Membership, OpaquePayload, SnapshotMeta, TypeConfig, Vote, decode, decode_extended,
+    encode, encode_extended,
 };
 
 /// A type of openraft that is stored or sent. Conversions share the bytes of commands, and never copy them.
@@ -222,28 +224,37 @@ pub(crate) enum AppendResponse {
 }
 
 impl AppendResponse {
-    /// Drops the hint of a conflict, so the leader finds the last matching entry by binary search.
-    pub(crate) fn new(result: &AppendResult<TypeConfig>) -> Self {
+    /// Encodes a result. The hint of a conflict is an extension, without which the leader finds the last matching
+    /// entry by binary search.
+    pub(crate) fn encode_result(result: &AppendResult<TypeConfig>) -> io::Result<Vec<u8>> {
         match result {
-            Ok(_) => Self::Success,
-            Err(AppendError::Conflict { .. }) => Self::Conflict,
-            Err(AppendError::HigherVote(vote)) => Self::HigherVote(*vote),
+            Ok(_) => encode(&Self::Success),
+            Err(AppendError::Conflict { hint, .. }) => {
+                let hint: Option<Vec<LogIdLayout>> =
+                    hint.as_ref().map(|hint| hint.log_ids.iter().map(Format::to_layout).collect());
+                encode_extended(&Self::Conflict, hint.as_ref())
+            }
+            Err(AppendError::HigherVote(vote)) => encode(&Self::HigherVote(*vote)),
         }
     }
 
-    /// Returns the result of a request for the entries after `previous`, up to `last`.
-    pub(crate) fn into_result(
-        self,
+    /// Decodes the result of a request for the entries after `previous`, up to `last`.
+    pub(crate) fn decode_result(
+        bytes: &[u8],
         previous: Option<LogId>,
         last: Option<LogId>,
     ) -> io::Result<AppendResult<TypeConfig>> {
-        Ok(match self {
+        let (response, hint) = decode_extended::<Self, Vec<LogIdLayout>>(bytes)?;
+        Ok(match response {
             Self::Success => Ok(last),
             Self::PartialSuccess(matching) => Ok(matching),
             Self::Conflict => {
                 let impossible =
                     || io::Error::other("the replica reported a conflict before the first entry");
-                Err(AppendError::Conflict { log_id: previous.ok_or_else(impossible)?, hint: None })
+                let log_ids =
+                    hint.map(|hint| hint.into_iter().map(LogId::from_layout).collect::<io::Result<_>>());
+                let hint = log_ids.transpose()?.map(ConflictHint::new);
+                Err(AppendError::Conflict { log_id: previous.ok_or_else(impossible)?, hint })
             }
             Self::HigherVote(vote) => Err(AppendError::HigherVote(vote)),
         })

@@ -6,8 +6,8 @@ use std::fmt::Debug;
 use std::io;
 
 use openraft::raft::{
-    AppendEntriesRequest, SnapshotResponse, TransferLeaderError, TransferLeaderRequest,
-    TransferLeaderResponse, VoteRequest, VoteResponse,
+    AppendEntriesRequest, AppendError, ConflictHint, SnapshotResponse, TransferLeaderError,
+    TransferLeaderRequest, TransferLeaderResponse, VoteRequest, VoteResponse,
 };
 use openraft::{BasicNode, EntryPayload};
 use serde::Serialize;
@@ -119,6 +119,19 @@ fn appends_keep_their_bytes() {
     pin_own(&AppendResponse::PartialSuccess(None), &[b"\x81\xaePartialSuccess", NIL]);
     pin_own(&AppendResponse::Conflict, &[b"\xa8Conflict"]);
     pin_own(&AppendResponse::HigherVote(candidate()), &[b"\x81\xaaHigherVote", CANDIDATE]);
+}
+
+#[test]
+fn a_conflict_hint_is_optional_and_can_be_ignored() -> io::Result<()> {
+    let hint = ConflictHint::new(vec![log_id()]);
+    for (hint, extension) in [(None, Vec::new()), (Some(hint), [b"\x91", LOG_ID].concat())] {
+        let conflict = Err(AppendError::Conflict { log_id: later_log_id(), hint });
+        let bytes = AppendResponse::encode_result(&conflict)?;
+        assert_eq!(bytes, [b"\xa8Conflict".as_slice(), &extension].concat());
+        assert_eq!(AppendResponse::decode_result(&bytes, Some(later_log_id()), None)?, conflict);
+        assert!(matches!(decode::<AppendResponse>(&bytes)?, AppendResponse::Conflict));
+    }
+    Ok(())
 }
 
 #[test]

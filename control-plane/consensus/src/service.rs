@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use futures_util::stream::{self, BoxStream};
-use openraft::raft::AppendEntriesRequest;
+use openraft::raft::{AppendEntriesRequest, AppendError};
 use revoq_proto::v1::raft_call::Kind;
 use revoq_proto::v1::raft_server::{Raft, RaftServer};
 use revoq_proto::v1::{RaftCall, RaftReply, RaftSnapshotChunk};
@@ -177,15 +177,15 @@ impl Group {
         if !request.entries.is_empty() && !self.wait_for_log_space().await {
             return Err(Status::unavailable("this replica is still applying earlier entries"));
         }
-        let response = tokio::select! {
+        let result = tokio::select! {
             biased;
-            result = self.raft().append_entries(request) => AppendResponse::new(&result.map_err(stopped)?),
+            result = self.raft().append_entries(request) => result.map_err(stopped)?,
             stall = self.inner.disk.stalled() => return Err(stalled(&stall)),
         };
-        if !matches!(response, AppendResponse::HigherVote(_)) {
+        if !matches!(result, Err(AppendError::HigherVote(_))) {
             *self.inner.last_append.lock() = Instant::now();
         }
-        encode(&response).map(Bytes::from).map_err(internal)
+        AppendResponse::encode_result(&result).map(Bytes::from).map_err(internal)
     }
 
     async fn call(&self, kind: Kind, payload: Bytes) -> Result<Bytes, Status> {

@@ -104,6 +104,28 @@ pub(crate) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> io::Result<T> {
     rmp_serde::from_slice(bytes).map_err(io::Error::other)
 }
 
+/// Encodes `value`, followed by an optional `extension`. [`decode`] ignores whatever follows a value, in every
+/// release, so this is how a message can grow without a feature.
+pub(crate) fn encode_extended<T: Serialize, E: Serialize>(
+    value: &T,
+    extension: Option<&E>,
+) -> io::Result<Vec<u8>> {
+    let mut bytes = encode(value)?;
+    if let Some(extension) = extension {
+        bytes.extend(encode(extension)?);
+    }
+    Ok(bytes)
+}
+
+/// Reverses [`encode_extended`].
+pub(crate) fn decode_extended<T: DeserializeOwned, E: DeserializeOwned>(
+    mut bytes: &[u8],
+) -> io::Result<(T, Option<E>)> {
+    let value = rmp_serde::from_read(&mut bytes).map_err(io::Error::other)?;
+    let extension = (!bytes.is_empty()).then(|| decode(bytes)).transpose()?;
+    Ok((value, extension))
+}
+
 /// Converts a RocksDB error, which carries only a message.
 pub(crate) fn io_error(error: rocksdb::Error) -> io::Error {
     io::Error::other(error.into_string())

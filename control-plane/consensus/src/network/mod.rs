@@ -35,7 +35,7 @@ use crate::log::size::LogSize;
 use crate::snapshot::{self, Snapshot, SnapshotData, SnapshotTransfers};
 use crate::store::GroupStore;
 use crate::store::disk_stall::StallDetector;
-use crate::types::{TypeConfig, Vote, decode, encode, encode_with_entries};
+use crate::types::{TypeConfig, Vote, encode, encode_with_entries};
 use append_stream::AppendStream;
 use channels::{CallError, ReplicaChannels, TrafficClass};
 use held::HeldRequest;
@@ -256,9 +256,7 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
             _ = self.closing.wait_for(|closing| *closing) => Err(CallError::Broken("this replica is shutting down".to_owned())),
         };
         let response = response.map_err(|e| self.rpc_error(&e, RPCTypes::AppendEntries))?;
-        let result =
-            decode::<AppendResponse>(&response).and_then(|response| response.into_result(previous, last));
-        result.map_err(|e| NetworkError::new(&e).into())
+        AppendResponse::decode_result(&response, previous, last).map_err(|e| NetworkError::new(&e).into())
     }
 
     fn stream_append<'s, S>(
