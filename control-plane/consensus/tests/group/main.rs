@@ -1,6 +1,7 @@
 //! Tests of Raft groups over real gRPC, with a real `RocksDB` per replica.
 
 mod apply_thread;
+mod availability;
 mod common;
 mod disk;
 mod divergence;

@@ -1,10 +1,11 @@
 //! Replication, reads, failover and restarts.
-use std::sync::atomic::Ordering;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use crate::common::{
-    PlaintextDialer, StoppedReplica, TIMEOUT, TestReplica, cluster, config, eventually, leader, lock,
-    propose, wait_for_convergence,
+    PlaintextDialer, TIMEOUT, TestReplica, cluster, config, eventually, kill_all, leader, lock, propose,
+    wait_for_convergence,
 };
 use anyhow::{Context as _, Result, ensure};
 use revoq_consensus::{COMMAND_SIZE_MAX, COMMAND_SIZE_PORTABLE, Config, Dial as _, Error};
@@ -14,14 +15,6 @@ use revoq_proto::v1::{RaftCall, RaftReply, RaftSnapshotChunk};
 use tonic::transport::server::TcpIncoming;
 use tonic::transport::{Channel, Server};
 use tonic::{Request, Response, Status, Streaming};
-
-async fn kill_all(replicas: Vec<TestReplica>) -> Vec<StoppedReplica> {
-    let mut dead = Vec::new();
-    for replica in replicas {
-        dead.push(replica.kill().await);
-    }
-    dead
-}
 
 #[tokio::test]
 async fn any_replica_accepts_commands_and_all_converge() -> Result<()> {
@@ -403,14 +396,31 @@ fn without_heartbeats(node: u64, replication_delay: Duration) -> Config {
 }
 
 /// A proxy that has no `Raft.Append`, like a replica of release 0.2.0.
-struct WithoutStreams(RaftClient<Channel>);
+struct WithoutStreams {
+    client: RaftClient<Channel>,
+    /// The number of append requests that did not match the replica's log.
+    conflicts: Arc<AtomicUsize>,
+}
+
+impl WithoutStreams {
+    /// Starts a proxy for `replica`, and returns its address.
+    fn start(replica: &TestReplica, conflicts: Arc<AtomicUsize>) -> Result<String> {
+        let proxy = Self { client: RaftClient::new(PlaintextDialer.channel(&replica.address)?), conflicts };
+        let incoming = TcpIncoming::bind("127.0.0.1:0".parse()?)?.with_nodelay(Some(true));
+        let address = incoming.local_addr()?.to_string();
+        tokio::spawn(Server::builder().add_service(RaftServer::new(proxy)).serve_with_incoming(incoming));
+        Ok(address)
+    }
+}
 
 #[tonic::async_trait]
 impl Raft for WithoutStreams {
     type AppendStream = Streaming<RaftReply>;
 
     async fn call(&self, request: Request<RaftCall>) -> Result<Response<RaftReply>, Status> {
-        Ok(Response::new(self.0.clone().call(request.into_inner()).await?.into_inner()))
+        let reply = self.client.clone().call(request.into_inner()).await?.into_inner();
+        self.conflicts.fetch_add(usize::from(reply.payload.starts_with(b"\xa8Conflict")), Ordering::Relaxed);
+        Ok(Response::new(reply))
     }
 
     async fn append(&self, _: Request<Streaming<RaftCall>>) -> Result<Response<Self::AppendStream>, Status> {
@@ -431,13 +441,31 @@ async fn a_replica_without_streams_gets_entries_and_immediate_commit_notices() -
     let config = |node| without_heartbeats(node, 10 * TIMEOUT);
     let mut replicas = crate::common::cluster_with(root.path(), 1, config).await?;
     replicas.push(TestReplica::start(config(2), &root.path().join("2"), None).await?);
-    let proxy = WithoutStreams(RaftClient::new(PlaintextDialer.channel(&replicas[1].address)?));
-    let incoming = TcpIncoming::bind("127.0.0.1:0".parse()?)?.with_nodelay(Some(true));
-    let address = incoming.local_addr()?.to_string();
-    tokio::spawn(Server::builder().add_service(RaftServer::new(proxy)).serve_with_incoming(incoming));
+    let address = WithoutStreams::start(&replicas[1], Arc::default())?;
     replicas[0].add_replica(2, &address).await?;
     propose(&replicas[0], "k=1").await?;
     wait_for_convergence(&replicas).await
+}
+
+#[tokio::test]
+async fn a_new_leader_finds_the_end_of_a_followers_log_after_one_conflict() -> Result<()> {
+    let root = tempfile::tempdir()?;
+    let config = |node| without_heartbeats(node, Duration::ZERO);
+    let mut replicas = crate::common::cluster_with(root.path(), 2, config).await?;
+    let behind = TestReplica::start(config(3), &root.path().join("3"), None).await?;
+    let conflicts = Arc::new(AtomicUsize::new(0));
+    replicas[0].add_replica(3, &WithoutStreams::start(&behind, Arc::clone(&conflicts))?).await?;
+    let behind = behind.kill().await;
+    for proposal in (0..500).map(|n| replicas[0].propose_later(format!("k={n}"))).collect::<Vec<_>>() {
+        proposal.await??;
+    }
+    replicas.remove(0).stop().await;
+    conflicts.store(0, Ordering::Relaxed);
+    replicas.push(behind.start().await?);
+    wait_for_convergence(&replicas).await?;
+    kill_all(replicas).await;
+    ensure!(conflicts.load(Ordering::Relaxed) == 1, "{conflicts:?} conflicts");
+    Ok(())
 }
 
 fn copy_files(from: &std::path::Path, to: &std::path::Path) -> Result<()> {

@@ -1,5 +1,6 @@
 //! In-process replicas. Each has its own runtime, store and loopback port, so that it can be killed
 //! independently.
+pub(crate) mod links;
 pub(crate) mod script;
 
 use std::future::Future;
@@ -27,6 +28,8 @@ const WORKER_NAME: &str = "replica";
 #[derive(Default)]
 pub(crate) struct KvMachine {
     pub(crate) published: Mutex<Vec<(u64, Vec<u8>)>>,
+    /// The applied index of each call of `publish`.
+    pub(crate) published_at: Mutex<Vec<u64>>,
     pub(crate) restored: Mutex<Vec<u64>>,
     pub(crate) applied: AtomicUsize,
     pub(crate) prefetched: AtomicUsize,
@@ -94,6 +97,7 @@ impl Machine for KvMachine {
     fn publish(&self, applied: u64, events: Vec<(u64, Vec<u8>)>) {
         assert!(events.iter().all(|(index, _)| *index <= applied), "only applied events are published");
         lock(&self.published).extend(events);
+        lock(&self.published_at).push(applied);
     }
 
     fn restored(&self, applied: u64, _: &dyn Reader) -> Result<(), ReadError> {
@@ -180,12 +184,21 @@ impl TestReplica {
         address: Option<&str>,
         budget: Budget,
     ) -> Result<Self> {
-        Self::start_in(SimulatedProcess::start(2)?, config, dir, address, budget).await
+        Self::start_in(SimulatedProcess::start(2)?, config, dir, address, budget, Arc::new(PlaintextDialer))
+            .await
     }
 
     /// Starts a replica whose runtime has one thread, like the message log on two cores.
     pub(crate) async fn start_on_one_thread(config: Config, dir: &Path) -> Result<Self> {
-        Self::start_in(SimulatedProcess::start(1)?, config, dir, None, Budget::default()).await
+        Self::start_in(
+            SimulatedProcess::start(1)?,
+            config,
+            dir,
+            None,
+            Budget::default(),
+            Arc::new(PlaintextDialer),
+        )
+        .await
     }
 
     async fn start_in(
@@ -194,6 +207,7 @@ impl TestReplica {
         dir: &Path,
         address: Option<&str>,
         budget: Budget,
+        dial: Arc<dyn Dial>,
     ) -> Result<Self> {
         let listener = listen(address).await?;
         let address = listener.local_addr()?.to_string();
@@ -203,7 +217,7 @@ impl TestReplica {
         let starting = {
             let (config, store, machine) = (config.clone(), store.clone(), Arc::clone(&machine));
             process.spawn(async move {
-                let group = Group::start(config, &store, machine, Arc::new(PlaintextDialer)).await?;
+                let group = Group::start(config, &store, machine, dial).await?;
                 let incoming = TcpIncoming::from(TcpListener::from_std(listener)?).with_nodelay(Some(true));
                 tokio::spawn(
                     Server::builder().add_service(service([group.clone()])).serve_with_incoming(incoming),
@@ -213,6 +227,15 @@ impl TestReplica {
         };
         let group = starting.await??;
         Ok(Self { node: config.node, address, group, machine, config, dir: dir.to_owned(), store, process })
+    }
+
+    /// Joins the group of `earlier`, or bootstraps a group if there is no earlier replica.
+    async fn join(&self, earlier: &[TestReplica]) -> Result<(), Error> {
+        let address = self.address.clone();
+        match earlier.first() {
+            Some(first) => first.add_replica(self.node, &address).await,
+            None => self.run(|group| async move { group.bootstrap(&address).await }).await,
+        }
     }
 
     /// Runs `work` on the replica's runtime.
@@ -282,6 +305,14 @@ impl StoppedReplica {
     }
 }
 
+pub(crate) async fn kill_all(replicas: Vec<TestReplica>) -> Vec<StoppedReplica> {
+    let mut dead = Vec::new();
+    for replica in replicas {
+        dead.push(replica.kill().await);
+    }
+    dead
+}
+
 async fn listen(address: Option<&str>) -> Result<TcpListener> {
     let Some(address) = address else { return Ok(TcpListener::bind("127.0.0.1:0").await?) };
     // The port becomes free once the stopped replica's tasks have exited.
@@ -330,12 +361,7 @@ pub(crate) async fn cluster_with(
     let mut replicas: Vec<TestReplica> = Vec::new();
     for node in 1..=size {
         let replica = TestReplica::start(config(node), &root.join(node.to_string()), None).await?;
-        let address = replica.address.clone();
-        if node == 1 {
-            replica.run(|group| async move { group.bootstrap(&address).await }).await?;
-        } else {
-            replicas[0].add_replica(node, &address).await?;
-        }
+        replica.join(&replicas).await?;
         replicas.push(replica);
     }
     Ok(replicas)
