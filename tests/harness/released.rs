@@ -24,14 +24,16 @@ pub const THIRD: &str = "f75ae69";
 pub const FOURTH: &str = "39d3677";
 /// The fifth release, 0.5.0.
 pub const FIFTH: &str = "dd83b72";
+/// The sixth release, 0.6.0.
+pub const SIXTH: &str = "676094e";
 
 /// The release from which a rolling upgrade starts.
-pub const PREVIOUS: &str = FIFTH;
+pub const PREVIOUS: &str = SIXTH;
 /// Whether the current binaries add a feature to [`PREVIOUS`]. Without one, the upgrade is final from the start, and
 /// can always be rolled back.
-pub const ADDS_FEATURE: bool = !matches!(Feature::LATEST, Feature::Format5);
+pub const ADDS_FEATURE: bool = !matches!(Feature::LATEST, Feature::Format6);
 /// The newest release that lacks [`Feature::LATEST`].
-pub const BEFORE_LATEST_FEATURE: &str = if ADDS_FEATURE { PREVIOUS } else { FOURTH };
+pub const BEFORE_LATEST_FEATURE: &str = if ADDS_FEATURE { PREVIOUS } else { FIFTH };
 
 /// The binaries of a release.
 pub struct UnpackedRelease {

@@ -1,12 +1,13 @@
 //! Configures, starts and stops a broker node.
 
+use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
 use revoq_broker::{
-    Broker, CommandLine, Config, Drain, Error, IdentityFiles, Limits, Listener, ListenerKind, LoginMode,
-    NotReady, Passphrase, TopicToken, TrustedProxies,
+    Broker, CommandLine, Config, Drain, Error, ExtendedConfig, IdentityFiles, Limits, Listener, ListenerKind,
+    LoginMode, NotReady, Passphrase, TopicToken, TrustedProxies,
 };
 use revoq_proto::secret::Secret;
 
@@ -22,6 +23,17 @@ pub(crate) async fn run(address: SocketAddr) -> Result<(), Error> {
     broker.leave().await;
     broker.shutdown().await;
     Ok(())
+}
+
+pub(crate) async fn run_extended(address: SocketAddr) -> Result<Broker, Error> {
+    let CommandLine { extended: loaded, .. } = CommandLine::load(std::env::args_os())?;
+    let _: [&Config; 3] = [&loaded, &loaded.base, &ExtendedConfig::default()];
+    let mut config = ExtendedConfig::from(config(address));
+    config.read("broker.toml".as_ref())?;
+    config.name = String::new();
+    config.listener_record_sizes = BTreeMap::<usize, Option<usize>>::new();
+    Broker::check_extended(&config)?;
+    Broker::start_extended(config).await
 }
 
 fn config(address: SocketAddr) -> Config {

@@ -71,6 +71,15 @@ pub(crate) async fn run_with_archive(address: SocketAddr) -> Result<Replica, Err
     Replica::start_extended(config).await
 }
 
+pub(crate) async fn stop_when_spare(address: SocketAddr) -> Result<(), Error> {
+    let mut config = ExtendedConfig::from(config(address));
+    config.quorum_wait = None::<Duration>;
+    let replica = Replica::start_extended(config).await?;
+    replica.wait_until_spare(None::<Duration>, None::<Duration>).await;
+    replica.shutdown().await;
+    Ok(())
+}
+
 fn config(address: SocketAddr) -> Config {
     Config {
         name: String::new(),

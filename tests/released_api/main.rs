@@ -1,7 +1,7 @@
-//! A program written against the public Rust API of release 0.5.0. CI compiles it, and nothing runs it.
+//! A program written against the public Rust API of release 0.6.0. CI compiles it, and nothing runs it.
 //!
-//! Its struct literals name every field, so a new field breaks it. If it no longer compiles, restore the API
-//! instead of changing this program. Extend it with each release.
+//! Its literals of closed structs name every field, so a new field breaks it. If it no longer compiles, restore the
+//! API instead of changing this program. Extend it with each release.
 
 mod broker;
 mod control;
@@ -15,15 +15,19 @@ use revoq_control::{Replica, Verification};
 use revoq_local::{
     BrokerAddresses, Cluster, ConfigFiles, Layout, Options, Ports, ReplicaAddresses, RestoreOptions,
 };
+use tonic::transport::Endpoint;
 
 #[tokio::main]
 async fn main() -> anyhow::Result<()> {
     let address = revoq_local::reserve_address()?;
     mqtt::round_trip()?;
     proto::identify(address.ip());
+    proto::use_constants_and_conversions()?;
     control::run(address).await?;
     control::run_with_archive(address).await?;
+    control::stop_when_spare(address).await?;
     broker::run(address).await?;
+    broker::run_extended(address).await?;
 
     let options = Options {
         data: PathBuf::new(),
@@ -49,6 +53,7 @@ async fn main() -> anyhow::Result<()> {
     let BrokerAddresses { tls: _, tcp: _, http: _ } = brokers[0];
     let _: (&Replica, &Broker) = (cluster.replica(0)?, cluster.broker(0)?);
     proto::call(&std::fs::read_to_string(cluster.bundle_path()?)?).await?;
+    proto::publish(Endpoint::from_shared(format!("https://{address}"))?.connect_lazy()).await?;
     cluster.stop_broker(0).await;
     cluster.stop_replica(0).await;
     cluster.start_replica(0).await?;

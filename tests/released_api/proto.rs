@@ -1,14 +1,25 @@
-//! Calls and implements a gRPC service, and identifies a client. `.ci/check-proto` covers the other generated types.
+//! Calls and implements gRPC services, and identifies a client. `.ci/check-proto` covers the other generated types.
 
+use std::cmp::Reverse;
 use std::net::IpAddr;
 use std::time::Duration;
 
 use revoq_proto::client::{ControlChannel, Identity, Options, Persistence, Tls};
 use revoq_proto::context::Bundle;
-use revoq_proto::diagnostics::{ClientKey, SHARED_LOGIN, network_id};
+use revoq_proto::diagnostics::{
+    ClientKey, DISMISS_ALWAYS, DISMISS_PREFIX, FINDING_KINDS, NEWEST_CLOSED, OLDEST_OPEN, SHARED_LOGIN,
+    THROTTLED_BY, network_id,
+};
+use revoq_proto::secret::PROOF_METADATA;
 use revoq_proto::v1::audit_client::AuditClient;
 use revoq_proto::v1::audit_server::{Audit, AuditServer};
-use revoq_proto::v1::{ClientCounters, ClientName, ListAuditRequest, ListAuditResponse};
+use revoq_proto::v1::publishing_client::PublishingClient;
+use revoq_proto::v1::{
+    AdditionalRole, ClientCounters, ClientName, Finding, ListAuditRequest, ListAuditResponse,
+    PublishMessageRequest, PublishMessageResponse, PublishOutcome, PublishRequest, PublishResponse,
+};
+use revoq_proto::{EXPECTED_COUNT, PUBLISH_PAYLOAD_BYTES_MAX, PUBLISH_PROPERTIES_BYTES_MAX, convert};
+use tonic::transport::Channel;
 use tonic::{Request, Response, Status};
 
 struct FixedAuditLog(ListAuditResponse);
@@ -32,6 +43,25 @@ pub(crate) async fn call(bundle: &str) -> anyhow::Result<()> {
     };
     let response = ControlChannel::new(&endpoints, &tls, options)?.call(persistence, list).await?;
     let _ = AuditServer::new(FixedAuditLog(response.into_inner()));
+    Ok(())
+}
+
+/// The types of this service can grow, so this names only some of their fields and variants.
+pub(crate) async fn publish(channel: Channel) -> anyhow::Result<bool> {
+    let _: Option<PublishRequest> = PublishMessageRequest::from(PublishRequest::default()).to_plain();
+    let _: PublishResponse = PublishMessageResponse::from(PublishResponse::default()).into();
+    let request = PublishMessageRequest { topic: String::new(), wait_ms: 1_u64, ..Default::default() };
+    let response = PublishingClient::new(channel).publish(request).await?.into_inner();
+    Ok(matches!(response.outcome(), PublishOutcome::Replied))
+}
+
+pub(crate) fn use_constants_and_conversions() -> anyhow::Result<()> {
+    let _: [&str; 2] = [EXPECTED_COUNT, PROOF_METADATA];
+    let _: [usize; 2] = [PUBLISH_PAYLOAD_BYTES_MAX, PUBLISH_PROPERTIES_BYTES_MAX];
+    let _: [&str; 5] = [DISMISS_ALWAYS, DISMISS_PREFIX, NEWEST_CLOSED, OLDEST_OPEN, THROTTLED_BY];
+    let _: [&str; 4] = FINDING_KINDS;
+    let _: (usize, Reverse<u64>) = Finding::default().rank();
+    convert::values::role("role", AdditionalRole::Messenger.into())?;
     Ok(())
 }
 

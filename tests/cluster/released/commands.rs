@@ -2,9 +2,10 @@
 
 use anyhow::{Result, ensure};
 use rcgen::RevocationReason;
+use revoq_credentials::pem;
 use revoq_mqtt::Version;
 use revoq_tests::external::ExternalAuthority;
-use revoq_tests::released::{FIFTH, FIRST, FOURTH, SECOND, THIRD, UnpackedRelease};
+use revoq_tests::released::{FIFTH, FIRST, FOURTH, SECOND, SIXTH, THIRD, UnpackedRelease};
 use revoq_tests::{LeafCertificate, MqttTestClient, ProcessFleet};
 
 use super::current;
@@ -95,6 +96,47 @@ pub(super) const SINCE_FIFTH: Commands = Commands {
     lists: &[],
 };
 
+pub(super) const SINCE_SIXTH: Commands = Commands {
+    changes: &[
+        "tenant create acme --if-not-exists",
+        "api-token create backend --role messenger",
+        "sso map backends --role messenger",
+        "setting set ignore_username_query on",
+        "setting set message_access refuse --tenant acme",
+        "setting set revocation_threshold 100",
+        "setting set topic_token kp1/+/+/{token}/#",
+        "topic-map set azure --tenant acme --yes",
+        "authority trust maker --certificate maker.pem --registration on-first-use --device-name ${serial}",
+        "certificate import certificates.csv",
+        "password import emqx.csv",
+        "device label lab-7 dismiss-flapping=always",
+        "certificate issue pump-7 --authority factory",
+        // In a tenant with a JWT issuer, the device counts in addition to its certificate.
+        "device revoke pump-7 --expect 2 --yes",
+        "message publish devices/pump-1/mode eco --qos 1 --retain --content-type text/plain --user-property a=b",
+        "apply declared.toml --yes",
+        "export --out exported.toml",
+        "apply declared.toml --fail-on-drift",
+    ],
+    lists: &[
+        "password list --tenant declared",
+        "policy list --tenant declared",
+        "setting get --tenant acme",
+        "topic-map list --tenant acme",
+    ],
+};
+
+/// A file for `revoqctl apply`.
+const DECLARED: &str = r#"
+[tenants.declared.logins.backend]
+password = { file = "password" }
+labels = { service = "yes" }
+
+[tenants.declared.policies.services]
+labels = ["service"]
+text = "allow connect"
+"#;
+
 pub(super) fn words(line: &str) -> Vec<&str> {
     line.split(' ').collect()
 }
@@ -113,6 +155,12 @@ pub(super) async fn populate(
     write("password", b"kiosk-password")?;
     write("limits.txt", b"limit messages 10/s")?;
     write("jwt.secret", &[b's'; 64])?;
+    let maker = ExternalAuthority::root("maker")?;
+    let returned = pem::encode(pem::CERTIFICATE, &maker.leaf("returned", 1)?.chain[0]);
+    write("maker.pem", maker.pem().as_bytes())?;
+    write("certificates.csv", format!("certificate,status\n\"{returned}\",suspended\n").as_bytes())?;
+    write("emqx.csv", format!("user_id,password_hash,salt\nkiosk-3,{},salt\n", "5a".repeat(32)).as_bytes())?;
+    write("declared.toml", DECLARED.as_bytes())?;
     for line in commands.iter().flat_map(|commands| commands.changes) {
         release.revoqctl_ok(fleet, &words(line)).await?;
     }
@@ -190,4 +238,9 @@ async fn revoqctl_of_the_fourth_release_administers_a_current_cluster() -> Resul
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn revoqctl_of_the_fifth_release_administers_a_current_cluster() -> Result<()> {
     administer(FIFTH, &[SINCE_FIRST, SINCE_SECOND, SINCE_THIRD, SINCE_FOURTH, SINCE_FIFTH]).await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn revoqctl_of_the_sixth_release_administers_a_current_cluster() -> Result<()> {
+    administer(SIXTH, &[SINCE_FIRST, SINCE_SECOND, SINCE_THIRD, SINCE_FOURTH, SINCE_FIFTH, SINCE_SIXTH]).await
 }

@@ -5,13 +5,13 @@ use revoq_credentials::Feature;
 use revoq_local::{Layout, Ports};
 use revoq_tests::external::ExternalAuthority;
 use revoq_tests::process::binary;
-use revoq_tests::released::{FIFTH, FIRST, FOURTH, PREVIOUS, SECOND, THIRD, UnpackedRelease};
+use revoq_tests::released::{FIFTH, FIRST, FOURTH, PREVIOUS, SECOND, SIXTH, THIRD, UnpackedRelease};
 use revoq_tests::{FleetConfig, MqttTestClient, ProcessFleet, packets, until};
 use serde_json::Value;
 
 use super::commands::{
-    Commands, SINCE_FIFTH, SINCE_FIRST, SINCE_FOURTH, SINCE_SECOND, SINCE_THIRD, expect_admission, leaf,
-    populate, words,
+    Commands, SINCE_FIFTH, SINCE_FIRST, SINCE_FOURTH, SINCE_SECOND, SINCE_SIXTH, SINCE_THIRD,
+    expect_admission, leaf, populate, words,
 };
 use super::{TIMEOUT, current, start_released};
 use crate::backup::NO_UNKNOWN_BROKERS;
@@ -138,8 +138,23 @@ async fn the_data_of_the_fifth_release_opens_without_loss() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_data_of_the_sixth_release_opens_without_loss() -> Result<()> {
+    let commands = [SINCE_FIRST, SINCE_SECOND, SINCE_THIRD, SINCE_FOURTH, SINCE_FIFTH, SINCE_SIXTH];
+    populate_and_upgrade(SIXTH, &commands).await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_backup_of_the_fifth_release_is_restored_with_its_messages() -> Result<()> {
+    back_up_and_restore(FIFTH).await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_backup_of_the_previous_release_is_restored_with_its_messages() -> Result<()> {
-    let release = UnpackedRelease::find(PREVIOUS)?;
+    back_up_and_restore(PREVIOUS).await
+}
+
+async fn back_up_and_restore(commit: &str) -> Result<()> {
+    let release = UnpackedRelease::find(commit)?;
     // Join tokens do not survive a restore, so the broker node joins with the secret.
     let fleet = start_released(&release, FleetConfig { has_static_peers: true, ..current(1) }).await?;
     populate(&release, &fleet, &[SINCE_FIRST]).await?;

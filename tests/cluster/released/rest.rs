@@ -4,7 +4,7 @@ use anyhow::{Context, Result, ensure};
 use revoq_tests::ProcessFleet;
 use revoq_tests::external::ExternalAuthority;
 use revoq_tests::process::{OutputFollower, run_with};
-use revoq_tests::released::{FIFTH, FOURTH, SECOND, THIRD, UnpackedRelease};
+use revoq_tests::released::{FIFTH, FOURTH, SECOND, SIXTH, THIRD, UnpackedRelease};
 use serde_json::Value;
 
 use super::commands::words;
@@ -21,6 +21,8 @@ const THIRD_CALLS: &str = include_str!("third_calls.txt");
 const FOURTH_CALLS: &str = include_str!("fourth_calls.txt");
 /// The same for the fifth release.
 const FIFTH_CALLS: &str = include_str!("fifth_calls.txt");
+/// The same for the sixth release.
+const SIXTH_CALLS: &str = include_str!("sixth_calls.txt");
 const PARAMETERS: [(&str, &str); 4] =
     [("{name}", "example"), ("{username}", "example"), ("{key}", "stale_grace"), ("{revision}", "1")];
 
@@ -47,7 +49,7 @@ impl<'a> ScriptedClient<'a> {
         if let Some(body) = parts.get(2) {
             curl.args(["--header", "Content-Type: application/json", "--data", body]);
         }
-        if line.starts_with("GET /messages") || line.starts_with("GET /trace") {
+        if ["GET /events", "GET /messages", "GET /trace"].iter().any(|route| line.starts_with(route)) {
             let mut stream = OutputFollower::start(&mut curl)?;
             stream.wait_for_line("200 OK", TIMEOUT).await?;
             stream.wait_for_line("text/event-stream", TIMEOUT).await?;
@@ -101,6 +103,11 @@ async fn routes_of_the_fourth_release_respond_as_they_did() -> Result<()> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn routes_of_the_fifth_release_respond_as_they_did() -> Result<()> {
     compare(FIFTH, &[CALLS, THIRD_CALLS, FOURTH_CALLS, FIFTH_CALLS].concat()).await.map(drop)
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn routes_of_the_sixth_release_respond_as_they_did() -> Result<()> {
+    compare(SIXTH, &[CALLS, THIRD_CALLS, FOURTH_CALLS, FIFTH_CALLS, SIXTH_CALLS].concat()).await.map(drop)
 }
 
 /// Makes the calls to a release and to the current binaries. Returns the method and path of the release's

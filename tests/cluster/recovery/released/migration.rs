@@ -1,6 +1,6 @@
 //! Upgrades in which every process is stopped, and the safeguards of the migration to format 4.
 
-use revoq_tests::released::{FIFTH, FIRST, SECOND, THIRD};
+use revoq_tests::released::{FIFTH, FIRST, SECOND, SIXTH, THIRD};
 use serde_json::Value;
 
 use super::*;
@@ -70,7 +70,7 @@ async fn reapply_log(commit: &str) -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_log_of_a_killed_replica_of_each_release_results_in_the_same_digest() -> Result<()> {
-    for commit in [FIRST, SECOND, THIRD, FOURTH, FIFTH] {
+    for commit in [FIRST, SECOND, THIRD, FOURTH, FIFTH, SIXTH] {
         reapply_log(commit).await.context(commit)?;
     }
     Ok(())
