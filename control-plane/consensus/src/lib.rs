@@ -44,7 +44,7 @@ pub use config::{COMMAND_SIZE_MAX, COMMAND_SIZE_PORTABLE, Config, MESSAGE_SIZE_M
 pub use error::{Error, replacement};
 pub use features::Features;
 pub use force_recover::{Survivor, force_single_member};
-pub use group::{Group, Leadership, Member, Progress, Proof, Proposed, Status};
+pub use group::{BulkTurn, Group, Leadership, Member, Progress, Proof, Proposed, Status};
 pub use journal::JournalPage;
 pub use machine::{Applied, Machine};
 pub use network::channels::{Dial, tune_endpoint};

@@ -21,7 +21,7 @@ use crate::group::Group;
 use crate::group::forward::MembershipChange;
 use crate::network::channels::ANY_NODE;
 use crate::snapshot::{Snapshot, SnapshotData, receive};
-use crate::types::{TypeConfig, decode, encode};
+use crate::types::{TypeConfig, decode, decode_extended, encode};
 use crate::{DiskStall, Error};
 
 /// A follower that waits for a call sends empty replies at this interval. Otherwise the leader would send a ping,
@@ -212,16 +212,24 @@ impl Group {
                 let change = decode_request::<MembershipChange>(&payload)?;
                 encode(&self.change_local(change).await.map_err(Error::for_peer))
             }
-            Kind::Digest => {
-                self.running().map_err(stopped)?;
-                self.check_disk()?;
-                encode(&self.shared_state().digest_until(decode_request(&payload)?))
-            }
+            Kind::Digest => return self.digest(&payload).await,
             Kind::Unspecified | Kind::Guarded => {
                 return Err(Status::unimplemented("this release does not support the request kind"));
             }
         };
         reply.map(Bytes::from).map_err(internal)
+    }
+
+    /// Returns the latest digest up to an index. The request can allow some time to apply that index first.
+    async fn digest(&self, payload: &[u8]) -> Result<Bytes, Status> {
+        self.running().map_err(stopped)?;
+        self.check_disk()?;
+        let (index, max_wait) =
+            decode_extended::<u64, Duration>(payload).map_err(|e| Status::invalid_argument(e.to_string()))?;
+        if let Some(max_wait) = max_wait {
+            _ = self.wait_applied(index, max_wait.min(self.config().response_timeout())).await;
+        }
+        encode(&self.shared_state().digest_until(index)).map(Bytes::from).map_err(internal)
     }
 
     async fn snapshot(&self, header: &[u8], chunks: Streaming<RaftSnapshotChunk>) -> Result<Bytes, Status> {

@@ -1,4 +1,5 @@
 //! The public interface of a Raft group.
+mod bulk;
 mod compaction;
 mod compare;
 mod election;
@@ -44,6 +45,8 @@ use crate::state::{SharedMachineState, StateMachine};
 use crate::store::Store;
 use crate::store::disk_stall::{DiskStall, StallDetector};
 use crate::types::TypeConfig;
+pub use bulk::BulkTurn;
+use bulk::LateReplicas;
 use compaction::run_compaction;
 use compare::run_comparison;
 use election::ElectionTimer;
@@ -87,6 +90,8 @@ pub(crate) struct GroupInner {
     pub(crate) last_append: Mutex<Instant>,
     /// The highest index that a reader has waited for, if the group delays commit notices.
     pub(crate) awaited: watch::Sender<u64>,
+    /// Held by the [`BulkTurn`].
+    bulk_turn: Arc<tokio::sync::Mutex<LateReplicas>>,
 }
 
 /// The result of a committed command.
@@ -262,6 +267,7 @@ impl Group {
             closing,
             last_append,
             awaited: watch::channel(0).0,
+            bulk_turn: Arc::default(),
         };
         let group = Self { inner: Arc::new(Opaque::new(inner)) };
         group.spawn_tasks(role, fault, gate);

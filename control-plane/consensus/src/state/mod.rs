@@ -243,6 +243,10 @@ impl StateMachine {
         self.shared_state.store.shared.tuning.budget.write_back
     }
 
+    fn is_heavy(&self, entry: &LogEntry) -> bool {
+        command_bytes(entry) > INLINE_BYTES_MAX || self.last_writes > INLINE_WRITES_MAX
+    }
+
     /// Applies one entry on top of the earlier ones, and returns its response.
     async fn apply_entry(
         &mut self,
@@ -250,7 +254,7 @@ impl StateMachine {
         rows: PrefetchedRows,
         work: &mut ApplyBatch,
     ) -> io::Result<Bytes> {
-        if command_bytes(&entry) <= INLINE_BYTES_MAX && self.last_writes <= INLINE_WRITES_MAX {
+        if !self.is_heavy(&entry) {
             // A long series of small entries must not occupy the runtime either.
             consume_budget().await;
             return self.apply_now(entry, rows, work);
@@ -476,6 +480,11 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
                 Some(log) => log.release_to_apply(entry)?,
                 None => entry,
             };
+            // An urgent event must not wait for the batches of a bulk change that follow it. A write-back store
+            // has no such events, and would wake its readers for each large message.
+            if has_pending && self.is_heavy(&entry) && !self.is_write_back() {
+                self.commit_and_pace(&mut work).await?;
+            }
             let rows = self.prefetcher.take(entry.log_id.index).await;
             let response = self.apply_entry(entry, rows, &mut work).await?;
             work.responses.extend(responder.map(|responder| (responder, response)));

@@ -12,16 +12,11 @@ use tokio::time::timeout;
 use crate::common::links::Links;
 use crate::common::{
     PlaintextDialer, TIMEOUT, TestReplica, cluster, cluster_with, config, eventually, kill_all, leader,
-    propose, wait_for_convergence,
+    propose, wait_for_convergence, without_timeouts,
 };
 
 /// Longer than a leader waits for a quorum before it yields.
 const OUTAGE: Duration = Duration::from_millis(3_200);
-
-/// No timeout of this configuration ends within a test, so none can hide a wait for a silent replica.
-fn without_timeouts(node: u64) -> Config {
-    Config { heartbeat: 10 * TIMEOUT, election_min: 20 * TIMEOUT, election_max: 30 * TIMEOUT, ..config(node) }
-}
 
 async fn is_proven(leader: &TestReplica) -> bool {
     leader.run(|group| async move { group.prove_leadership().await }).await.is_ok()

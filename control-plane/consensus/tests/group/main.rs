@@ -2,6 +2,7 @@
 
 mod apply_thread;
 mod availability;
+mod bulk;
 mod common;
 mod disk;
 mod divergence;

@@ -91,8 +91,6 @@ pub struct AdminOperations {
     pub(crate) access: Arc<AccessControl>,
     pub(crate) signer: SealedKeySigner,
     publisher: Arc<StatusPublisher>,
-    /// Held while a batch commits, so that concurrent bulk requests do not queue up ahead of a suspension.
-    pub(crate) bulk_turn: Arc<tokio::sync::Mutex<()>>,
     verified_signatures: certificates::bulk::import::VerifiedSignatures,
     pub(crate) key_encryption_key: Arc<Keyring>,
     /// The replicas' secret, from which the key of a backup is derived.
@@ -138,7 +136,6 @@ impl AdminOperations {
             expiry: plane.expiry.clone(),
             ended: plane.ended.clone(),
             publisher: Arc::new(StatusPublisher::new(plane, signer.clone())),
-            bulk_turn: Arc::default(),
             verified_signatures: Default::default(),
             access,
             signer,

@@ -53,7 +53,8 @@ impl NodeOperations {
         caller: &AuthenticatedCaller,
         mut planned: Vec<PlannedRegistration>,
     ) -> Result<FailedRegistrations, Error> {
-        let _turn = wait_for(self.operations.bulk_turn.lock()).await?;
+        // Devices are waiting to connect, so the next turn does not wait for the other replicas.
+        let _turn = wait_for(self.operations.state.group.bulk_turn()).await?;
         let mut failed = FailedRegistrations::new();
         while !planned.is_empty() {
             let round = take_round(&mut planned).into_iter();

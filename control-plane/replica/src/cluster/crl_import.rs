@@ -5,9 +5,9 @@ use std::time::Duration;
 
 use async_recursion::async_recursion as boxed;
 use revoq_consensus::{Error as ConsensusError, StateReader};
-use revoq_credentials::{Feature, Millis, Revision};
+use revoq_credentials::{Feature, Millis, Outcome, Refusal, Revision};
 use revoq_state::crl_import::{CrlImport, CrlImportReport, due_rematches};
-use revoq_state::plan;
+use revoq_state::{Operation, plan};
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 use tracing::debug;
@@ -59,9 +59,18 @@ impl Cluster {
     /// Returns the state after the last command.
     async fn propose_queued(&self, actor: &str, import: &mut CrlImport) -> Result<StateReader, Error> {
         while let Some(operation) = import.poll_operation() {
-            import.handle_result(self.propose(actor, operation).await?)?;
+            import.handle_result(self.propose_batch(actor, operation).await?)?;
         }
         self.state.read().await
+    }
+
+    async fn propose_batch(&self, actor: &str, batch: Operation) -> Result<Result<Outcome, Refusal>, Error> {
+        let turn = self.state.group.bulk_turn().await;
+        let done = self.propose(actor, batch).await?;
+        if let Ok(outcome) = &done {
+            turn.end(outcome.revision.0);
+        }
+        Ok(done)
     }
 
     /// Returns the state, its revision and the time for [`CrlImport::dry_run`] or [`CrlImport::check`].
@@ -109,7 +118,7 @@ impl Cluster {
         })
         .await?;
         for operation in due {
-            self.propose(ACTOR, operation).await??;
+            self.propose_batch(ACTOR, operation).await??;
         }
         Ok(work)
     }

@@ -131,6 +131,11 @@ pub(crate) fn config(node: u64) -> Config {
     }
 }
 
+/// No timeout of this configuration ends within a test, so none can hide a wait for a silent replica.
+pub(crate) fn without_timeouts(node: u64) -> Config {
+    Config { heartbeat: 10 * TIMEOUT, election_min: 20 * TIMEOUT, election_max: 30 * TIMEOUT, ..config(node) }
+}
+
 /// A simulated process. Dropping it aborts all its tasks.
 struct SimulatedProcess(Option<Runtime>);
 

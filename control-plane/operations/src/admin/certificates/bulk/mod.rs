@@ -105,8 +105,9 @@ impl AdminOperations {
         }
         let mut total = Outcome::default();
         for operations in plan.batches {
-            let _turn = self.bulk_turn.lock().await;
+            let turn = self.state.group.bulk_turn().await;
             let done = self.change(permit, Operation::Batch { tenant: tenant.clone(), operations }).await?;
+            turn.end(done.revision.0);
             total = Outcome {
                 changed: total.changed + done.changed,
                 unchanged: total.unchanged + done.unchanged,
