@@ -1,7 +1,7 @@
 //! Tests of channels against servers that respond, fail, hang, crash, or belong to another cluster.
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, IsCa, KeyPair};
@@ -50,8 +50,11 @@ enum MockBehavior {
 
 #[derive(Clone)]
 struct MockTenantsService {
+    /// The behavior for the first call at any replica that shares `calls`. Later calls succeed.
     behavior: MockBehavior,
     calls: Arc<AtomicUsize>,
+    /// Set by the replica that has received the first call.
+    is_first: Arc<AtomicBool>,
 }
 
 #[tonic::async_trait]
@@ -60,8 +63,9 @@ impl Tenants for MockTenantsService {
         &self,
         _: Request<v1::CreateTenantRequest>,
     ) -> Result<Response<v1::ChangeResponse>, Status> {
-        self.calls.fetch_add(1, Ordering::SeqCst);
-        match self.behavior {
+        let is_first = self.calls.fetch_add(1, Ordering::SeqCst) == 0;
+        self.is_first.fetch_or(is_first, Ordering::SeqCst);
+        match if is_first { self.behavior } else { MockBehavior::Respond } {
             MockBehavior::Respond => {
                 Ok(Response::new(v1::ChangeResponse { revision: 7, ..Default::default() }))
             }
@@ -85,16 +89,28 @@ impl Tenants for MockTenantsService {
 /// A mock replica with its own runtime, so that killing it also closes its connections.
 struct MockReplica {
     address: String,
-    calls: Arc<AtomicUsize>,
+    service: MockTenantsService,
     runtime: Option<Runtime>,
 }
 
 impl MockReplica {
     fn start(pki: &TestCa, behavior: MockBehavior) -> MockReplica {
+        MockReplica::serving(
+            pki,
+            MockTenantsService { behavior, calls: Arc::default(), is_first: Arc::default() },
+        )
+    }
+
+    /// Starts two replicas. Either may receive the first call, because a client bypasses one that is slow.
+    fn pair(pki: &TestCa, behavior: MockBehavior) -> [MockReplica; 2] {
+        let one = MockReplica::start(pki, behavior);
+        let other = MockTenantsService { is_first: Arc::default(), ..one.service.clone() };
+        [one, MockReplica::serving(pki, other)]
+    }
+
+    fn serving(pki: &TestCa, service: MockTenantsService) -> MockReplica {
         let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build();
         let runtime = runtime.expect("a runtime");
-        let replica = MockTenantsService { behavior, calls: Arc::default() };
-        let calls = replica.calls.clone();
         let identity = pki.identity(SERVER_NAME);
         let tls = ServerTlsConfig::new()
             .identity(tonic::transport::Identity::from_pem(identity.certificates_pem, identity.key_pem))
@@ -105,15 +121,21 @@ impl MockReplica {
             let incoming = TcpIncoming::bind(any).expect("a free port");
             let address = incoming.local_addr().expect("bound").to_string();
             let mut server = Server::builder().tls_config(tls).expect("its own certificate");
-            let served = server.add_service(TenantsServer::new(replica)).serve_with_incoming(incoming);
+            let served =
+                server.add_service(TenantsServer::new(service.clone())).serve_with_incoming(incoming);
             runtime.spawn(served);
             address
         };
-        MockReplica { address, calls, runtime: Some(runtime) }
+        MockReplica { address, service, runtime: Some(runtime) }
     }
 
+    /// The calls at this replica and the other one of its pair.
     fn calls(&self) -> usize {
-        self.calls.load(Ordering::SeqCst)
+        self.service.calls.load(Ordering::SeqCst)
+    }
+
+    fn is_first(&self) -> bool {
+        self.service.is_first.load(Ordering::SeqCst)
     }
 
     fn kill(&mut self) {
@@ -158,91 +180,110 @@ async fn fails_over_when_a_replica_is_down() {
 #[tokio::test]
 async fn a_change_fails_over_from_an_unavailable_replica() {
     let pki = TestCa::new();
-    let first = MockReplica::start(&pki, MockBehavior::Refuse(Code::Unavailable));
-    let second = MockReplica::start(&pki, MockBehavior::Respond);
+    let [first, second] = MockReplica::pair(&pki, MockBehavior::Refuse(Code::Unavailable));
     let channel = channel(&pki, &[&first.address, &second.address]);
     assert_eq!(channel.call(Persistence::CHANGE, create).await.expect("answered"), 7);
-    assert_eq!((first.calls(), second.calls()), (1, 1));
+    assert_eq!(first.calls(), 2);
 }
 
 #[tokio::test]
 async fn a_refusal_is_final() {
     let pki = TestCa::new();
-    let first = MockReplica::start(&pki, MockBehavior::Refuse(Code::FailedPrecondition));
-    let second = MockReplica::start(&pki, MockBehavior::Respond);
+    let [first, second] = MockReplica::pair(&pki, MockBehavior::Refuse(Code::FailedPrecondition));
     let channel = channel(&pki, &[&first.address, &second.address]);
-    let status = channel.call(Persistence::READ, create).await.expect_err("refused");
+    let status = channel.call(Persistence::CHANGE.with_patience(TIMEOUT), create).await.expect_err("refused");
     assert_eq!((status.code(), status.message()), (Code::FailedPrecondition, "mock error"));
-    assert_eq!(second.calls(), 0);
+    assert_eq!(first.calls(), 1);
 }
 
-/// Calls the first of two replicas, and kills it while it handles the call.
+/// Kills one of two replicas while it handles a call. Also returns the number of calls that they received.
 async fn die_during(persistence: Persistence) -> (Result<u64, Status>, usize) {
     let pki = TestCa::new();
-    let mut first = MockReplica::start(&pki, MockBehavior::Hang);
-    let second = MockReplica::start(&pki, MockBehavior::Respond);
-    let channel = channel(&pki, &[&first.address, &second.address]);
+    let mut replicas = MockReplica::pair(&pki, MockBehavior::Hang);
+    let channel = channel(&pki, &[&replicas[0].address, &replicas[1].address]);
     let call = tokio::spawn(async move { channel.call(persistence, create).await });
     let taken = async {
-        while first.calls() == 0 {
+        while !replicas.iter().any(MockReplica::is_first) {
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
     };
     tokio::time::timeout(TIMEOUT, taken).await.expect("the call arrives");
-    first.kill();
+    replicas.iter_mut().filter(|replica| replica.is_first()).for_each(MockReplica::kill);
     let answer = tokio::time::timeout(TIMEOUT, call).await.expect("the call ends").expect("no panic");
-    (answer, second.calls())
+    (answer, replicas[0].calls())
 }
 
 #[tokio::test]
 async fn a_change_with_an_unknown_outcome_is_not_retried() {
-    let (answer, repeated) = die_during(Persistence::CHANGE).await;
+    let (answer, calls) = die_during(Persistence::CHANGE).await;
     let status = answer.expect_err("unknown");
     assert!(status.code() == Code::Unknown && !is_unsent(&status), "{status:?}");
-    assert_eq!(repeated, 0);
+    assert_eq!(calls, 1);
+}
+
+fn with_ping_timeout(pki: &TestCa, replicas: &[MockReplica], keep_alive_timeout: Duration) -> ControlChannel {
+    let options = Options {
+        connect_timeout: 10 * TIMEOUT,
+        keep_alive_interval: Duration::from_millis(300),
+        keep_alive_timeout,
+    };
+    let addresses: Vec<&str> = replicas.iter().map(|replica| replica.address.as_str()).collect();
+    ControlChannel::new(&addresses, &Tls::from(pki.identity("administrator")), options)
+        .expect("good addresses")
 }
 
 #[tokio::test]
 async fn a_change_at_a_replica_that_freezes_is_unknown() {
     let pki = TestCa::new();
-    let (first, second) =
-        (MockReplica::start(&pki, MockBehavior::Freeze), MockReplica::start(&pki, MockBehavior::Respond));
-    let options = Options {
-        keep_alive_interval: Duration::from_millis(300),
-        keep_alive_timeout: Duration::from_secs(2),
-        ..Options::default()
-    };
-    let tls = Tls::from(pki.identity("administrator"));
-    let channel = ControlChannel::new(&[&first.address, &second.address], &tls, options);
-    let channel = channel.expect("good addresses");
+    let replicas = MockReplica::pair(&pki, MockBehavior::Freeze);
+    let channel = with_ping_timeout(&pki, &replicas, Duration::from_secs(2));
     // The transport reports UNAVAILABLE. If a replica returned that code, it would mean that nothing was
     // changed.
     let status = channel.call(Persistence::CHANGE, create).await.expect_err("unknown");
     assert_eq!(status.code(), Code::Unknown, "{status:?}");
-    assert!(status.message().contains(&first.address), "{status:?}");
-    assert_eq!((first.calls(), second.calls()), (1, 0));
+    let frozen = replicas.iter().find(|replica| replica.is_first()).expect("one call");
+    assert!(status.message().contains(&frozen.address), "{status:?}");
+    assert_eq!(frozen.calls(), 1);
+}
+
+#[tokio::test]
+async fn no_call_or_stream_waits_for_a_frozen_replica() {
+    let pki = TestCa::new();
+    let replicas = MockReplica::pair(&pki, MockBehavior::Freeze);
+    let channel = with_ping_timeout(&pki, &replicas, 10 * TIMEOUT);
+    let calls = async {
+        assert_eq!(channel.call(Persistence::READ, create).await.expect("repeated"), 7);
+        let frozen = replicas.iter().find(|replica| replica.is_first()).expect("one call").address.as_str();
+        channel.prefer(frozen);
+        assert_eq!(channel.call(Persistence::CHANGE, create).await.expect("sent to the other replica"), 7);
+        channel.prefer(frozen);
+        assert_ne!(channel.responsive().await.0, frozen);
+        channel.prefer(frozen);
+        channel.until_bypassed(frozen).await;
+        assert_ne!(channel.current().0, frozen);
+    };
+    tokio::time::timeout(TIMEOUT, calls).await.expect("nothing waits for the ping");
+    assert_eq!(replicas[0].calls(), 3);
 }
 
 #[tokio::test]
 async fn a_read_is_retried_on_another_replica() {
-    let (answer, repeated) = die_during(Persistence::READ).await;
-    assert_eq!((answer.expect("answered"), repeated), (7, 1));
+    let (answer, calls) = die_during(Persistence::READ).await;
+    assert_eq!((answer.expect("answered"), calls), (7, 2));
 }
 
 #[tokio::test]
 async fn only_reads_fail_over_after_a_response_timeout() {
     let pki = TestCa::new();
-    let (first, second) =
-        (MockReplica::start(&pki, MockBehavior::Hang), MockReplica::start(&pki, MockBehavior::Respond));
-    let channel = channel(&pki, &[&first.address, &second.address]);
     let limit = Duration::from_secs(2);
-    let status =
-        channel.call(Persistence::CHANGE.with_answer_timeout(limit), create).await.expect_err("hangs");
-    assert_eq!(status.code(), Code::DeadlineExceeded);
-    assert_eq!(
-        channel.call(Persistence::READ.with_answer_timeout(limit), create).await.expect("answered"),
-        7
-    );
+    let mut results = Vec::new();
+    for persistence in [Persistence::CHANGE, Persistence::READ] {
+        let [first, second] = MockReplica::pair(&pki, MockBehavior::Hang);
+        let channel = channel(&pki, &[&first.address, &second.address]);
+        let result = channel.call(persistence.with_answer_timeout(limit), create).await;
+        results.push(result.map_err(|status| status.code()));
+    }
+    assert_eq!(results, [Err(Code::DeadlineExceeded), Ok(7)]);
 }
 
 #[tokio::test]

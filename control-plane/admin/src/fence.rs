@@ -6,6 +6,7 @@ use revoq_proto::v1::credentials_client::CredentialsClient;
 use revoq_proto::v1::{FenceRequest, FenceUpdate};
 use tokio::time::{Instant, sleep, timeout_at};
 use tonic::Status;
+use tonic::transport::Channel;
 
 use crate::api::{ControlPlaneClient, is_transient};
 use crate::archived::{self, ArchiveTarget};
@@ -87,8 +88,13 @@ pub async fn wait(api: &ControlPlaneClient, revision: u64, limit: Option<Duratio
     let mut retry_deadline = Instant::now() + api.timeout();
     let mut is_explained = false;
     loop {
-        let followed =
-            timeout_at(deadline, follow(api, revision, &progress, &mut last, &mut is_explained)).await;
+        let (address, channel) = api.channel().current();
+        let following = follow(api, channel, &progress, &mut last, &mut is_explained);
+        let followed = tokio::select! {
+            biased;
+            followed = timeout_at(deadline, following) => followed,
+            () = api.channel().until_bypassed(address) => continue,
+        };
         let status = match followed {
             // On timeout, return the latest known state.
             Err(_) | Ok(Ok(())) => {
@@ -103,6 +109,7 @@ pub async fn wait(api: &ControlPlaneClient, revision: u64, limit: Option<Duratio
             }
             Ok(Err(FenceStreamError { status, .. })) => status,
         };
+        api.channel().failed(address);
         if !is_transient(&status) || Instant::now() > retry_deadline {
             return Err(status.into());
         }
@@ -115,19 +122,16 @@ struct FenceStreamError {
     status: Status,
 }
 
-/// Follows one stream until the fence is complete or the stream fails.
+/// Follows one stream until the fence of `last` is complete or the stream fails.
 async fn follow(
     api: &ControlPlaneClient,
-    revision: u64,
+    channel: Channel,
     progress: &ProgressIndicator,
     last: &mut FenceUpdate,
     is_explained: &mut bool,
 ) -> Result<(), FenceStreamError> {
-    let (address, channel) = api.channel().current();
-    let failed = |received_update: bool, status: Status| {
-        api.channel().failed(address);
-        FenceStreamError { received_update, status }
-    };
+    let failed = |received_update: bool, status: Status| FenceStreamError { received_update, status };
+    let revision = last.revision;
     let response = CredentialsClient::new(channel).fence(api.request(FenceRequest { revision })).await;
     let mut updates = response.map_err(|status| failed(false, status))?.into_inner();
     let mut received_update = false;

@@ -1,8 +1,12 @@
 //! Channels to the control plane, with mutual TLS and failover between replicas.
+mod attempts;
 mod dialer;
 mod failover;
 mod frames;
 mod identity;
+mod persistence;
+mod replica;
+mod rotation;
 
 use std::time::Duration;
 
@@ -10,9 +14,10 @@ use tonic::transport::Endpoint;
 
 #[doc(hidden)]
 pub use dialer::ReplicaDialer;
-pub use failover::{ControlChannel, Persistence, is_unsent};
+pub use failover::ControlChannel;
 pub use frames::with_small_frames;
 pub use identity::{Identity, Tls};
+pub use persistence::{Persistence, is_unsent};
 
 use crate::Error;
 
@@ -24,7 +29,7 @@ const CONNECTION_WINDOW: u32 = 16 * 1024 * 1024;
 /// recognizes them by this value, and serves them on the message log's threads.
 pub const MESSAGE_LOG_FRAME_SIZE: u32 = 256 * 1024;
 
-/// Connection timeouts. The defaults detect a dead replica within the lease (5 s).
+/// Connection timeouts. They release the connection to a dead replica, which [`ControlChannel`] has bypassed long before.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Options {
     /// The timeout for the TCP connection, and again for the TLS handshake. It excludes the name lookup.
@@ -64,12 +69,21 @@ fn endpoint_without_tcp(address: &str, tls: &Tls, options: Options) -> Result<En
     Endpoint::from_shared(format!("https://{address}"))
         .map_err(wrong)?
         .http2_keep_alive_interval(options.keep_alive_interval)
-        .keep_alive_timeout(options.keep_alive_timeout)
+        .keep_alive_timeout(ping_timeout(options.keep_alive_timeout))
         .keep_alive_while_idle(true)
         .initial_stream_window_size(STREAM_WINDOW)
         .initial_connection_window_size(CONNECTION_WINDOW)
         .tls_config(tls.config(options.connect_timeout)?)
         .map_err(Error::Tls)
+}
+
+/// Returns the timeout of HTTP/2 pings. In a debug build, a test can make it an hour with `TEST_REVOQ_NO_PING_TIMEOUT`, to
+/// show that nothing depends on it.
+#[doc(hidden)]
+#[must_use]
+pub fn ping_timeout(configured: Duration) -> Duration {
+    let is_extended = cfg!(debug_assertions) && std::env::var_os("TEST_REVOQ_NO_PING_TIMEOUT").is_some();
+    if is_extended { Duration::from_secs(3_600) } else { configured }
 }
 
 /// Checks that `address` is `host:port`. An IPv6 address must be in brackets.

@@ -50,7 +50,7 @@ pub(crate) async fn run(app: &mut CommandContext<'_>, arguments: TraceArgs) -> R
     };
     let mut last_contact = Instant::now();
     while request.duration_ms > 0 {
-        let (replica, channel) = api.channel().current();
+        let (replica, channel) = api.channel().responsive().await;
         let status = match DiagnosticsClient::new(channel).trace(request.clone()).await {
             Ok(updates) => {
                 let start = Instant::now();

@@ -87,7 +87,7 @@ async fn follow(app: &mut CommandContext<'_>, arguments: FollowMessagesArgs) -> 
     let request = v1::FollowRequest { tenant: app.tenant().await?.to_string(), of };
     let (mut left, mut last_contact) = (count, Instant::now());
     while left != Some(0) {
-        let (address, channel) = api.channel().current();
+        let (address, channel) = api.channel().responsive().await;
         let status = match TopicsClient::new(channel).follow(request.clone()).await {
             Ok(updates) => {
                 let ended = show(app, updates.into_inner(), &mut left).await?;

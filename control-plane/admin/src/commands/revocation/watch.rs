@@ -89,7 +89,7 @@ async fn follow(
     api: &ControlPlaneClient,
     position: &mut WatchPosition,
 ) -> Result<Result<(), WatchStreamError>, Error> {
-    let (address, channel) = api.channel().current();
+    let (address, channel) = api.channel().responsive().await;
     let stop = |status| WatchStreamError { status, address: address.to_owned() };
     let answer = CredentialsClient::new(channel).watch(WatchRequest { revision: position.after }).await;
     let mut events = match answer {
