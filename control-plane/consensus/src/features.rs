@@ -13,6 +13,9 @@ use revoq_proto::v1::RaftCall;
 use revoq_proto::v1::raft_call::Kind;
 use tonic::Status;
 
+/// A feature of the protocol, never of the log. A proposal needs it if its payload begins with a term.
+pub(crate) const PROPOSE_IN_TERM: &str = "propose-in-term";
+
 /// The features that this binary supports, and those that the group's log requires. The
 /// [`Machine`](crate::Machine) keeps the required set up to date.
 #[derive(Debug, Default)]
@@ -69,8 +72,12 @@ impl Features {
                 "{who} does not know {names}, which this cluster uses: upgrade it"
             )))
         };
-        let unknown: Vec<String> =
-            call.needed.iter().filter(|name| !self.known.contains(name)).cloned().collect();
+        let unknown: Vec<String> = call
+            .needed
+            .iter()
+            .filter(|name| !self.known.contains(name) && *name != PROPOSE_IN_TERM)
+            .cloned()
+            .collect();
         if !unknown.is_empty() {
             return lacks("this replica", &unknown);
         }

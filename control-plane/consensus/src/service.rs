@@ -16,9 +16,11 @@ use tokio_stream::StreamExt as _;
 use tonic::{Request, Response, Status, Streaming};
 
 use crate::config::MESSAGE_SIZE_MAX;
+use crate::features::PROPOSE_IN_TERM;
 use crate::format::{AppendResponse, Format, SnapshotHeader};
 use crate::group::Group;
 use crate::group::forward::MembershipChange;
+use crate::group::succession::TermProposal;
 use crate::network::channels::ANY_NODE;
 use crate::snapshot::{Snapshot, SnapshotData, receive};
 use crate::types::{TypeConfig, decode, decode_extended, encode};
@@ -139,7 +141,11 @@ impl Raft for RaftService {
     async fn call(&self, request: Request<RaftCall>) -> Result<Response<RaftReply>, Status> {
         let call = request.into_inner();
         let (group, kind) = self.admit(&call)?;
-        let payload = group.call(kind, call.payload).await?;
+        let is_in_term = kind == Kind::Propose && call.needed.iter().any(|name| name == PROPOSE_IN_TERM);
+        let payload = match is_in_term {
+            true => group.propose_for_peer(&call.payload).await?,
+            false => group.call(kind, call.payload).await?,
+        };
         Ok(Response::new(RaftReply { payload }))
     }
 
@@ -188,6 +194,16 @@ impl Group {
         AppendResponse::encode_result(&result).map(Bytes::from).map_err(internal)
     }
 
+    async fn propose_for_peer(&self, payload: &Bytes) -> Result<Bytes, Status> {
+        let TermProposal { term, command } = TermProposal::decode(payload)
+            .ok_or_else(|| Status::invalid_argument("the proposal has no term"))?;
+        let result = match self.disk_stall() {
+            Some(_) => Err(Error::NoLeader),
+            None => self.propose_local(command, Some(term)).await,
+        };
+        encode(&result.map_err(Error::for_peer)).map(Bytes::from).map_err(internal)
+    }
+
     async fn call(&self, kind: Kind, payload: Bytes) -> Result<Bytes, Status> {
         let raft = self.raft();
         let reply = match kind {
@@ -206,7 +222,7 @@ impl Group {
             Kind::TransferLeader => {
                 raft.handle_transfer_leader(decode_raft(&payload)?).await.map_err(stopped)?.encode()
             }
-            Kind::Propose => encode(&self.propose_local(payload).await.map_err(Error::for_peer)),
+            Kind::Propose => encode(&self.propose_local(payload, None).await.map_err(Error::for_peer)),
             Kind::ReadIndex => encode(&self.read_index().await.map_err(Error::for_peer)),
             Kind::Membership => {
                 let change = decode_request::<MembershipChange>(&payload)?;

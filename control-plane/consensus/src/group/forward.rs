@@ -1,19 +1,24 @@
 //! Requests that only the leader can handle. The leader runs them locally, and other replicas forward them.
+use std::pin::pin;
 use std::time::Duration;
 
 use async_recursion::async_recursion as boxed;
 use bytes::Bytes;
 use openraft::LinearizerOption;
+use openraft::alias::CommittedLeaderIdOf;
 use openraft::errors::{ClientWriteError, LinearizableReadError, RaftError};
+use openraft::impls::ProgressResponder;
 use openraft::raft::ClientWriteResponse;
 use revoq_proto::v1::raft_call::Kind;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
-use tokio::time::{Instant, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
+use super::succession::TermProposal;
 use super::{Group, Proof, Proposed};
 use crate::Error;
 use crate::config::{NO_LEADER_TIMEOUT, PROOF_TIMEOUT, PROPOSE_TIMEOUT};
+use crate::features::PROPOSE_IN_TERM;
 use crate::network::channels::{ANY_NODE, CallError, TrafficClass};
 use crate::types::{OpaquePayload, TypeConfig, decode};
 
@@ -37,8 +42,8 @@ impl Group {
     #[boxed]
     async fn propose_bytes(&self, command: Bytes) -> Result<Proposed, Error> {
         check_size(&command, self.config().command_size_max)?;
-        let local = || self.propose_local(command.clone());
-        self.at_leader(local, Kind::Propose, || command.to_vec(), PROPOSE_TIMEOUT).await
+        let local = || self.propose_local(command.clone(), None);
+        self.at_leader(local, |leader| self.forward_command(leader, command.clone())).await
     }
 
     /// Waits until the local state includes every command that was acknowledged, on any replica, before this
@@ -49,7 +54,8 @@ impl Group {
     #[boxed]
     pub async fn read_barrier(&self) -> Result<u64, Error> {
         let local = || self.read_index();
-        let index = self.at_leader(local, Kind::ReadIndex, Vec::new, PROOF_TIMEOUT).await?;
+        let remote = |leader| self.forward(leader, Kind::ReadIndex, Vec::new(), PROOF_TIMEOUT);
+        let index = self.at_leader(local, remote).await?;
         self.wait_applied(index, PROPOSE_TIMEOUT).await?;
         Ok(index)
     }
@@ -85,47 +91,56 @@ impl Group {
         }
     }
 
-    /// Like [`Group::propose`], but without forwarding.
-    pub(crate) async fn propose_local(&self, command: Bytes) -> Result<Proposed, Error> {
+    /// Like [`Group::propose`], but without forwarding. With a `term`, this replica must be the leader of that term.
+    pub(crate) async fn propose_local(&self, command: Bytes, term: Option<u64>) -> Result<Proposed, Error> {
         self.running()?;
         // If the quorum may be gone, a refusal is more useful than an unknown outcome.
-        let doubtful = self.config().election_max..self.config().response_timeout();
+        let doubtful = self.config().election_max..self.config().leader_lease();
         if self.quorum_silence().is_some_and(|silence| doubtful.contains(&silence)) {
             self.prove_leadership().await?;
         }
-        match timeout(PROPOSE_TIMEOUT, self.raft().client_write(OpaquePayload(command))).await {
-            Ok(Ok(written)) => Ok(proposed(&written)),
-            Ok(Err(error)) => Err(write_error(error)),
-            Err(_) => Err(proposal_timed_out()),
+        let (responder, outcome) = ProgressResponder::complete_only();
+        let mut write = self.raft().write(OpaquePayload(command)).responder(responder);
+        if let Some(term) = term {
+            write = write.with_leader(CommittedLeaderIdOf::<TypeConfig>::new(term));
         }
+        let written = async {
+            write.await.map_err(|fatal| Error::Stopped(fatal.to_string()))?;
+            let stopped = |_| Error::Unknown("the leader stopped before it responded".to_owned());
+            outcome.await.map_err(stopped)?.map_err(|error| write_error(RaftError::APIError(error)))
+        };
+        Ok(proposed(&timeout(PROPOSE_TIMEOUT, written).await.map_err(|_| proposal_timed_out())??))
     }
 
-    /// Runs `local` if this replica is the leader, and otherwise forwards the request to the leader.
+    /// Runs `local` if this replica is the leader, and otherwise `remote`.
     ///
     /// Retries briefly while there is no leader, the leader is unreachable, or the leader has not yet heard
-    /// from a quorum.
-    pub(crate) async fn at_leader<T, F>(
+    /// from a quorum. A leader that was elected in the meantime is always tried.
+    pub(crate) async fn at_leader<T, L, R>(
         &self,
-        local: impl Fn() -> F,
-        kind: Kind,
-        payload: impl Fn() -> Vec<u8>,
-        request_timeout: Duration,
+        local: impl Fn() -> L,
+        remote: impl Fn(RemoteLeader) -> R,
     ) -> Result<T, Error>
     where
-        T: DeserializeOwned,
-        F: Future<Output = Result<T, Error>>,
+        L: Future<Output = Result<T, Error>>,
+        R: Future<Output = Result<T, Error>>,
     {
-        let deadline = Instant::now() + NO_LEADER_TIMEOUT;
+        let mut deadline = Instant::now() + NO_LEADER_TIMEOUT;
         let mut leadership = self.leadership();
+        let mut is_extended = false;
         loop {
             let known = leadership.borrow_and_update().clone();
             let result = match known.leader_address {
                 _ if known.is_leader => local().await,
-                Some(address) => self.forward_to(&address, kind, payload(), request_timeout).await,
+                Some(address) => remote(RemoteLeader { address, term: known.term }).await,
                 None => Err(Error::NoLeader),
             };
             let Err(error @ (Error::NoLeader | Error::NotLeader { .. })) = result else { return result };
             let now = Instant::now();
+            if !is_extended && leadership.borrow().succeeds(known.term) {
+                is_extended = true;
+                deadline = now + NO_LEADER_TIMEOUT;
+            }
             if now >= deadline {
                 tracing::debug!(%error, "no leader responded");
                 return self.running().and(Err(Error::NoLeader));
@@ -135,32 +150,92 @@ impl Group {
         }
     }
 
-    async fn forward_to<T: DeserializeOwned>(
+    /// Forwards a request that is not a command, and stops waiting once the leader has a successor.
+    pub(crate) async fn forward<T: DeserializeOwned>(
         &self,
-        address: &str,
+        leader: RemoteLeader,
         kind: Kind,
         payload: Vec<u8>,
-        request_timeout: Duration,
+        limit: Duration,
     ) -> Result<T, Error> {
-        match self.channels().call(address, ANY_NODE, TrafficClass::Log, kind, payload, request_timeout).await
-        {
-            Ok(bytes) => match decode(&bytes) {
-                // The leader stopped before it accepted the request.
-                Ok(Err(Error::Stopped(_))) => Err(Error::NoLeader),
-                Ok(result) => result,
-                Err(error) => Err(Error::Unknown(format!("cannot decode the leader's response: {error}"))),
-            },
-            Err(CallError::Unsent(_)) => Err(Error::NoLeader),
-            Err(CallError::Rejected(reason)) => Err(Error::Peer(reason)),
-            Err(error) if kind == Kind::ReadIndex => {
+        let is_read = kind == Kind::ReadIndex;
+        let abandoned = async {
+            self.until_succeeded(leader.term).await;
+            sleep(if is_read { Duration::ZERO } else { DEPOSED_LEADER_TIMEOUT }).await;
+        };
+        let call = self.channels().call(&leader.address, ANY_NODE, TrafficClass::Log, kind, payload, limit);
+        let reply = tokio::select! {
+            biased;
+            reply = call => reply,
+            () = abandoned => Err(deposed()),
+        };
+        match reply {
+            Err(error @ (CallError::Broken(_) | CallError::Timeout(_))) if is_read => {
                 tracing::debug!(%error, "the leader did not respond");
                 Err(Error::NoLeader)
             }
-            Err(error) => Err(Error::Unknown(format!("the leader did not respond: {error}"))),
+            reply => parse_reply(reply),
+        }
+    }
+
+    /// Forwards a command. If the leader fails, [`Error::NoLeader`] means that the command was lost with it.
+    async fn forward_command(&self, leader: RemoteLeader, command: Bytes) -> Result<Proposed, Error> {
+        let applied = *self.applied().borrow();
+        let proposal = TermProposal { term: leader.term, command };
+        let mut call = self.channels().request(ANY_NODE, Kind::Propose, proposal.encode());
+        call.needed.push(PROPOSE_IN_TERM.to_owned());
+        let sending =
+            timeout(PROPOSE_TIMEOUT, self.channels().send(&leader.address, TrafficClass::Log, call));
+        let mut reply = pin!(async { sending.await.unwrap_or(Err(CallError::Timeout(PROPOSE_TIMEOUT))) });
+        let mut is_lost = pin!(async { self.is_lost(&proposal, applied).await.unwrap_or(false) });
+        tokio::select! {
+            biased;
+            reply = &mut reply => match reply {
+                // Release 0.6.0 accepts only commands without a term.
+                Err(CallError::Rejected(_)) => {
+                    self.forward(leader.clone(), Kind::Propose, proposal.command.to_vec(), PROPOSE_TIMEOUT).await
+                }
+                Err(error @ CallError::Broken(_)) => match timeout(self.config().response_timeout(), is_lost).await {
+                    Ok(true) => Err(Error::NoLeader),
+                    Ok(false) | Err(_) => parse_reply(Err(error)),
+                },
+                reply => parse_reply(reply),
+            },
+            is_lost = &mut is_lost => match is_lost {
+                true => Err(Error::NoLeader),
+                false => parse_reply(timeout(DEPOSED_LEADER_TIMEOUT, reply).await.unwrap_or_else(|_| Err(deposed()))),
+            },
         }
     }
 }
 
+/// Another replica, which leads `term` as far as this one knows.
+#[derive(Clone)]
+pub(crate) struct RemoteLeader {
+    address: String,
+    term: u64,
+}
+
+fn deposed() -> CallError {
+    CallError::Broken("another leader was elected".to_owned())
+}
+
+fn parse_reply<T: DeserializeOwned>(reply: Result<Bytes, CallError>) -> Result<T, Error> {
+    match reply {
+        Ok(bytes) => match decode(&bytes) {
+            // The leader stopped before it accepted the request.
+            Ok(Err(Error::Stopped(_))) => Err(Error::NoLeader),
+            Ok(result) => result,
+            Err(error) => Err(Error::Unknown(format!("cannot decode the leader's response: {error}"))),
+        },
+        Err(CallError::Unsent(_)) => Err(Error::NoLeader),
+        Err(CallError::Rejected(reason)) => Err(Error::Peer(reason)),
+        Err(error) => Err(Error::Unknown(format!("the leader did not respond: {error}"))),
+    }
+}
+
+/// How long a deposed leader may still take to report the result of a change. It does so after a planned handover.
+const DEPOSED_LEADER_TIMEOUT: Duration = Duration::from_secs(1);
 /// The delay between retries while there is no leader.
 const RETRY_DELAY: Duration = Duration::from_millis(5);
 

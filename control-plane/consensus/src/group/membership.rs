@@ -85,7 +85,8 @@ impl Group {
         let local = || self.change_local(change.clone());
         // Let the leader time out first, so that the caller gets the leader's error.
         let request_timeout = MEMBERSHIP_TIMEOUT + Duration::from_secs(5);
-        self.at_leader(local, Kind::Membership, || payload.clone(), request_timeout).await
+        let remote = |leader| self.forward(leader, Kind::Membership, payload.clone(), request_timeout);
+        self.at_leader(local, remote).await
     }
 
     /// Like [`Group::add_replica`] and [`Group::remove_replica`], but without forwarding.

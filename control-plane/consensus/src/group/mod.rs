@@ -10,6 +10,7 @@ mod membership;
 mod quorum;
 pub(crate) mod shutdown;
 mod submit;
+pub(crate) mod succession;
 mod timers;
 
 use std::path::Path;
@@ -75,6 +76,7 @@ pub(crate) struct GroupInner {
     raft: Raft<TypeConfig, StateMachine>,
     shared_state: Arc<SharedMachineState>,
     channels: Arc<ReplicaChannels>,
+    log: LogStore,
     log_size: Arc<LogSize>,
     leadership: watch::Receiver<Leadership>,
     election: Mutex<ElectionTimer>,
@@ -238,7 +240,7 @@ impl Group {
         states.replay(&mut log).await?;
         states.follow(&mut log);
         let was_initialized = belongs_to_group(config.node, &mut log, &shared_state).await?;
-        let raft = Raft::build(config.node, config.raft()?, network, log, states)
+        let raft = Raft::build(config.node, config.raft()?, network, log.clone(), states)
             .await
             .map_err(|e| Error::Storage(e.to_string()))?;
         let state = StateReader::new(&shared_state.store)?;
@@ -257,6 +259,7 @@ impl Group {
             raft,
             shared_state,
             channels,
+            log,
             log_size,
             leadership,
             election: Mutex::new(election),

@@ -6,6 +6,7 @@ mod bulk;
 mod common;
 mod disk;
 mod divergence;
+mod forwarding;
 mod groups;
 mod journal;
 mod membership;
