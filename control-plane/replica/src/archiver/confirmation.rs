@@ -137,9 +137,13 @@ impl Archiver {
         if let Some(progress) = self.progress_as_leader(revision).await {
             return Some(progress);
         }
-        let address = self.state.group.leadership().borrow().leader_address.clone()?;
-        let mut leader = PeerArchiveClient::new(self.state.peers.channel(&address).ok()?);
-        match timeout(limit, leader.progress(v1::WaitArchivedRequest { revision })).await.ok()? {
+        let leadership = self.state.group.leadership().borrow().clone();
+        let mut leader = PeerArchiveClient::new(self.state.peers.channel(&leadership.leader_address?).ok()?);
+        let response = tokio::select! {
+            response = timeout(limit, leader.progress(v1::WaitArchivedRequest { revision })) => response.ok()?,
+            () = self.state.group.until_succeeded(leadership.term) => return None,
+        };
+        match response {
             Ok(progress) => Some(progress.into_inner()),
             // Earlier releases have no archive.
             Err(status) => (status.code() == Code::Unimplemented).then(v1::ArchiveProgress::default),

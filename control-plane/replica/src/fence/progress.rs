@@ -114,6 +114,12 @@ async fn at_leader(fencing: &Arc<Fencing>, revision: u64) -> Result<FenceUpdateS
         return Ok(Box::pin(fencing.leases.fence(revision).await?));
     }
     let address = leadership.leader_address.ok_or_else(|| Status::unavailable("no leader is known"))?;
-    let updates = fencing.state.peers.client(&address)?.fence(v1::PeerFenceRequest { revision }).await?;
-    Ok(Box::pin(updates.into_inner()))
+    let group = fencing.state.group.clone();
+    let mut succeeded = Box::pin(async move { group.until_succeeded(leadership.term).await });
+    let mut leader = fencing.state.peers.client(&address)?;
+    let updates = tokio::select! {
+        updates = leader.fence(v1::PeerFenceRequest { revision }) => updates?.into_inner(),
+        () = &mut succeeded => return Err(Status::unavailable("the leader has changed")),
+    };
+    Ok(Box::pin(futures_util::StreamExt::take_until(updates, succeeded)))
 }

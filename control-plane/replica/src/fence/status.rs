@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use async_recursion::async_recursion as boxed;
+use revoq_consensus::Leadership;
 use revoq_credentials::{Node, NodeKind, NodeName};
 use revoq_proto::v1;
 use revoq_state::query;
@@ -57,7 +58,18 @@ impl Fencing {
 
     #[boxed]
     pub async fn broker_leases(&self) -> Result<Vec<v1::BrokerLease>, Status> {
-        let leadership = self.state.group.leadership().borrow().clone();
+        loop {
+            let leadership = self.state.group.leadership().borrow().clone();
+            let term = leadership.term;
+            tokio::select! {
+                biased;
+                leases = self.leases_at(leadership) => return leases,
+                () = self.state.group.until_succeeded(term) => {}
+            }
+        }
+    }
+
+    async fn leases_at(&self, leadership: Leadership) -> Result<Vec<v1::BrokerLease>, Status> {
         if leadership.is_leader {
             // The lease keeper learns of an election slightly later.
             let elected = async {

@@ -39,10 +39,13 @@ impl JwksFetcher {
         let leadership = state.group.leadership().borrow().clone();
         let request = v1::ReportUnknownKeyRequest { tenant: tenant.to_string(), name: name.to_string() };
         match leadership.leader_address.filter(|_| !leadership.is_leader) {
-            Some(address) => PeerJwksClient::new(state.peers.channel(&address)?)
-                .report_unknown_key(request)
-                .await
-                .map(drop),
+            Some(address) => {
+                let mut leader = PeerJwksClient::new(state.peers.channel(&address)?);
+                tokio::select! {
+                    response = leader.report_unknown_key(request) => response.map(drop),
+                    () = state.group.until_succeeded(leadership.term) => Err(Status::unavailable("the leader has changed")),
+                }
+            }
             None => Ok(self.request_fetch(&request).await?),
         }
     }
