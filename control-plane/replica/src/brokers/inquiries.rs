@@ -4,9 +4,9 @@ use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
 use async_recursion::async_recursion as boxed;
-use futures_util::future::{join, join_all};
+use futures_util::future::join_all;
 use futures_util::stream::{self, BoxStream};
-use futures_util::{StreamExt as _, TryStreamExt as _};
+use futures_util::{FutureExt as _, StreamExt as _, TryStreamExt as _};
 use parking_lot::Mutex;
 use revoq_api::AuthenticatedCaller;
 use revoq_proto::v1::inquiries_client::InquiriesClient;
@@ -19,7 +19,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, Streaming};
 
 use super::BrokerNodes;
-use super::sessions::{BROKER_TIMEOUT, BrokerResponses, REPLICA_TIMEOUT, missing_nodes};
+use super::sessions::{BROKER_TIMEOUT, BrokerResponses, REPLICA_TIMEOUT};
 use crate::counts::LimitKind;
 use crate::peers::caller;
 
@@ -42,12 +42,11 @@ impl BrokerNodes {
     pub async fn inquire(&self, query: Query) -> BrokerResponses<v1::InquiryReply> {
         let raft = self.state.group.status();
         let others = raft.members.iter().filter(|member| member.node != raft.node);
-        let remote: Vec<_> = others.map(|member| self.inquire_through(&member.address, &query)).collect();
-        let ((own, theirs), status) =
-            join(join(self.inquire_locally(&query), join_all(remote)), self.fencing.broker_status()).await;
-        let replies = own.into_iter().chain(theirs.into_iter().flatten().flatten());
-        let replies: BTreeMap<_, _> = replies.map(|reply| (reply.node, reply)).collect();
-        BrokerResponses { missing: missing_nodes(status, &replies), items: replies.into_values().collect() }
+        let remote = others.map(|member| {
+            self.inquire_through(&member.address, &query).map(Option::unwrap_or_default).boxed()
+        });
+        let replicas = remote.chain([self.inquire_locally(&query).boxed()]).collect();
+        self.gather(replicas, |reply| reply.node).await
     }
 
     async fn inquire_through(&self, address: &str, query: &Query) -> Option<Vec<v1::InquiryReply>> {

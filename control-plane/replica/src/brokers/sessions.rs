@@ -4,7 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use async_recursion::async_recursion as boxed;
-use futures_util::future::{join, join_all};
+use futures_util::FutureExt as _;
+use futures_util::future::{BoxFuture, join_all};
+use futures_util::stream::FuturesUnordered;
 use prost::Message as _;
 use revoq_credentials::{AuthorityName, Feature, Fingerprint, NodeKind, TenantName, TopicMap};
 use revoq_proto::convert::policies::to_topic_map;
@@ -220,15 +222,39 @@ impl BrokerNodes {
         let filter: v1::SessionFilter = filter.into();
         let members = self.state.group.status();
         let others = members.members.into_iter().filter(|member| member.node != members.node);
-        let asked = others.map(|member| self.remote_sessions(member.address, &filter, action, limit));
-        let gather = join(self.local_sessions(filter.clone(), action, limit), join_all(asked));
-        let ((own, theirs), status) = join(gather, self.fencing.broker_status()).await;
+        let remote =
+            others.map(|member| self.remote_sessions(member.address, &filter, action, limit).boxed());
+        let local = self.local_sessions(filter.clone(), action, limit).boxed();
+        let BrokerResponses { items, missing } =
+            self.gather(remote.chain([local]).collect(), |reply| reply.node).await;
+        (items, missing)
+    }
+
+    /// Merges the replies that each replica has collected, ordered by `node`. It does not wait for the remaining
+    /// replicas once every broker node has replied.
+    pub(super) async fn gather<T>(
+        &self,
+        mut replicas: FuturesUnordered<BoxFuture<'_, Vec<T>>>,
+        node: fn(&T) -> u64,
+    ) -> BrokerResponses<T> {
         let mut replies = BTreeMap::new();
-        for reply in own.into_iter().chain(theirs.into_iter().flatten()) {
-            replies.entry(reply.node).or_insert(reply);
+        let mut pending_status = self.fencing.broker_status();
+        let mut status = None;
+        loop {
+            tokio::select! {
+                known = &mut pending_status, if status.is_none() => status = Some(known),
+                Some(collected) = replicas.next() => {
+                    for reply in collected {
+                        replies.entry(node(&reply)).or_insert(reply);
+                    }
+                }
+            }
+            let Some(status) = &status else { continue };
+            let missing = missing_nodes(status, &replies);
+            if missing.is_empty() || replicas.is_empty() {
+                return BrokerResponses { items: replies.into_values().collect(), missing };
+            }
         }
-        let missing = missing_nodes(status, &replies);
-        (replies.into_values().collect(), missing)
     }
 
     /// Queries the brokers that this replica serves.
@@ -289,9 +315,9 @@ impl BrokerNodes {
 }
 
 /// Returns the names of the nodes that may have sessions, but have no reply.
-pub(super) fn missing_nodes<T>(status: Vec<v1::NodeStatus>, replies: &BTreeMap<u64, T>) -> Vec<String> {
-    let silent = status.into_iter().filter(may_serve).filter(|broker| !replies.contains_key(&broker.node));
-    Vec::from_iter(silent.map(|broker| broker.name).collect::<BTreeSet<_>>())
+fn missing_nodes<T>(status: &[v1::NodeStatus], replies: &BTreeMap<u64, T>) -> Vec<String> {
+    let silent = status.iter().filter(|broker| may_serve(broker) && !replies.contains_key(&broker.node));
+    Vec::from_iter(silent.map(|broker| broker.name.clone()).collect::<BTreeSet<_>>())
 }
 
 async fn query_broker(
