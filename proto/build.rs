@@ -42,6 +42,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         "archiving",
         "diagnostics",
         "inquiries",
+        "notices",
     ]
     .map(|f| format!("revoq/v1/{f}.proto"));
     let set = protox::compile(files, ["proto"])?;

@@ -64,6 +64,7 @@ pub(crate) struct Metrics {
     /// Sessions that expired while their clients were offline.
     pub(crate) sessions_expired: Counter,
     pub(crate) watch_streams: Counter,
+    pub(crate) bypassed_replicas: Counter,
     pub(crate) pauses: Counter,
     pub(crate) denials: PolicyDenialCounters,
     pub(crate) mesh: MeshMetrics,
@@ -331,6 +332,8 @@ impl Metrics {
             sessions_expired: b
                 .counter("sessions_expired", "Sessions that expired while their clients were offline"),
             watch_streams: b.counter("watch_streams", "Watch streams opened to the control plane"),
+            bypassed_replicas: b
+                .counter("bypassed_replicas", "Watch streams abandoned because their replica hung or lagged"),
             pauses: b.counter("pauses", "Machine pauses detected through the control plane's clock"),
             denials: PolicyDenialCounters::new(&mut b),
             mesh: MeshMetrics::new(&mut b),

@@ -8,12 +8,13 @@
 //! expired on the broker.
 //!
 //! [`LeaseTracker`] is the leader's side and [`LeaseFreshness`] is the broker's. [`PauseDetector`] detects a
-//! broker machine that was paused with its clocks stopped. None of them does I/O: the time is an argument,
-//! and grants are returned as data.
+//! broker machine that was paused with its clocks stopped, and [`NoticeSchedule`] and [`StreamNotices`] a replica
+//! that hangs. None of them does I/O: the time is an argument, and grants are returned as data.
 mod freshness;
 mod incarnation;
 mod leases;
 mod messages;
+mod notices;
 mod pauses;
 mod terms;
 
@@ -32,6 +33,7 @@ pub use leases::fence::{FencePendingNodes, FenceStatus, NodeFenceStatus};
 pub use leases::status::{NodeLeaseState, NodeLeaseStatus};
 pub use leases::{LeaseTracker, RenewalBatch, RenewalError};
 pub use messages::{BrokerNodeRow, LeadershipProof, LeaseGrant, LeaseRenewal, RevisionAck};
+pub use notices::{DueNotices, NOTICE_DELAY_MAX, NOTICE_DELAY_MIN, NoticeSchedule, StreamNotices};
 pub use pauses::PauseDetector;
 pub use terms::LeaseTerms;
 

@@ -33,6 +33,7 @@ pub mod jwks;
 pub mod kept_responses;
 pub mod memory;
 pub mod message_log;
+pub mod notice_service;
 pub mod peer_service;
 pub mod peers;
 pub mod plane;

@@ -184,6 +184,8 @@ impl ControlPlane {
         self.expiry.spawn_drivers(&self.tasks);
         tasks.spawn_graceful(stored_fences::run(cluster.clone(), stop()));
         tasks.spawn_graceful(cluster.clone().record_usage(stop()));
+        tasks.spawn(crate::fence::notices::run(fencing.clone()));
+        tasks.spawn(message_log::publish_term(messages.clone()));
         tasks.spawn(self.archiver.clone().run());
         tasks.spawn(census::run(self.brokers.clone(), cluster.clone(), messages.clone()));
         tasks.spawn(self.jwks.clone().run());

@@ -53,6 +53,7 @@ const INTERNAL: &[&str] = &[
     "Lookups.VerifyJwts",
     "LoadReports.Collect",
     "LoadReports.Report",
+    "Notices.Next",
     "Mesh.Link",
     "MessageReads.Read",
     "Messages.Pages",

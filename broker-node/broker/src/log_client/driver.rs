@@ -14,7 +14,6 @@ use revoq_message_log::{
     StreamResumption,
 };
 use revoq_mqtt::PACKET_SIZE_MAX;
-use revoq_proto::client::ControlChannel;
 use revoq_proto::tunnel;
 use revoq_proto::v1::MessagesFrame;
 use revoq_proto::v1::messages_client::MessagesClient;
@@ -92,17 +91,6 @@ impl Stream for OutgoingLogFrames {
     }
 }
 
-/// Makes the replica with this address the current one. Returns `false` if it is unknown.
-fn prefer(replicas: &ControlChannel, wanted: &str) -> bool {
-    for _ in replicas.addresses() {
-        match replicas.current() {
-            (address, _) if address == wanted => return true,
-            (address, _) => replicas.failed(address),
-        }
-    }
-    false
-}
-
 /// Repeats a renewal on a second connection, where it does not wait behind commands. The frame names no
 /// process, so a replica of an earlier release rejects it instead of replacing the main stream.
 fn renew_urgently(replica: Channel, incarnation: &[u8], sequence: u64) {
@@ -169,18 +157,32 @@ impl LogClient {
     /// Returns a channel with a new connection to the presumed leader.
     pub(crate) fn connect_to_leader(&self) -> Channel {
         let replicas = self.leader.for_message_log();
-        prefer(&replicas, self.leader.current().0);
+        replicas.prefer(self.leader.current().0);
         replicas.current().1
+    }
+
+    /// Records which replica has announced that it leads the latest term, if any.
+    pub(crate) fn set_announced_leader(&self, address: Option<&str>) {
+        self.announced_leader.send_if_modified(|known| {
+            let has_changed = known.as_deref() != address;
+            *known = address.map(str::to_owned);
+            has_changed
+        });
     }
 
     /// Keeps a stream open to the current leader. Never returns.
     async fn follow_leader(self: &Arc<LogClient>) {
         let (mut backoff, mut sequence, mut resumption) = (BACKOFF_MIN, 0, StreamResumption::default());
+        let mut announced = self.announced_leader.subscribe();
         loop {
-            self.leader.skip_missing().await;
+            let is_announced =
+                announced.borrow_and_update().as_ref().is_some_and(|at| self.leader.prefer(at));
+            if !is_announced {
+                self.leader.skip_missing().await;
+            }
             let (address, replica) = self.leader.current();
             let mut reader = LogStreamReader::new(self, &mut sequence, &mut resumption);
-            let status = reader.read_stream(replica).await;
+            let status = reader.read_stream(address, replica).await;
             let served = reader.is_announced;
             self.state.lock().end_stream();
             self.wants_tunnels.send_replace(false);
@@ -200,10 +202,10 @@ impl LogClient {
             }
             self.record_failure(address, status.message());
             let leader_hint = status.metadata().get("leader").and_then(|leader| leader.to_str().ok());
-            if !leader_hint.is_some_and(|leader| prefer(&self.leader, leader)) {
+            if !leader_hint.is_some_and(|leader| self.leader.prefer(leader)) {
                 self.leader.failed(address);
             }
-            tokio::time::sleep(backoff.mul_f64(rand::random_range(0.5..1.5))).await;
+            _ = timeout(backoff.mul_f64(rand::random_range(0.5..1.5)), announced.changed()).await;
             backoff = (backoff * 2).min(BACKOFF_MAX);
         }
     }
@@ -243,9 +245,16 @@ impl<'a> LogStreamReader<'a> {
         }
     }
 
-    /// Reads the stream until it ends, and returns the reason.
-    async fn read_stream(&mut self, replica: Channel) -> Status {
-        let Err(status) = self.try_read_stream(replica).await;
+    /// Reads the stream until it ends or another replica leads, and returns the reason.
+    async fn read_stream(&mut self, address: &str, replica: Channel) -> Status {
+        let mut announced = self.log_client.announced_leader.subscribe();
+        let Err(status) = tokio::select! {
+            biased;
+            failure = self.try_read_stream(replica) => failure,
+            _ = announced.wait_for(|leader| leader.as_ref().is_some_and(|leader| leader != address)) => {
+                Err(Status::unavailable("another replica has become the leader"))
+            }
+        };
         if self.unverified.as_ref().is_some_and(|unverified| !unverified.skipped.0.is_empty()) {
             // The next leader would assume that the sessions know of the skipped messages.
             *self.resumption = StreamResumption::default();

@@ -98,6 +98,8 @@ pub(crate) struct LogClient {
     replicas: ControlChannel,
     /// The same replicas, preferring the presumed leader.
     leader: ControlChannel,
+    /// The address of the replica that has announced itself as the leader of the latest term.
+    announced_leader: watch::Sender<Option<String>>,
     /// Whether a stream is open to a leader that asks for tunnels. Each new stream counts as a change.
     pub(crate) wants_tunnels: watch::Sender<bool>,
     /// Lock order: `queues` before `state`.
@@ -187,6 +189,7 @@ impl LogClient {
         } = parts;
         LogClient {
             leader: channel.for_message_log().in_order_of(node),
+            announced_leader: watch::Sender::new(None),
             batches: BatchedReads::new(&channel, shedder.clone()),
             shedder,
             replicas: channel,

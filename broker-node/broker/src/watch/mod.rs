@@ -8,6 +8,7 @@ mod inspection;
 pub(crate) mod lease;
 mod limits;
 mod messages;
+mod notices;
 mod publishing;
 mod sessions;
 mod stream;
@@ -19,10 +20,9 @@ use std::time::{Duration, Instant};
 
 use rand::RngExt as _;
 use revoq_credentials::NodeId;
-use revoq_lease::PauseDetector;
 use revoq_proto::client::ControlChannel;
 use tokio::runtime::{Builder, Handle};
-use tokio::sync::broadcast;
+use tokio::sync::{broadcast, watch};
 use tokio_util::sync::CancellationToken;
 
 use crate::access::AccessControl;
@@ -35,7 +35,8 @@ use crate::router::NodeMessageRouter;
 use crate::sessions::SessionManager;
 use crate::transport::directory::ListenerDirectory;
 use crate::transport::tls::{ClientTrustStore, SessionTicketKeys};
-use stream::WatchEndReason;
+use notices::NoticeReceiver;
+use stream::{WatchEndReason, WatchState};
 
 const BACKOFF_MIN: Duration = Duration::from_millis(20);
 const BACKOFF_MAX: Duration = Duration::from_secs(1);
@@ -126,20 +127,44 @@ impl WatchDriver {
         tokio::time::sleep(FAREWELL_MAX).await;
     }
 
+    /// Starts the task that receives notices, and returns the state for the first stream.
+    fn receive_notices(&self, channel: &ControlChannel) -> WatchState {
+        let (overdue, notices) = watch::channel(());
+        let log_client = Arc::clone(&self.context.log_client);
+        let receiver = NoticeReceiver { channel: channel.clone(), overdue, log_client };
+        let state = WatchState::new(notices);
+        let has_lease = state.has_had_lease.clone();
+        tokio::spawn(async move {
+            // Until then, some replicas may not know this node.
+            has_lease.cancelled().await;
+            receiver.run().await;
+        });
+        state
+    }
+
     /// Reopens the watch stream until the node stops or is removed.
     async fn keep_watching(&self) {
         // The channels' tasks run on this thread too.
         let channel = self.channel.separate();
-        let (mut pause, mut unknown_since) = (BACKOFF_MIN, None);
-        let (mut sequence, mut pauses, mut epoch) = (0, PauseDetector::default(), epoch::EpochId::default());
+        let mut pause = BACKOFF_MIN;
+        let mut unknown_since = None;
+        let mut state = self.receive_notices(&channel);
         loop {
-            channel.skip_missing().await;
-            let (address, replica) = channel.current();
-            let ended = tokio::select! {
-                ended = stream::watch(self, replica, &mut sequence, &mut pauses, &mut epoch) => ended,
+            let watching = async {
+                let (address, replica) = channel.responsive().await;
+                (address, stream::watch(self, replica, &mut state).await)
+            };
+            let (address, ended) = tokio::select! {
+                watched = watching => watched,
                 () = self.give_up() => return,
             };
             match ended {
+                WatchEndReason::Bypassed => {
+                    tracing::info!(replica = address, "leaving a replica that does not relay to the leader");
+                    self.context.metrics.bypassed_replicas.inc();
+                    channel.failed(address);
+                    continue;
+                }
                 WatchEndReason::Farewell => return,
                 WatchEndReason::Removed => return self.removed.cancel(),
                 WatchEndReason::Lost { reason, served, is_unknown } => {

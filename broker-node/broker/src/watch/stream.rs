@@ -1,18 +1,20 @@
 //! One watch stream, which receives events, sends acknowledgements and renews the lease.
 
 use std::collections::VecDeque;
+use std::pin::pin;
 use std::time::{Duration, Instant};
 
 use prost::Message as _;
 use revoq_credentials::{Event, Revision, features};
-use revoq_lease::PauseDetector;
+use revoq_lease::{PauseDetector, StreamNotices};
 use revoq_proto::{GRPC_MESSAGE_MAX, v1};
-use tokio::sync::mpsc;
+use tokio::sync::{mpsc, watch};
 use tokio_stream::wrappers::ReceiverStream;
+use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
 use tonic::transport::Channel;
 use tonic::{Code, Status, Streaming};
-use v1::broker_message::{Ack, Farewell, Hello, Message as Outbound, Renew};
+use v1::broker_message::{Ack, Cut, Farewell, Hello, Message as Outbound, Renew};
 use v1::control_message::{Grant, Message as Inbound, SnapshotChunk};
 
 use super::apply::{self, AppliedChanges, PartialSnapshot};
@@ -31,6 +33,8 @@ const OPEN_TIMEOUT: Duration = Duration::from_secs(5);
 const FAREWELL_TIMEOUT: Duration = Duration::from_secs(1);
 /// The number of renewals per lease period.
 const RENEWALS: u32 = 3;
+/// The number of recent cuts that are reported again on a new stream.
+const CUTS_MAX: usize = 64;
 
 /// Why a stream ended.
 pub(super) enum WatchEndReason {
@@ -39,22 +43,50 @@ pub(super) enum WatchEndReason {
     /// An event reported that this node was removed from the cluster. A replica that does not recognize the
     /// node is no proof of removal, because the replica may be lagging.
     Removed,
+    /// The leader reports that this node is overdue, and the replica delivers nothing.
+    Bypassed,
     /// The stream failed, and another replica may work. `served` is whether this replica had granted a lease,
     /// and `is_unknown` whether it does not recognize this node.
     Lost { reason: String, served: bool, is_unknown: bool },
 }
 
+/// The state that outlives a stream.
+pub(super) struct WatchState {
+    /// The number of this process's last renewal. A reused number would refer to two points in time, and the leader
+    /// would count the lease from the wrong time.
+    sequence: u64,
+    /// A pause of this machine often ends the stream.
+    pauses: PauseDetector,
+    epoch_of_view: EpochId,
+    /// The latest cuts. A replica that fails may not have relayed them, and fences would then report too few sessions.
+    cuts: Vec<Cut>,
+    /// Changes with each notice that this node is overdue.
+    overdue: watch::Receiver<()>,
+    /// Cancelled by the first grant.
+    pub(super) has_had_lease: CancellationToken,
+}
+
+impl WatchState {
+    pub(super) fn new(overdue: watch::Receiver<()>) -> WatchState {
+        WatchState {
+            sequence: 0,
+            pauses: PauseDetector::default(),
+            epoch_of_view: EpochId::default(),
+            cuts: Vec::new(),
+            overdue,
+            has_had_lease: CancellationToken::new(),
+        }
+    }
+}
+
 struct WatchStream<'a> {
     driver: &'a WatchDriver,
+    state: &'a mut WatchState,
     out: mpsc::Sender<v1::BrokerMessage>,
     /// Outstanding renewals, each with the time just before it was sent.
     renewals: VecDeque<(u64, ClockReading)>,
-    /// The sequence number of this process's last renewal, on any stream.
-    sequence: &'a mut u64,
-    pauses: &'a mut PauseDetector,
     /// The replica's epoch.
     epoch: EpochId,
-    epoch_of_view: &'a mut EpochId,
     /// The view is from another epoch, and awaits its snapshot.
     changes_epoch: bool,
     snapshot: Option<PartialSnapshot>,
@@ -66,28 +98,19 @@ struct WatchStream<'a> {
     renew_at: tokio::time::Instant,
     served: bool,
     is_removed: bool,
+    notices: StreamNotices,
+    is_bypassed: bool,
 }
 
 /// Watches through one replica until the stream ends.
-///
-/// `sequence` is the number of this process's last renewal. A reused number would refer to two points in
-/// time, and the leader would count the lease from the wrong time. `pauses` outlives the stream, because a
-/// pause of this machine often ends the stream.
-pub(super) async fn watch(
-    driver: &WatchDriver,
-    replica: Channel,
-    sequence: &mut u64,
-    pauses: &mut PauseDetector,
-    epoch_of_view: &mut EpochId,
-) -> WatchEndReason {
+pub(super) async fn watch(driver: &WatchDriver, replica: Channel, state: &mut WatchState) -> WatchEndReason {
+    state.overdue.mark_unchanged();
     let mut stream = WatchStream {
         driver,
         out: mpsc::channel(1).0,
         renewals: VecDeque::new(),
-        sequence,
-        pauses,
+        state,
         epoch: EpochId::default(),
-        epoch_of_view,
         changes_epoch: false,
         snapshot: None,
         taps: messages::RequestedTaps::default(),
@@ -97,10 +120,13 @@ pub(super) async fn watch(
         renew_at: tokio::time::Instant::now(),
         served: false,
         is_removed: false,
+        notices: StreamNotices::default(),
+        is_bypassed: false,
     };
     match stream.run(replica.clone()).await {
         Ok(()) => WatchEndReason::Farewell,
         Err(_) if stream.is_removed => WatchEndReason::Removed,
+        Err(_) if stream.is_bypassed => WatchEndReason::Bypassed,
         Err(status) if is_left_behind(&driver.context.access.view.load(), &status) => {
             // No fence waits for this node, so it must not serve for its grace period.
             let sessions = driver.context.access.remove();
@@ -133,7 +159,14 @@ impl WatchStream<'_> {
         let mut client = v1::node_client::NodeClient::new(self.progress.channel(replica))
             .max_decoding_message_size(GRPC_MESSAGE_MAX);
         let opening = client.watch(ReceiverStream::new(outbound));
-        let response = tokio::time::timeout(OPEN_TIMEOUT, opening).await;
+        let mut opening = pin!(tokio::time::timeout(OPEN_TIMEOUT, opening));
+        let response = loop {
+            tokio::select! {
+                biased;
+                response = &mut opening => break response,
+                Ok(()) = self.state.overdue.changed() => self.handle_notice()?,
+            }
+        };
         let response = response.map_err(|_| Status::unavailable("no response to Watch"))??;
         self.epoch = EpochId::of(response.metadata());
         Ok(response.into_inner())
@@ -147,13 +180,18 @@ impl WatchStream<'_> {
     async fn run(&mut self, replica: Channel) -> Result<(), Status> {
         let context = &self.driver.context;
         let mut inbound = self.open(replica.clone()).await?;
-        self.changes_epoch = self.epoch.excludes(&context.access.view.load(), *self.epoch_of_view);
+        self.changes_epoch = self.epoch.excludes(&context.access.view.load(), self.state.epoch_of_view);
         if self.changes_epoch {
             // The snapshot on this stream would lack the reported denials.
             drop(inbound);
             self.out = mpsc::channel(1).0;
             report_denials(&context.access.view.load_full(), replica.clone()).await?;
             inbound = self.open(replica.clone()).await?;
+            self.state.cuts.clear();
+        }
+        if !self.state.cuts.is_empty() {
+            self.send(Outbound::Ack(Ack { revision: self.revision(), cuts: self.state.cuts.clone() }))
+                .await?;
         }
         let _publishing = AbortOnDropHandle::new(
             self.driver.workers.spawn(publishing::serve(context.clone(), replica.clone())),
@@ -181,6 +219,7 @@ impl WatchStream<'_> {
                     self.renew().await?;
                     self.renew_at = self.renewed + self.lease() / RENEWALS;
                 }
+                Ok(()) = self.state.overdue.changed() => self.handle_notice()?,
                 () = &mut reporting => return Err(Status::unavailable("the replica is not accepting messages")),
                 () = self.driver.farewell.cancelled() => {
                     drop(reporting);
@@ -206,7 +245,12 @@ impl WatchStream<'_> {
         }
     }
 
-    /// Detects a replica that is silent or has lost its leader. Its stream stays open but renews nothing.
+    fn handle_notice(&mut self) -> Result<(), Status> {
+        self.is_bypassed = self.notices.handle_notice(clock::since_boot(), self.progress.silence());
+        if self.is_bypassed { Err(Status::unavailable("the replica relays nothing")) } else { Ok(()) }
+    }
+
+    /// Without notices, detects a replica that is silent or has lost its leader. Its stream stays open but renews nothing.
     fn check_liveness(&self) -> Result<(), Status> {
         let lease = self.lease();
         if self.progress.is_transferring(lease) {
@@ -224,9 +268,9 @@ impl WatchStream<'_> {
 
     async fn renew(&mut self) -> Result<(), Status> {
         let context = &self.driver.context;
-        *self.sequence += 1;
+        self.state.sequence += 1;
         let renew = Renew {
-            sequence: *self.sequence,
+            sequence: self.state.sequence,
             revision: self.revision(),
             sessions: context.access.registry.len() as u64,
             no_link_to: context.no_link_to(),
@@ -234,7 +278,7 @@ impl WatchStream<'_> {
         };
         self.renewed = tokio::time::Instant::now();
         // The lease counts from before the request is sent.
-        self.renewals.push_back((*self.sequence, clock::now()));
+        self.renewals.push_back((self.state.sequence, clock::now()));
         self.send(Outbound::Renew(renew)).await
     }
 
@@ -242,7 +286,7 @@ impl WatchStream<'_> {
     /// stale by the length of the pause, so no new clients are accepted until another lease is granted. A
     /// renewal is requested immediately.
     fn detect_pause(&mut self, time_ms: u64) {
-        let Some(paused_ms) = self.pauses.check(clock::now(), time_ms) else { return };
+        let Some(paused_ms) = self.state.pauses.check(clock::now(), time_ms) else { return };
         tracing::warn!(
             paused_ms,
             "the control plane's clock shows that this machine was paused: no new clients until the next lease"
@@ -265,8 +309,9 @@ impl WatchStream<'_> {
                 // Do this first, so that no client publishes before the cluster time is known.
                 self.driver.context.epoch.observe(sent, clock::now(), cluster_time_ms);
                 self.driver.context.access.freshness.grant(sent, grant.lease_ms);
-                self.pauses.record_grant(sent, time_ms);
+                self.state.pauses.record_grant(sent, time_ms);
                 self.served = true;
+                self.state.has_had_lease.cancel();
                 // The lease may be shorter than this broker assumed when it sent the renewal: before its
                 // first view, the broker does not know the lease duration.
                 let next = self.renewed + Duration::from_millis(grant.lease_ms) / RENEWALS;
@@ -287,7 +332,8 @@ impl WatchStream<'_> {
             Some(Inbound::Snapshot(chunk)) => self.handle_snapshot(chunk, received).await,
             Some(Inbound::Progress(progress)) => {
                 apply::progress(context, progress.revision);
-                Ok(())
+                // A new leader's fences wait for this.
+                self.send(Outbound::Ack(Ack { revision: self.revision(), cuts: Vec::new() })).await
             }
             Some(Inbound::Grant(grant)) => {
                 self.handle_grant(&grant, message.time_ms, message.cluster_time_ms);
@@ -324,7 +370,7 @@ impl WatchStream<'_> {
         if std::mem::take(&mut self.changes_epoch) {
             applied.forget_lookups(&self.driver.context);
         }
-        *self.epoch_of_view = self.epoch;
+        self.state.epoch_of_view = self.epoch;
         self.acknowledge(applied).await
     }
 
@@ -332,6 +378,8 @@ impl WatchStream<'_> {
     async fn acknowledge(&mut self, applied: AppliedChanges) -> Result<(), Status> {
         let ack = Ack { revision: applied.revision, cuts: applied.cuts.clone() };
         let sent = self.send(Outbound::Ack(ack)).await;
+        self.state.cuts.extend(&applied.cuts);
+        self.state.cuts.drain(..self.state.cuts.len().saturating_sub(CUTS_MAX));
         let is_removed = applied.is_removed;
         applied.finish(&self.driver.context);
         self.is_removed |= is_removed;

@@ -23,7 +23,7 @@ use futures_util::{TryStreamExt as _, stream};
 use revoq_api::Api;
 use revoq_operations::NodeOperations;
 use revoq_pki::AcceptedSecrets;
-use revoq_proto::client::MESSAGE_LOG_FRAME_SIZE;
+use revoq_proto::client::{MESSAGE_LOG_FRAME_SIZE, ping_timeout};
 use revoq_proto::v1::backups_server::BackupsServer;
 use revoq_proto::v1::enrolment_server::EnrolmentServer;
 use revoq_proto::v1::expiry_reports_server::ExpiryReportsServer;
@@ -34,6 +34,7 @@ use revoq_proto::v1::load_reports_server::LoadReportsServer;
 use revoq_proto::v1::lookups_server::LookupsServer;
 use revoq_proto::v1::node_renewal_server::NodeRenewalServer;
 use revoq_proto::v1::node_server::NodeServer;
+use revoq_proto::v1::notices_server::NoticesServer;
 use revoq_proto::v1::peer_archive_server::PeerArchiveServer;
 use revoq_proto::v1::peer_jwks_server::PeerJwksServer;
 use revoq_proto::v1::peer_keys_server::PeerKeysServer;
@@ -46,6 +47,7 @@ use revoq_proto::{FILE_DESCRIPTOR_SET, GRPC_MESSAGE_MAX};
 use revoq_replica::Error;
 use revoq_replica::cluster::keys::PeerKeysService;
 use revoq_replica::message_log::{MessageLogHost, MessagesService, RaftRouter};
+use revoq_replica::notice_service::NoticeService;
 use revoq_replica::peer_service::PeerService;
 use revoq_replica::peers::ReplicaIdentity;
 use revoq_replica::plane::ControlPlane;
@@ -119,6 +121,7 @@ pub(crate) fn serve(
         .add_service(JwtLoginServer::new(jwt_login::JwtLoginService(services.nodes.clone())))
         .add_service(LookupsServer::new(lookups::LookupService(services.nodes.clone())))
         .add_service(peer)
+        .add_service(NoticesServer::new(NoticeService(services.plane.clone())))
         .add_service(RecoveryServer::new(recovery::RecoveryService(services.nodes.clone())))
         .add_service(PeerJwksServer::new(services.plane.jwks.clone()))
         .add_service(ExpiryReportsServer::from_arc(services.plane.expiry.reports.clone()))
@@ -170,7 +173,7 @@ async fn serve_routes(
     let routes = routes.prepare();
     let server = Server::builder()
         .http2_keepalive_interval(Some(KEEPALIVE_INTERVAL))
-        .http2_keepalive_timeout(Some(KEEPALIVE_TIMEOUT))
+        .http2_keepalive_timeout(Some(ping_timeout(KEEPALIVE_TIMEOUT)))
         .max_concurrent_streams(STREAMS_MAX)
         .initial_stream_window_size(STREAM_WINDOW)
         .initial_connection_window_size(CONNECTION_WINDOW)

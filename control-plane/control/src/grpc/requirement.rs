@@ -26,6 +26,7 @@ const TABLE: &[(&str, CallerRequirement, &[&str])] = &[
     ("revoq.v1.Enrolment", Broker, &["Enrol", "Issuers"]),
     ("revoq.v1.Messages", Broker, &["Serve", "Resume", "Pages", "Retained", "Statistics"]),
     ("revoq.v1.MessageReads", Broker, &["Read"]),
+    ("revoq.v1.Notices", Broker, &["Next"]),
     ("revoq.v1.Tunnels", Broker, &["Offer"]),
     ("revoq.v1.Recovery", Broker, &["Report"]),
     // Callers of these methods authenticate with a shared secret.

@@ -1,4 +1,5 @@
 //! Lease tracking on the leader.
+mod duties;
 pub(crate) mod fence;
 mod fencing;
 pub(crate) mod status;

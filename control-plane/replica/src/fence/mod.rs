@@ -3,6 +3,7 @@
 pub mod applied;
 pub mod lease;
 pub mod leaving_brokers;
+pub(crate) mod notices;
 mod progress;
 pub(crate) mod relay;
 mod status;
@@ -25,6 +26,7 @@ use crate::state::machine::CredentialStateMachine;
 use crate::tasks::Tasks;
 use applied::AppliedCredentialState;
 use lease::LeaseKeeper;
+use notices::NoticeRequests;
 use relay::LeaderRelay;
 pub use status::may_serve;
 use watch::{MessageTaps, UsageReportBatcher, WatchContext, WatcherRegistry};
@@ -39,6 +41,7 @@ pub struct Fencing {
     /// The broker nodes that this replica serves.
     pub watchers: Arc<WatcherRegistry>,
     pub links: Arc<WatchContext>,
+    pub(crate) notices: NoticeRequests,
     pub tasks: Tasks,
 }
 
@@ -72,7 +75,15 @@ impl Fencing {
             counts: counts.clone(),
             features: Arc::clone(features),
         });
-        Fencing { state: state.clone(), feed, leases, watchers, links, tasks }
+        Fencing {
+            state: state.clone(),
+            feed,
+            leases,
+            watchers,
+            links,
+            notices: NoticeRequests::default(),
+            tasks,
+        }
     }
 
     /// Serves the watch stream of a broker node.

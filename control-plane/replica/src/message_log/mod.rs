@@ -13,6 +13,7 @@ mod calls;
 mod drop_history;
 mod hosting;
 mod leader;
+mod leading;
 mod machine;
 mod pinned;
 #[cfg(test)]
@@ -49,6 +50,7 @@ use crate::state::data::DataDirectory;
 pub use calls::{HOST, RaftRouter};
 pub use hosting::run;
 use leader::StreamAcceptor;
+pub(crate) use leading::publish_term;
 pub use machine::MessageLog;
 pub use service::MessagesService;
 use snapshots::RetainedSnapshots;
@@ -92,6 +94,8 @@ pub struct MessageLogHost {
     /// Sending a Raft term on this channel requests a forced recovery, which restarts the log in a later
     /// term. Also set at startup after `cluster force-recover`.
     recovery: watch::Sender<Option<u64>>,
+    /// The term in which this replica leads the log, or 0.
+    pub(crate) leading_term: watch::Sender<u64>,
 }
 
 #[derive(Clone)]
@@ -145,6 +149,7 @@ impl MessageLogHost {
             tunnels: TunnelPool::new(credentials.clone()),
             credentials,
             recovery,
+            leading_term: watch::Sender::new(0),
             hosting: watch::channel(MessageLogHostingState::Absent).0,
         }
     }

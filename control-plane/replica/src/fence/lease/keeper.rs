@@ -303,7 +303,7 @@ impl LeaseKeeper {
     }
 
     /// Like `with`, for the leases only.
-    pub(super) fn leases<T>(&self, f: impl FnOnce(&mut LeaseTracker) -> T) -> Result<T, Status> {
+    pub(in crate::fence) fn leases<T>(&self, f: impl FnOnce(&mut LeaseTracker) -> T) -> Result<T, Status> {
         self.with(|table| f(&mut table.leases))
     }
 
@@ -359,7 +359,7 @@ impl LeaseKeeper {
 
     /// Ensures that this replica is the leader, knows every node that joined before its election, and has
     /// applied `revision`.
-    pub(super) async fn settle(&self, revision: u64) -> Result<(), Status> {
+    pub(in crate::fence) async fn settle(&self, revision: u64) -> Result<(), Status> {
         let covered = self.with(|table| table.leases.covers(revision))?;
         if covered && revision <= self.feed.revision() {
             return Ok(());

@@ -3,12 +3,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::stream::unfold;
-use parking_lot::RwLock;
+use parking_lot::{Mutex, RwLock};
 use revoq_consensus::Leadership;
 use revoq_proto::v1::peer_message::Message;
 use revoq_proto::v1::{LeaderMessage, PeerMessage};
 use tokio::sync::watch;
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 use tokio_stream::StreamExt;
 use tokio_util::sync::CancellationToken;
 use tonic::Status;
@@ -27,6 +27,9 @@ const RETRY_DELAY_MAX: Duration = Duration::from_secs(1);
 /// How long the leader may take to accept the stream.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 
+/// See [`LeaderRelay::is_leader_new`].
+const NEW_LEADER_PERIOD: Duration = Duration::from_secs(1);
+
 #[derive(Debug)]
 enum RelayMode {
     /// This replica leads: messages go straight to its keeper.
@@ -43,6 +46,8 @@ pub(crate) struct LeaderRelay {
     outlet: Arc<dyn LeaseGrantSink>,
     counts: ReplicaCounters,
     mode: RwLock<RelayMode>,
+    /// When this replica last learned of a new leader.
+    elected: Mutex<Option<Instant>>,
 }
 
 impl LeaderRelay {
@@ -52,7 +57,14 @@ impl LeaderRelay {
         counts: ReplicaCounters,
     ) -> LeaderRelay {
         let outlet: Arc<dyn LeaseGrantSink> = Arc::<WatcherRegistry>::clone(&watchers);
-        LeaderRelay { keeper, watchers, outlet, counts, mode: RwLock::new(RelayMode::Remote(Arc::default())) }
+        let mode = RwLock::new(RelayMode::Remote(Arc::default()));
+        LeaderRelay { keeper, watchers, outlet, counts, mode, elected: Mutex::default() }
+    }
+
+    /// Whether the leader was elected only recently. Its fences wait until each broker has acknowledged a revision of
+    /// its term, even one without an event.
+    pub(crate) fn is_leader_new(&self) -> bool {
+        self.elected.lock().is_some_and(|elected| elected.elapsed() < NEW_LEADER_PERIOD)
     }
 
     /// The length of a lease.
@@ -106,6 +118,8 @@ impl LeaderRelay {
                         return;
                     }
                     retry = RETRY_DELAY_MIN;
+                    *self.elected.lock() = Some(Instant::now());
+                    self.watchers.all().iter().for_each(|watcher| watcher.wake.notify_one());
                 }
                 status = work => {
                     debug!(reason = status.message(), "the stream to the leader ended");

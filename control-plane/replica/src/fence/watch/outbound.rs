@@ -254,7 +254,9 @@ impl OutboundWatchStream {
     }
 
     fn progress_is_due(&self) -> bool {
-        self.reported < self.cursor && self.progress_due.is_some_and(|due| due <= Instant::now())
+        self.reported < self.cursor
+            && (self.progress_due.is_some_and(|due| due <= Instant::now())
+                || self.context.liaison.is_leader_new())
     }
 
     fn progress(&mut self) -> Message {
