@@ -7,6 +7,7 @@
 //! | A broker node is dead without proof | It stays fenced across elections and restarts, and can be declared dead. Removing it does not end the wait | `dead_nodes::…` |
 //! | A broker node is paused and resumes | No traffic passes for devices that were denied during the pause | `stopped::…` |
 //! | The leader is killed | No acknowledged change is lost, interrupted calls have an unknown outcome, watches resume, and the other replicas commit again | `crash::…` |
+//! | A replica hangs, and no ping times out | Cuts, fences, messages, connects and `revoqctl` go on, and no lease lapses | `frozen::…` |
 //! | A broker is partitioned in one or both directions | It stops serving, the fence completes without it, and it later resumes from its last revision | `cut_off::a_partitioned_broker_…`, `cut_off::a_broker_that_…` |
 //! | A broker is partitioned together with a follower or the leader | Its lease is not extended | `cut_off::a_follower_…`, `cut_off::a_leader_…` |
 //! | A broker is partitioned and the grace period is unlimited | The fence lists it as unconfirmed | `cut_off::with_unlimited_grace_…` |
@@ -34,6 +35,7 @@ mod cut_off;
 mod dead_nodes;
 mod disks;
 mod footprint;
+mod frozen;
 mod mesh;
 mod messages;
 mod nemesis;
