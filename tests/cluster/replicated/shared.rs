@@ -144,6 +144,72 @@ async fn messages_that_a_clean_member_holds_outlive_the_node_of_their_publisher(
     expect_jobs(&mut persistent, (20..40).filter(|job| !received.contains(job))).await
 }
 
+/// Publishes 20 jobs at QoS 2.
+async fn publish_jobs_at_qos_2(publisher: &mut MqttTestClient) -> Result<()> {
+    for job in 0..20 {
+        let publish = packets::publish("jobs/1", job.to_string(), QoS::ExactlyOnce)?;
+        publisher.send(&Packet::Publish(Publish { packet_id: PacketId::new(job + 1), ..publish })).await?;
+        ensure!(matches!(publisher.receive().await?, Packet::PubRec(_)));
+    }
+    Ok(())
+}
+
+/// Receives those jobs at QoS 1, and acknowledges none.
+async fn hold_jobs(member: &mut MqttTestClient) -> Result<()> {
+    for _ in 0..20 {
+        let packet = member.receive().await?;
+        ensure!(matches!(&packet, Packet::Publish(job) if job.qos == QoS::AtLeastOnce), "{packet:?}");
+    }
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn qos_2_messages_for_a_member_at_qos_1_outlive_its_node() -> Result<()> {
+    let (fleet, device) = start_fleet(2).await?;
+    fleet.wait_linked().await?;
+    let mut clean = fleet.connect(1, &device, "clean").await?;
+    // The later subscription replaces the earlier one.
+    clean.subscribe_at(GROUP, QoS::ExactlyOnce).await?;
+    clean.subscribe_at(GROUP, QoS::AtLeastOnce).await?;
+    // Notices are ordered, so the publisher's node knows the member's QoS once it knows this filter.
+    clean.subscribe("marker").await?;
+    let mut publisher = fleet.connect(0, &device, "publisher").await?;
+    while publisher_finds_no_subscriber(&mut publisher).await? {}
+    clean.next_message().await?;
+    publish_jobs_at_qos_2(&mut publisher).await?;
+    hold_jobs(&mut clean).await?;
+    let mut other = fleet.connect(0, &device, "other").await?;
+    other.subscribe_at(GROUP, QoS::AtLeastOnce).await?;
+
+    fleet.broker_process(1).kill().await?;
+    let nodes = fleet.status(0).await?.nodes;
+    let killed = nodes.iter().find(|node| node.name == "broker-2").context("the node is not listed")?;
+    fleet.revoqctl_ok(&["cluster", "remove", &killed.node.to_string()]).await?;
+    expect_jobs(&mut other, 0..20).await
+}
+
+async fn publisher_finds_no_subscriber(publisher: &mut MqttTestClient) -> Result<bool> {
+    publisher.publish("marker", "marker").await?;
+    let ack = publisher.receive().await?;
+    Ok(matches!(ack, Packet::PubAck(ack) if ack.reason == ReasonCode::NoMatchingSubscribers))
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn qos_2_messages_stay_in_the_log_until_a_member_at_qos_1_acknowledges_them() -> Result<()> {
+    let (fleet, device) = start_fleet(2).await?;
+    connect_persistent(&fleet, 0, &device, "persistent").await?.0.subscribe(GROUP).await?;
+    publish_jobs_at_qos_2(&mut fleet.connect(0, &device, "publisher").await?).await?;
+    let mut clean = fleet.connect(1, &device, "clean").await?;
+    clean.send(&packets::subscribe(PacketId::FIRST, [GROUP], QoS::AtLeastOnce)?).await?;
+    // The jobs may overtake the SUBACK.
+    let mut held = 0;
+    while held < 20 {
+        held += usize::from(matches!(clean.receive().await?, Packet::Publish(_)));
+    }
+    fleet.broker_process(1).kill().await?;
+    expect_jobs(&mut connect_persistent(&fleet, 0, &device, "persistent").await?.0, 0..20).await
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_member_that_unsubscribes_while_its_backlog_is_read_leaves_it_to_the_others() -> Result<()> {
     let (fleet, device) = start_fleet(1).await?;

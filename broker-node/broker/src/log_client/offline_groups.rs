@@ -1,8 +1,8 @@
 //! Moves the messages of a shared subscription whose persistent members are all offline to its other members.
 //!
 //! The log does not know the members without a persistent session, so one of their nodes reads the messages.
-//! A QoS 1 message is removed from the log after a member has received it. A QoS 2 message is removed
-//! first, so that it is never delivered twice.
+//! A message that is delivered at QoS 1 is removed from the log after a member has received it. One that may be
+//! delivered at QoS 2 is removed first, so that it is never delivered twice.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -126,7 +126,8 @@ impl LogClient {
             (self.command(&LogCommand::RemoveShared(remove)).await.ok()?.outcome == Outcome::Done)
                 .then_some(())
         };
-        let is_removed_first = message.qos() == QoS::ExactlyOnce;
+        let is_removed_first =
+            message.qos() == QoS::ExactlyOnce && !self.mesh.downgrades_locally(tenant, group);
         if is_removed_first {
             remove().await?;
         }

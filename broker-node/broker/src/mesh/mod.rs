@@ -8,6 +8,7 @@
 //! - [`wire`] defines the encoding.
 //! - [`Mesh`] tells the router which nodes want a message and which must learn of a subscription.
 //! - [`owners`] decides who gets the messages of shared subscriptions.
+//! - [`member_qos`] announces the QoS at which their members receive them.
 //! - [`gateway`] connects and accepts, and [`driver`] reads the streams.
 
 mod capacity;
@@ -15,6 +16,7 @@ mod driver;
 mod gateway;
 mod link;
 mod log_interest;
+mod member_qos;
 mod offers;
 mod outbox;
 mod owners;
@@ -54,6 +56,8 @@ pub(crate) use gateway::{MeshGateway, MeshGatewayDependencies};
 use link::InterestAnnouncement;
 use log_interest::LOG_SLOT;
 pub(crate) use log_interest::{log_filter_notice, log_group_notice};
+use member_qos::GroupMarker;
+pub(crate) use member_qos::SubscriptionInterest;
 pub(crate) use offers::OfferedMessage;
 use offers::OutstandingOffers;
 pub(crate) use outbox::{ForwardedMessage, SharedSubscriptionOffer};
@@ -216,11 +220,17 @@ impl Mesh {
     pub(crate) fn subscribe<'a>(
         &self,
         tenant: u64,
-        filters: impl Iterator<Item = (&'a TopicFilter, QosClasses)>,
+        filters: impl Iterator<Item = (&'a TopicFilter, SubscriptionInterest)>,
     ) -> Option<PeerAckFuture> {
         let mut own = self.own.lock();
-        for (filter, wants) in filters {
-            if let Some(notice) = own.add(tenant, filter, wants) {
+        for (filter, interest) in filters {
+            // The marker comes first, so that no peer offers messages to a member whose QoS it does not know.
+            if let Some((key, class)) = interest.marker(tenant, filter)
+                && let Some(notice) = own.change_filter(key, QosClasses::NOTHING, class)
+            {
+                self.broadcast_notice(notice, own.checksum());
+            }
+            if let Some(notice) = own.add(tenant, filter, interest.classes) {
                 self.broadcast_notice(notice, own.checksum());
             }
         }
@@ -245,11 +255,16 @@ impl Mesh {
     pub(crate) fn unsubscribe<'a>(
         &self,
         tenant: u64,
-        filters: impl Iterator<Item = (&'a TopicFilter, QosClasses)>,
+        filters: impl Iterator<Item = (&'a TopicFilter, SubscriptionInterest)>,
     ) {
         let mut own = self.own.lock();
-        for (filter, wants) in filters {
-            if let Some(notice) = own.remove(tenant, filter, wants) {
+        for (filter, interest) in filters {
+            if let Some(notice) = own.remove(tenant, filter, interest.classes) {
+                self.broadcast_notice(notice, own.checksum());
+            }
+            if let Some((key, class)) = interest.marker(tenant, filter)
+                && let Some(notice) = own.change_filter(key, class, QosClasses::NOTHING)
+            {
                 self.broadcast_notice(notice, own.checksum());
             }
         }
@@ -296,7 +311,7 @@ impl Mesh {
             if slot != LOCAL_SLOT {
                 let offer = match message.qos() {
                     QoS::AtMostOnce => SharedSubscriptionOffer { group, publisher, id: OfferId::default() },
-                    QoS::AtLeastOnce | QoS::ExactlyOnce => self.offers.lock().add(offered()),
+                    QoS::AtLeastOnce | QoS::ExactlyOnce => self.record_offer(slot, offered()),
                 };
                 PeerRoute::to(&mut nodes, slot).offers.push(offer);
             } else if offer_locally(group) {
@@ -315,6 +330,18 @@ impl Mesh {
             }
         }
         ForwardOutcome { owners, room: wait_all(BACKPRESSURE_TIMEOUT, room), ..sent }
+    }
+
+    /// Records an offer to the peer in `slot`, which is the last in `offered.tried`.
+    fn record_offer(&self, slot: u8, offered: OfferedMessage) -> SharedSubscriptionOffer {
+        if offered.message.qos() != QoS::ExactlyOnce {
+            return self.offers.lock().add(offered, None);
+        }
+        let marker = GroupMarker::of(&offered.tenant, offered.group);
+        // The table stays locked, so that the notice of a new member at QoS 2 finds this offer.
+        let others = self.others.read();
+        let downgraded = marker.is_downgraded_by(&others, slot).then_some((slot, marker));
+        self.offers.lock().add(offered, downgraded)
     }
 
     /// Enqueues a message for a peer, and returns what its publisher should wait for. If the peer is gone or its
@@ -406,15 +433,22 @@ impl Mesh {
                 MeshItem::Notice(notice) => {
                     // Apply consecutive notices under one lock.
                     let mut others = self.others.write();
-                    others.apply(peer.slot, &notice);
+                    self.apply_notice(&mut others, peer.slot, &notice);
                     while let Some(Ok(MeshItem::Notice(notice))) = items.next_if(is_notice) {
-                        others.apply(peer.slot, &notice);
+                        self.apply_notice(&mut others, peer.slot, &notice);
                     }
                     ack = AckUrgency::Now;
                 }
             }
         }
         Ok(ack)
+    }
+
+    fn apply_notice(&self, others: &mut PeerInterest, slot: u8, notice: &InterestNotice) {
+        others.apply(slot, notice);
+        if let Some(marker) = GroupMarker::with_qos_2_members(notice) {
+            self.offers.lock().revoke_downgrades((slot, marker));
+        }
     }
 
     /// Opens a stream, starting with an announcement of all local subscriptions.

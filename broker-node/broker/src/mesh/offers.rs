@@ -1,9 +1,9 @@
 //! Tracks QoS 1 and 2 messages offered to shared subscriptions on other nodes, until a client has them.
 //!
 //! A member may leave before it acknowledges a message, and a node may fail before it reports the outcome.
-//! The message is then offered to the next owner of the group.
+//! The message is then offered to the next owner of the group, unless a member may have received it at QoS 2.
 
-use std::collections::{HashMap, HashSet};
+use std::collections::{BTreeMap, HashMap, HashSet};
 use std::sync::Arc;
 
 use revoq_credentials::TenantName;
@@ -11,6 +11,7 @@ use revoq_message::Message;
 use revoq_mqtt::QoS;
 use revoq_routing::{PeerInterest, SharedGroup, stable_hash};
 
+use super::member_qos::GroupMarker;
 use super::outbox::{OfferId, SharedSubscriptionOffer};
 
 /// The maximum number of unacknowledged messages of shared subscriptions, across all peers. Further ones are
@@ -46,44 +47,80 @@ impl OfferedMessage {
     }
 }
 
+/// The members of one group on the peer in one slot.
+type PeerMembers = (u8, GroupMarker);
+
 /// The outstanding offers, by id.
 #[derive(Debug, Default)]
 pub(super) struct OutstandingOffers {
-    open: HashMap<u64, OfferedMessage>,
+    open: HashMap<u64, OpenOffer>,
+    /// The ids of the offers in `open` that are [downgraded](OpenOffer::downgraded). No set is empty.
+    downgraded: BTreeMap<PeerMembers, HashSet<u64>>,
     last: u64,
 }
 
+#[derive(Debug)]
+struct OpenOffer {
+    offered: OfferedMessage,
+    /// For a QoS 2 message, the members that it was offered to, as long as none of them subscribes at QoS 2.
+    downgraded: Option<PeerMembers>,
+}
+
+impl OpenOffer {
+    /// Whether no member can have received the message at QoS 2, so that it may be delivered twice.
+    fn is_repeatable(&self) -> bool {
+        self.offered.message.qos() == QoS::AtLeastOnce || self.downgraded.is_some()
+    }
+}
+
 impl OutstandingOffers {
-    /// Records an offer to the last node in `offered.tried`.
-    pub(super) fn add(&mut self, offered: OfferedMessage) -> SharedSubscriptionOffer {
-        let (group, publisher) = (offered.group, offered.publisher);
-        let mut id = OfferId::default();
+    /// Records an offer to the last node in `offered.tried`. For `downgraded`, see [`OpenOffer::downgraded`].
+    pub(super) fn add(
+        &mut self,
+        offered: OfferedMessage,
+        downgraded: Option<PeerMembers>,
+    ) -> SharedSubscriptionOffer {
+        let mut offer = SharedSubscriptionOffer {
+            group: offered.group,
+            publisher: offered.publisher,
+            id: OfferId::default(),
+        };
         if offered.message.qos() > QoS::AtMostOnce && self.open.len() < OUTSTANDING_MAX {
             self.last += 1;
-            self.open.insert(self.last, offered);
-            id = OfferId(self.last);
+            self.open.insert(self.last, OpenOffer { offered, downgraded });
+            if let Some(members) = downgraded {
+                self.downgraded.entry(members).or_default().insert(self.last);
+            }
+            offer.id = OfferId(self.last);
         }
-        SharedSubscriptionOffer { group, publisher, id }
+        offer
+    }
+
+    /// Records that one of these members subscribes at QoS 2, and may get the messages offered to them so far.
+    pub(super) fn revoke_downgrades(&mut self, members: PeerMembers) {
+        for id in self.downgraded.remove(&members).into_iter().flatten() {
+            self.open.entry(id).and_modify(|offer| offer.downgraded = None);
+        }
     }
 
     /// Handles a peer's response. Returns the offer if it was refused and should go to another owner.
     pub(super) fn settle(&mut self, id: OfferId, is_taken: bool) -> Option<OfferedMessage> {
-        self.open.remove(&id.0).filter(|_| !is_taken)
+        self.remove(id.0).filter(|_| !is_taken).map(|offer| offer.offered)
     }
 
     pub(super) fn is_empty(&self) -> bool {
         self.open.is_empty()
     }
 
-    /// Removes the QoS 1 offers, which may be delivered twice, and returns them in their original order.
+    /// Removes the offers that may be delivered twice, and returns them in their original order.
     pub(super) fn take_repeatable(&mut self) -> Vec<OfferedMessage> {
-        in_order(self.open.extract_if(|_, offered| offered.message.qos() == QoS::AtLeastOnce).collect())
+        self.take(|_, offer| offer.is_repeatable()).into_iter().map(|(_, offer)| offer.offered).collect()
     }
 
     /// Removes the unacknowledged offers that were made to a peer process that has gone.
     ///
     /// Returns the messages to offer to other owners, in their original order, and the number of lost
-    /// messages. QoS 2 messages are lost because a client may have received them, so they must not be sent to
+    /// messages. A message is lost if a client may have received it at QoS 2, because it must then not be sent to
     /// another client ([MQTT-4.8.2-5]). The `unsent` offers wait for the next process, unless `is_last`.
     pub(super) fn take_orphans(
         &mut self,
@@ -91,23 +128,31 @@ impl OutstandingOffers {
         unsent: &HashSet<OfferId>,
         is_last: bool,
     ) -> (Vec<OfferedMessage>, usize) {
-        let is_unsent = |id: &u64| unsent.contains(&OfferId(*id));
-        let is_orphan = |id: &u64, offered: &mut OfferedMessage| {
-            offered.tried.last() == Some(&node) && (is_last || !is_unsent(id))
-        };
-        let (mut again, mut lost) = (Vec::new(), 0);
-        for (id, offered) in self.open.extract_if(is_orphan) {
-            if offered.message.qos() == QoS::AtLeastOnce || is_unsent(&id) {
-                again.push((id, offered));
-            } else {
-                lost += 1;
+        let is_unsent = |id: u64| unsent.contains(&OfferId(id));
+        let mut orphans =
+            self.take(|id, offer| offer.offered.tried.last() == Some(&node) && (is_last || !is_unsent(id)));
+        let lost = orphans.extract_if(.., |(id, offer)| !offer.is_repeatable() && !is_unsent(*id)).count();
+        (orphans.into_iter().map(|(_, offer)| offer.offered).collect(), lost)
+    }
+
+    /// Removes the selected offers, and returns them in their original order.
+    fn take(&mut self, is_selected: impl Fn(u64, &OpenOffer) -> bool) -> Vec<(u64, OpenOffer)> {
+        let selected = self.open.iter().filter(|(id, offer)| is_selected(**id, offer));
+        let mut ids: Vec<u64> = selected.map(|(id, _)| *id).collect();
+        ids.sort_unstable();
+        ids.into_iter().filter_map(|id| Some((id, self.remove(id)?))).collect()
+    }
+
+    fn remove(&mut self, id: u64) -> Option<OpenOffer> {
+        let offer = self.open.remove(&id)?;
+        if let Some(members) = offer.downgraded
+            && let Some(ids) = self.downgraded.get_mut(&members)
+        {
+            ids.remove(&id);
+            if ids.is_empty() {
+                self.downgraded.remove(&members);
             }
         }
-        (in_order(again), lost)
+        Some(offer)
     }
-}
-
-fn in_order(mut offers: Vec<(u64, OfferedMessage)>) -> Vec<OfferedMessage> {
-    offers.sort_unstable_by_key(|(id, _)| *id);
-    offers.into_iter().map(|(_, offered)| offered).collect()
 }

@@ -134,7 +134,7 @@ impl Mesh {
                         tenant: offered.tenant.clone(),
                         message: offered.message.clone(),
                         is_for_non_shared: false,
-                        offers: vec![self.offers.lock().add(offered)],
+                        offers: vec![self.record_offer(slot, offered)],
                         position: Position::START,
                     };
                     let mut refused = Vec::new();
@@ -150,7 +150,8 @@ impl Mesh {
     }
 
     /// Waits for the responses to this node's offers, because it cannot hand over a refused message after it has
-    /// stopped. QoS 1 messages without a response then also go to the log, if it has members of their groups.
+    /// stopped. Unanswered messages that are delivered at QoS 1 then also go to the log, if it has members of their
+    /// groups.
     pub(crate) async fn settle_offers(&self) {
         let end = Instant::now() + SHUTDOWN_TIMEOUT;
         while !self.offers.lock().is_empty() && Instant::now() < end {

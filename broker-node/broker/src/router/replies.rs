@@ -10,10 +10,10 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use revoq_message::Message;
 use revoq_mqtt::{ForwardedProperty, TopicFilter};
-use revoq_routing::QosClasses;
 use tokio::sync::oneshot;
 
 use super::TenantRouter;
+use crate::mesh::SubscriptionInterest;
 
 /// A tenant's response topics.
 #[derive(Default)]
@@ -77,7 +77,7 @@ impl ReplySubscription {
             shared.subscriptions += 1;
             shared.requests.clone()
         };
-        let peers_acked = router.announce_filters(once((&topic, QosClasses::EVERYTHING)));
+        let peers_acked = router.announce_filters(once((&topic, SubscriptionInterest::EVERYTHING)));
         let subscription = ReplySubscription { router, topic, requests };
         if let Some(peers_acked) = peers_acked {
             peers_acked.await;
@@ -95,7 +95,7 @@ impl ReplySubscription {
 impl Drop for ReplySubscription {
     fn drop(&mut self) {
         let ReplySubscription { router, topic, .. } = &*self;
-        router.withdraw_filters(once((topic, QosClasses::EVERYTHING)));
+        router.withdraw_filters(once((topic, SubscriptionInterest::EVERYTHING)));
         let mut topics = router.response_topics.0.lock();
         let Some(shared) = topics.get_mut(topic) else { return };
         shared.subscriptions -= 1;

@@ -11,8 +11,7 @@ use revoq_message_log::Position;
 use revoq_mqtt::{QoS, Topic, TopicFilter};
 use revoq_ordering::retained_position_guard;
 use revoq_routing::{
-    HashSeeds, MemberSelectionInput, QosClasses, SharedSubscriptionStrategy, SharedSubscriptions,
-    SubscriptionTable,
+    HashSeeds, MemberSelectionInput, SharedSubscriptionStrategy, SharedSubscriptions, SubscriptionTable,
 };
 use revoq_session::{SessionState, StreamId};
 use slab::Slab;
@@ -27,7 +26,7 @@ use crate::gate::DisconnectCause;
 use crate::mailbox::EnqueueResult;
 use crate::mesh::{
     ForwardedMessage, GroupOwners, GroupStoreResponse, HashedTenantName, Mesh, MeshPeer, NewOwner,
-    OfferReceipt, OfferedMessage, PeerAckFuture, SharedSubscriptionOffer,
+    OfferReceipt, OfferedMessage, PeerAckFuture, SharedSubscriptionOffer, SubscriptionInterest,
 };
 use crate::metrics::Metrics;
 use crate::registry::ConnectionEntry;
@@ -276,13 +275,16 @@ impl TenantRouter {
     /// client's response must wait for the returned future, if any.
     pub(crate) fn announce_filters<'a>(
         &self,
-        filters: impl Iterator<Item = (&'a TopicFilter, QosClasses)>,
+        filters: impl Iterator<Item = (&'a TopicFilter, SubscriptionInterest)>,
     ) -> Option<PeerAckFuture> {
         self.context.mesh.subscribe(self.name.key, filters)
     }
 
     /// Withdraws one announcement of each filter.
-    pub(crate) fn withdraw_filters<'a>(&self, filters: impl Iterator<Item = (&'a TopicFilter, QosClasses)>) {
+    pub(crate) fn withdraw_filters<'a>(
+        &self,
+        filters: impl Iterator<Item = (&'a TopicFilter, SubscriptionInterest)>,
+    ) {
         self.context.mesh.unsubscribe(self.name.key, filters);
     }
 

@@ -29,7 +29,7 @@ use crate::log_client::{
     LogClient, MemoryTurn, PendingAcknowledgement, PendingPublish, RestoredSubscription, SessionClaim,
     StorageResponse,
 };
-use crate::mesh::PeerAckFuture;
+use crate::mesh::{PeerAckFuture, SubscriptionInterest};
 use crate::registry::ConnectionEntry;
 use crate::router::{PublisherIdentity, TenantRouter, TenantStats};
 
@@ -122,8 +122,10 @@ impl ClientSubscriptions {
     }
 
     /// Returns each filter, with the messages that other nodes should forward for it.
-    fn wanted(&self) -> impl Iterator<Item = (&TopicFilter, QosClasses)> {
-        self.filters.iter().map(|Subscription { filter, terms, .. }| (filter, wants(*terms, self.has_queue)))
+    fn wanted(&self) -> impl Iterator<Item = (&TopicFilter, SubscriptionInterest)> {
+        self.filters
+            .iter()
+            .map(|Subscription { filter, terms, .. }| (filter, wants(filter, *terms, self.has_queue)))
     }
 
     fn ensure_slot(&mut self, entry: &Arc<ConnectionEntry>) -> usize {
@@ -247,8 +249,8 @@ impl ClientSubscriptions {
                 if previous != terms {
                     self.keep_in_flight(std::slice::from_ref(&filter), session);
                 }
-                let before = wants(previous, self.has_queue);
-                if before != wants(terms, self.has_queue) && index < known {
+                let before = wants(&filter, previous, self.has_queue);
+                if before != wants(&filter, terms, self.has_queue) && index < known {
                     // Announce the filter to other nodes as a new subscription, then withdraw the old subscription.
                     known -= 1;
                     self.filters.swap(index, known);
@@ -374,7 +376,8 @@ impl ClientSubscriptions {
             }
             if let Some(index) = self.filters.iter().position(|other| other.filter == *filter) {
                 let terms = self.filters.remove(index).terms;
-                self.tenant_router.withdraw_filters(std::iter::once((filter, wants(terms, self.has_queue))));
+                let interest = wants(filter, terms, self.has_queue);
+                self.tenant_router.withdraw_filters(std::iter::once((filter, interest)));
             }
             self.begin_changes();
             last = self.storage.unsubscribe(filter);
@@ -520,9 +523,10 @@ pub(super) fn is_remapped(
 
 /// The messages that other nodes should forward for a subscription. Stored messages come from the log
 /// instead.
-fn wants(terms: SubscriptionParameters, has_queue: bool) -> QosClasses {
+fn wants(filter: &TopicFilter, terms: SubscriptionParameters, has_queue: bool) -> SubscriptionInterest {
     let is_stored = has_queue && terms.options.qos > QoS::AtMostOnce;
-    if is_stored { QosClasses { qos_0: true, qos_1_2: false } } else { QosClasses::EVERYTHING }
+    let classes = if is_stored { QosClasses { qos_0: true, qos_1_2: false } } else { QosClasses::EVERYTHING };
+    SubscriptionInterest { classes, member_qos: filter.is_shared().then_some(terms.options.qos) }
 }
 
 impl Drop for ClientSubscriptions {

@@ -94,7 +94,15 @@ impl OwnInterest {
         self.checksum
     }
 
-    fn change_filter(
+    /// Returns the QoS classes that the subscribers of one non-shared filter need.
+    #[must_use]
+    pub fn wants(&self, key: FilterKey) -> QosClasses {
+        self.filters.get(&key).map_or(QosClasses::NOTHING, |counts| counts.wants())
+    }
+
+    /// Records that one subscriber of a non-shared filter needs `wants` instead of `was`. Returns the notice to
+    /// send to peers, if any.
+    pub fn change_filter(
         &mut self,
         key: FilterKey,
         was: QosClasses,

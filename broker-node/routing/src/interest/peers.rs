@@ -98,6 +98,13 @@ impl PeerInterest {
         self.groups.matches(tenant, topic, |groups| groups.values().for_each(&mut each));
     }
 
+    /// Returns the QoS classes that `node` has announced for exactly this filter. It returns none for a filter that
+    /// exceeded a limit, or that a resync has not reached yet.
+    #[must_use]
+    pub fn wants(&self, node: u8, key: FilterKey) -> QosClasses {
+        self.filters.get(key).map_or(QosClasses::NOTHING, |set| self.sets.wants(*set, node))
+    }
+
     /// Returns the group with this key and [id](SharedGroup::id).
     #[must_use]
     pub fn group(&self, key: FilterKey, id: u64) -> Option<&SharedGroup> {

@@ -60,6 +60,102 @@ fn shared_subscriptions_prefer_linked_peers() {
     assert_eq!(backlog(), [5, 15], "without any link, the peers take turns");
 }
 
+/// A node that publishes, and its peer, which has the members of a group.
+struct LinkedPair {
+    publisher: TestNode,
+    owner: TestNode,
+}
+
+impl LinkedPair {
+    fn new() -> LinkedPair {
+        let mut pair = LinkedPair { publisher: TestNode::new(1, 2), owner: TestNode::new(2, 1) };
+        for node in [&mut pair.publisher, &mut pair.owner] {
+            node.stream = node.peer.begin_stream();
+        }
+        pair.announce();
+        pair
+    }
+
+    /// Exchanges frames until the publisher's node knows the members. The owner receives no later frame.
+    fn announce(&self) {
+        if !self.owner.peer.sending.lock().is_open() {
+            self.owner.receive_frame(self.publisher.next_frame().expect("a hello"));
+        }
+        while let Some(frame) = self.owner.next_frame() {
+            self.publisher.receive_frame(frame);
+        }
+    }
+
+    fn member(qos: QoS) -> (TopicFilter, SubscriptionInterest) {
+        let filter = "$share/workers/jobs/#".parse().expect("a filter");
+        (filter, SubscriptionInterest { member_qos: Some(qos), ..SubscriptionInterest::EVERYTHING })
+    }
+
+    fn join(&self, qos: QoS) {
+        let (filter, interest) = LinkedPair::member(qos);
+        _ = self.owner.mesh.subscribe(tenant_key().key, std::iter::once((&filter, interest)));
+        self.announce();
+    }
+
+    fn leave(&self, qos: QoS) {
+        let (filter, interest) = LinkedPair::member(qos);
+        self.owner.mesh.unsubscribe(tenant_key().key, std::iter::once((&filter, interest)));
+        self.announce();
+    }
+
+    /// Sends ten QoS 2 messages, which the owner never answers.
+    fn send(&self) {
+        publish(&self.publisher.mesh, QoS::ExactlyOnce);
+        while self.publisher.next_frame().is_some() {}
+    }
+
+    /// Removes the owner, and returns the numbers of messages that are offered again and lost.
+    fn fail(&self) -> (usize, u64) {
+        let refused = RefusedOfferCounter::default();
+        self.publisher.mesh.update(&refused, &mut [].iter());
+        (refused.0.into_inner(), self.publisher.lost())
+    }
+}
+
+#[test]
+fn qos_2_messages_are_offered_again_if_the_failed_node_delivered_them_at_qos_1() {
+    for (members, expected) in [
+        (&[QoS::AtLeastOnce][..], (10, 0)),
+        (&[QoS::AtMostOnce, QoS::AtLeastOnce], (10, 0)),
+        (&[QoS::AtMostOnce], (0, 10)),
+        (&[QoS::ExactlyOnce], (0, 10)),
+        (&[QoS::AtLeastOnce, QoS::ExactlyOnce], (0, 10)),
+    ] {
+        let pair = LinkedPair::new();
+        members.iter().for_each(|qos| pair.join(*qos));
+        pair.send();
+        assert_eq!(pair.fail(), expected, "{members:?}");
+    }
+}
+
+#[test]
+fn a_member_at_qos_2_may_have_every_message_that_was_open_while_it_subscribed() {
+    let pair = LinkedPair::new();
+    pair.join(QoS::AtLeastOnce);
+    pair.send();
+    pair.join(QoS::ExactlyOnce);
+    pair.send();
+    pair.leave(QoS::ExactlyOnce);
+    pair.send();
+    assert_eq!(pair.fail(), (10, 20));
+}
+
+#[test]
+fn a_stopping_node_repeats_the_qos_2_messages_that_are_delivered_at_qos_1() {
+    for (qos, repeated) in [(QoS::AtLeastOnce, 10), (QoS::ExactlyOnce, 0)] {
+        let pair = LinkedPair::new();
+        pair.join(qos);
+        pair.send();
+        assert_eq!(pair.publisher.mesh.offers.lock().take_repeatable().len(), repeated, "{qos:?}");
+    }
+}
+
+/// The peer announces no QoS for its members, like a node of release 0.6.0.
 #[test]
 fn only_sent_qos_2_offers_are_lost_when_a_peer_is_removed() {
     for (qos, sent_again) in [(QoS::AtLeastOnce, 20), (QoS::ExactlyOnce, 10)] {

@@ -88,12 +88,14 @@ impl TestNode {
 
     fn subscribe(&self, filter: &str) {
         let filter = filter.parse().expect("a filter");
-        _ = self.mesh.subscribe(tenant_key().key, std::iter::once((&filter, QosClasses::EVERYTHING)));
+        _ = self
+            .mesh
+            .subscribe(tenant_key().key, std::iter::once((&filter, SubscriptionInterest::EVERYTHING)));
     }
 
     fn unsubscribe(&self, filter: &str) {
         let filter = filter.parse().expect("a filter");
-        self.mesh.unsubscribe(tenant_key().key, std::iter::once((&filter, QosClasses::EVERYTHING)));
+        self.mesh.unsubscribe(tenant_key().key, std::iter::once((&filter, SubscriptionInterest::EVERYTHING)));
     }
 
     /// Returns [`ForwardOutcome::room`].
