@@ -92,6 +92,33 @@ async fn a_drained_node_rejects_clients_until_it_is_undrained() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_killed_predecessor_blocks_neither_a_rebalance_nor_a_drain() -> Result<()> {
+    let settings = vec![("stale_grace", "1h")];
+    let fixture = DrainFixture::start(FleetConfig { settings, ..FleetConfig::sized(1, 1) }).await?;
+    let fleet = &fixture.fleet;
+    fleet.broker_process(0).kill().await?;
+    let until_stale =
+        || async { Ok(fleet.revoqctl_ok(&["cluster", "nodes"]).await?.contains("stale").then_some(())) };
+    until("the node's lease has expired", TIMEOUT, until_stale).await?;
+    let refused = fleet.revoqctl(&["node", "rebalance"]).await?;
+    ensure!(refused.err.contains("no response from broker-1"), "it has no successor yet: {refused:?}");
+
+    fleet.start_broker(0).await?;
+    fleet.broker_ready(0, TIMEOUT).await?;
+    let clients = fixture.connect(0, 3).await?;
+    let rebalance = fleet.revoqctl_json(&["node", "rebalance"]).await?;
+    ensure!(rebalance["share"] == 3, "{rebalance}");
+    let output = fleet.revoqctl_ok(&["node", "drain", "broker-1", "--duration", "1s", "--wait"]).await?;
+    ensure!(output.contains("no sessions left"), "{output}");
+    for client in clients {
+        client.disconnected(ReasonCode::UseAnotherServer).await?;
+    }
+    let nodes = fleet.revoqctl_ok(&["cluster", "nodes"]).await?;
+    ensure!(nodes.contains("stale"), "the predecessor is no longer listed: {nodes}");
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_rebalance_moves_only_the_surplus_clients() -> Result<()> {
     let fixture = DrainFixture::start(FleetConfig::sized(1, 3)).await?;
     let scale = if is_long() { 50 } else { 1 };

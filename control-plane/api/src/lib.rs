@@ -16,6 +16,7 @@ mod device_queries;
 mod error;
 #[cfg(feature = "grpc")]
 mod grpc;
+mod nodes;
 mod operation;
 mod operator_queries;
 mod sso;
@@ -29,6 +30,7 @@ pub use backend::{AuditVerification, BrowserSession, WebBackend};
 pub use caller::{AuthenticatedCaller, has_role, person_actor};
 pub use device_queries::DeviceQueries;
 pub use error::{ApiError, ErrorCode, ErrorDetails, shortened};
+pub use nodes::is_replaced;
 pub use operation::{
     AdminAction, Api, ApiFuture, IDEMPOTENCY_KEY, IDEMPOTENCY_KEY_MAX, Operations, Route, Scope,
 };

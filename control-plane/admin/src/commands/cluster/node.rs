@@ -2,6 +2,7 @@
 use std::time::Duration;
 
 use clap::Subcommand;
+use revoq_api::is_replaced;
 use revoq_proto::v1;
 use revoq_proto::v1::cluster_client::ClusterClient;
 use revoq_proto::v1::nodes_client::NodesClient;
@@ -149,7 +150,8 @@ async fn drain(
     Ok(())
 }
 
-/// Waits until the broker nodes with this name have no sessions. Returns `false` on timeout.
+/// Waits until the broker nodes with this name have no sessions, ignoring their predecessors. Returns `false` on
+/// timeout.
 async fn until_empty(api: &ControlPlaneClient, name: &str, limit: Duration) -> bool {
     let deadline = Instant::now() + limit;
     let progress = ProgressIndicator::spinner(format!("sessions on {name}:"));
@@ -157,7 +159,10 @@ async fn until_empty(api: &ControlPlaneClient, name: &str, limit: Duration) -> b
     while Instant::now() < deadline {
         // Ignore errors: the drain is committed, and a replica may respond before the deadline.
         if let Ok(status) = api.read(v1::ClusterStatusRequest {}, rpc!(ClusterClient::status)).await {
-            let left: u64 = status.nodes.iter().filter(|node| node.name == name).map(sessions_left).sum();
+            let is_meant = |node: &&v1::NodeStatus| {
+                node.kind() == v1::NodeKind::Broker && node.name == name && !is_replaced(node, &status.nodes)
+            };
+            let left: u64 = status.nodes.iter().filter(is_meant).map(sessions_left).sum();
             progress.set(left);
             // Nodes report their sessions three times per lease, so the first count may be stale.
             if left == 0 && !is_first {

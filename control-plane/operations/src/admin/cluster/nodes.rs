@@ -1,11 +1,12 @@
 //! Draining broker nodes, rebalancing sessions, and declaring nodes dead.
 
-use revoq_api::{AdminAction, AuthenticatedCaller};
+use revoq_api::{AdminAction, AuthenticatedCaller, is_replaced};
 use revoq_credentials::{NodeFenceStep, NodeId};
 use revoq_lease::NodeLeaseState;
 use revoq_proto::v1;
 use revoq_replica::Error;
 use revoq_replica::brokers::sessions::SessionFilter;
+use revoq_replica::fence::may_serve;
 use revoq_state::{Operation, query};
 
 use crate::access::AuthorizationProof;
@@ -88,7 +89,16 @@ impl AdminOperations {
     ) -> Result<v1::RebalanceResponse, Error> {
         let v1::RebalanceRequest { duration_ms, dry_run } = request;
         let permit = self.access.permit(caller, AdminAction::Rebalance)?;
-        let counted = self.brokers.count_sessions(SessionFilter::All).await;
+        let mut counted = self.brokers.count_sessions(SessionFilter::All).await;
+        if !counted.missing.is_empty() {
+            let nodes = self.fencing.broker_status().await;
+            let is_silent = |node: &&v1::NodeStatus| {
+                may_serve(node) && counted.items.iter().all(|count| count.node != node.node)
+            };
+            let silent = nodes.iter().filter(is_silent).filter(|node| !is_replaced(node, &nodes));
+            let names: Vec<_> = silent.map(|node| &node.name).collect();
+            counted.missing.retain(|name| names.contains(&name));
+        }
         if !counted.missing.is_empty() {
             let silent = counted.missing.join(", ");
             return Err(Error::Precondition(format!(
