@@ -179,6 +179,7 @@ async fn metrics(State(pages): State<HttpState>) -> impl IntoResponse {
     let messages = pages.plane.messages.status();
     let leads = messages.as_ref().is_some_and(|status| status.leader == Some(status.node));
     gauges.messages_leader.set(i64::from(leads));
+    gauges.messages_term.set(count(messages.as_ref().map_or(0, |status| status.term)));
     gauges.messages_applied.set(count(messages.map_or(0, |status| status.applied)));
     pages.plane.state.counts.messages.measure_disk(&pages.plane.state.data.state());
     gauges.clock_skew.set(pages.plane.state.clock.skew() as f64 / 1_000.0);

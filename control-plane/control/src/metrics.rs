@@ -64,6 +64,7 @@ pub(crate) struct ReplicaGauges {
     messages_lag: Gauge<i64, AtomicI64>,
     messages_has_leader: Gauge<i64, AtomicI64>,
     pub(crate) messages_leader: Gauge<i64, AtomicI64>,
+    pub(crate) messages_term: Gauge<i64, AtomicI64>,
     pub(crate) messages_applied: Gauge<i64, AtomicI64>,
     pub(crate) clock_skew: Gauge<f64, AtomicU64>,
     pub(crate) audit_entries: Gauge<i64, AtomicI64>,
@@ -109,7 +110,7 @@ impl Metrics {
         for (name, help, gauge) in [
             ("leader", "1 on the leader", &gauges.leader),
             ("ready", "1 while /readyz returns 200", &gauges.ready),
-            ("term", "Term of the replicated log", &gauges.term),
+            ("term", "Raft term of the credentials group", &gauges.term),
             ("applied_revision", "Revision that this replica has applied", &gauges.applied),
             ("committed_revision", "Revision that this replica knows to be committed", &gauges.committed),
             ("members", "Replicas in the membership", &gauges.members),
@@ -128,6 +129,7 @@ impl Metrics {
                 &gauges.messages_has_leader,
             ),
             ("messages_leader", "1 on the leader of the message log", &gauges.messages_leader),
+            ("messages_term", "Raft term of the message log, or 0 without one", &gauges.messages_term),
             (
                 "messages_applied",
                 "Index up to which this replica has applied the message log",

@@ -180,6 +180,7 @@ async fn without_replicas_no_client_is_cut_and_messages_are_held() -> Result<()>
 async fn broker_nodes_resume_their_streams_after_an_election() -> Result<()> {
     const TRANSFERS: &str = "revoq_control_messages_full_transfers_total";
     const APPLIED: &str = "revoq_control_messages_applied";
+    const TERM: &str = "revoq_control_messages_term";
     let settings = vec![("sessions", "replicated")];
     let fleet = ProcessFleet::start(FleetConfig { settings, ..FleetConfig::sized(3, 2) }).await?;
     fleet.wait_feature("incremental-maintenance").await?;
@@ -195,10 +196,13 @@ async fn broker_nodes_resume_their_streams_after_an_election() -> Result<()> {
     subscriber.subscribe(TOPIC).await?;
     publisher.publish_acknowledged(TOPIC, "before").await?;
     ensure!(super::next(&mut subscriber).await? == "before");
-    fleet.replica_process(message_log_leader(&fleet).await?).kill().await?;
+    let deposed = message_log_leader(&fleet).await?;
+    let term = fleet.replica_metric(deposed, TERM).await?;
+    fleet.replica_process(deposed).kill().await?;
     publisher.publish_acknowledged(TOPIC, "after").await?;
     ensure!(super::next(&mut subscriber).await? == "after");
     let leader = message_log_leader(&fleet).await?;
+    ensure!(term > 0.0 && fleet.replica_metric(leader, TERM).await? > term, "the term is still {term}");
     ensure!(fleet.replica_metric(leader, TRANSFERS).await? == before[leader], "a node was sent all filters");
     Ok(())
 }
