@@ -27,7 +27,8 @@ impl WatchFixture {
             ("REVOQ_CONTROL_LIMITS_CHANGES_IN_MEMORY", arguments.changes_in_memory.to_string()),
         ];
         let options = ClusterOptions { replica_environment, ..Default::default() };
-        let cluster = ReleaseCluster::start_replicas(&broker_binary(None)?, REPLICAS, options).await?;
+        let broker = broker_binary(arguments.binaries.as_deref())?;
+        let cluster = ReleaseCluster::start_replicas(&broker, REPLICAS, options).await?;
         let channel = cluster.connect(REPLICAS - 1).await?;
         let certificates = issue_many(&channel, AUTHORITY, certificates).await?;
         Ok(WatchFixture { cluster, certificates, changes: 0 })

@@ -10,6 +10,8 @@ mod report;
 mod run;
 pub(crate) mod watchers;
 
+use std::path::PathBuf;
+
 use anyhow::Result;
 use clap::Args;
 use serde::Serialize;
@@ -54,6 +56,9 @@ pub(crate) struct WatchArguments {
     /// Runs, each with a new cluster.
     #[arg(long, default_value_t = 3)]
     runs: usize,
+    /// The directory with `revoq-control` and `revoq-broker` [default: that of this binary].
+    #[arg(long, value_name = "DIR")]
+    binaries: Option<PathBuf>,
     #[command(flatten)]
     #[serde(skip)]
     thresholds: Thresholds,
