@@ -77,7 +77,7 @@ enum BenchCommand {
     Scale(scale::ScaleArguments),
     /// Take a fleet of devices through outages, and check that all get online again.
     Fleet(Box<fleet::FleetArguments>),
-    /// Measure the outage after the leader crashes, compared with another release, and after its disk hangs.
+    /// Measure the waits while a replica is killed or frozen, compared with another release, and while a disk hangs.
     Failover(failover::FailoverArguments),
     /// Measure the lag of the archive, its cost for fences, or the time to restore it.
     Archive(archive::ArchiveArguments),

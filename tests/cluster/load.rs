@@ -221,6 +221,22 @@ async fn every_persistent_workload_is_delivered_and_attributed_to_roles() -> Res
 }
 
 #[tokio::test]
+async fn every_probe_of_a_failover_succeeds_in_the_end() -> Result<()> {
+    let faults = ["follower-killed", "log-leader-frozen", "quorum-returns"];
+    let list = faults.join(",");
+    let arguments = ["failover", "--scenarios", "roles", "--rounds", "1", "--faults", &list];
+    let done = run(binary("revoq-bench")?, arguments).await?;
+    ensure!(done.code == 0 || done.err.contains("these thresholds were missed"), "{done:?}");
+    let line: Value = serde_json::from_str(done.out.lines().last().context("a line of JSON")?)?;
+    for (n, fault) in faults.into_iter().enumerate() {
+        let run = &line["faults"][n];
+        ensure!(run["fault"] == fault && run["watch_streams"].as_f64() >= Some(1.0), "{line}");
+        ensure!(run["cut_s"].as_f64() > Some(0.0) && run["fence_s"].as_f64() > Some(0.0), "{line}");
+    }
+    Ok(())
+}
+
+#[tokio::test]
 async fn a_server_that_fails_is_reported_and_the_next_is_measured() -> Result<()> {
     let broken = tempfile::tempdir()?;
     for name in ["revoq-broker", "revoq-control"] {

@@ -35,7 +35,7 @@ use crate::system::usage::ResourceUsage;
 pub(crate) use certificates::BenchAuthority;
 pub(crate) use nats::NatsCluster;
 pub(crate) use rabbitmq::RabbitMqCluster;
-pub(crate) use release::{ClusterOptions, ClusterSize, ReleaseCluster, broker_binary};
+pub(crate) use release::{ClusterOptions, ClusterSize, ReleaseCluster, broker_binary, count_lapsed_leases};
 pub(crate) use revoq::LOGIN;
 pub(crate) use roles::{ByRole, ProcessRoles};
 pub(crate) use work::WorkCounts;
@@ -241,7 +241,7 @@ pub(crate) fn free_addresses<const N: usize>() -> Result<[SocketAddr; N]> {
 }
 
 /// Runs `program` and returns the first line of its output, or `None` if it does not exist.
-async fn first_line(binary: &Path, arguments: &[&str]) -> Result<Option<String>> {
+pub(crate) async fn first_line(binary: &Path, arguments: &[&str]) -> Result<Option<String>> {
     let output = match Command::new(binary).args(arguments).stdin(Stdio::null()).output().await {
         Ok(output) => output,
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(None),

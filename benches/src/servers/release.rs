@@ -12,6 +12,7 @@ use revoq_credentials::pem;
 use revoq_proto::client::{Options, Tls, endpoint};
 use revoq_proto::context::Bundle;
 use revoq_proto::v1;
+use rustix::process::Signal;
 use tempfile::TempDir;
 use tokio::process::{Child, Command};
 use tonic::transport::{Channel, Endpoint};
@@ -24,7 +25,7 @@ use crate::servers::admin::{AUTHORITY, TENANT, create_authority, join_token};
 use crate::system::clock::{now_ns, within};
 use crate::system::cpu_quota::CpuQuota;
 use crate::system::http::{metric, until_metric, until_ready, until_ready_within};
-use crate::system::process::terminate;
+use crate::system::process::{signal, terminate};
 use crate::system::usage::ResourceUsage;
 
 const BUNDLE: &str = "replica-1/administrator.toml";
@@ -33,8 +34,10 @@ const START_TIMEOUT: Duration = Duration::from_secs(120);
 const FILLED_START_TIMEOUT: Duration = Duration::from_secs(1_800);
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
 const BASELINE_SAMPLES: usize = 100;
-/// No metric has the message log's term, so its elections are counted by this line in the replicas' logs.
+/// Release 0.6.0 has no metric for the message log's term, so its elections are counted by this line in the logs.
 const ELECTED_LINE: &str = "this replica now leads the message log";
+/// A broker node logs this even for an expiry between two scrapes of its metrics.
+const LEASE_WARNING: &str = "the lease expired";
 const LOG_FILE_FILTER: &str = "warn,revoq_replica::message_log::leader=info";
 
 /// How many processes a cluster has.
@@ -156,25 +159,37 @@ impl ReleaseCluster {
         configure: impl Fn(usize, &mut Command),
     ) -> Result<ReleaseCluster> {
         let mut cluster = ReleaseCluster::start_replicas(broker, size.replicas, options).await?;
-        let credentials = credentials(cluster.channel.clone(), cluster.root.clone()).await?;
+        cluster.start_nodes(broker, size.nodes, options, configure).await?;
+        Ok(cluster)
+    }
+
+    /// Starts the first `count` broker nodes, and waits until they are linked.
+    pub(crate) async fn start_nodes(
+        &mut self,
+        broker: &Path,
+        count: usize,
+        options: ClusterOptions<'_>,
+        configure: impl Fn(usize, &mut Command),
+    ) -> Result<()> {
+        let credentials = credentials(self.channel.clone(), self.root.clone()).await?;
         let version = first_line(broker, &["--version"]).await?;
         let version = version.with_context(|| format!("{} does not exist", broker.display()))?;
-        for n in 0..size.nodes {
+        for n in 0..count {
             let name = format!("broker-{}", n + 1);
             let log = options.logs.map(|logs| logs.join(format!("{name}.log")));
-            let (mut command, [tcp, tls, http]) = cluster.node_command(broker, &name, log.as_deref()).await?;
+            let (mut command, [tcp, tls, http]) = self.node_command(broker, &name, log.as_deref()).await?;
             command.args(options.worker_threads.map(|threads| format!("--worker-threads={threads}")));
             configure(n, &mut command);
             let (kind, version) = (ServerKind::Revoq, version.clone());
             let node = ServerProcess::start(kind, version, &mut command, (tcp, tls), credentials.clone());
-            cluster.nodes.push(node.await?);
-            cluster.launches.push(NodeLaunch { command, http, log });
+            self.nodes.push(node.await?);
+            self.launches.push(NodeLaunch { command, http, log });
             until_ready(http).await?;
         }
-        for launch in cluster.launches.iter().filter(|_| size.nodes > 1) {
-            until_metric(launch.http, "revoq_broker_mesh_links", (size.nodes - 1) as f64).await?;
+        for launch in self.launches.iter().filter(|_| count > 1) {
+            until_metric(launch.http, "revoq_broker_mesh_links", (count - 1) as f64).await?;
         }
-        Ok(cluster)
+        Ok(())
     }
 
     /// Returns the command of a new broker node, and the addresses of its TCP, TLS and HTTP listeners.
@@ -210,18 +225,23 @@ impl ReleaseCluster {
     ) -> Result<ReleaseCluster> {
         within(START_TIMEOUT, "starting the cluster", async {
             let cluster = ReleaseCluster::launch(broker, size, options, |_, _| {}).await?;
-            for replica in &cluster.replicas {
-                until_metric(replica.http, "revoq_control_messages_applied", 1.0).await?;
-            }
-            let leader = cluster.replicas[cluster.message_log_leader().await?].http;
-            until_metric(leader, "revoq_control_messages_streams", size.nodes as f64).await?;
-            for target in cluster.targets(TcpOrTls::Tcp) {
-                LoadProcess::until_accepted(&ServerTarget { is_kept: true, ..target }, RESPONSE_TIMEOUT)
-                    .await?;
-            }
+            cluster.until_message_log_is_used().await?;
             Ok(cluster)
         })
         .await
+    }
+
+    /// Waits until every replica has the message log and every node uses it.
+    pub(crate) async fn until_message_log_is_used(&self) -> Result<()> {
+        for replica in &self.replicas {
+            until_metric(replica.http, "revoq_control_messages_applied", 1.0).await?;
+        }
+        let leader = self.replicas[self.message_log_leader().await?].http;
+        until_metric(leader, "revoq_control_messages_streams", self.nodes.len() as f64).await?;
+        for target in self.targets(TcpOrTls::Tcp) {
+            LoadProcess::until_accepted(&ServerTarget { is_kept: true, ..target }, RESPONSE_TIMEOUT).await?;
+        }
+        Ok(())
     }
 
     /// Opens a connection to replica `n`, and waits for a linearizable read of the credentials and the message log.
@@ -353,6 +373,15 @@ impl ReleaseCluster {
         Ok(self.replicas[n].process.kill().await?)
     }
 
+    /// Stops a replica with `SIGSTOP`, so that it goes silent without closing its connections.
+    pub(crate) fn freeze_replica(&self, n: usize) -> Result<()> {
+        signal(self.replicas[n].process.id().context("the replica has exited")?, Signal::STOP)
+    }
+
+    pub(crate) fn thaw_replica(&self, n: usize) -> Result<()> {
+        signal(self.replicas[n].process.id().context("the replica has exited")?, Signal::CONT)
+    }
+
     /// Shuts a replica down gracefully.
     pub(crate) async fn terminate_replica(&mut self, n: usize) -> Result<()> {
         terminate(&mut self.replicas[n].process).await
@@ -463,6 +492,15 @@ pub(crate) fn broker_binary(directory: Option<&Path>) -> Result<PathBuf> {
         );
     }
     Ok(broker)
+}
+
+/// Counts the lease expiries in these [logs](ReleaseCluster::node_logs).
+pub(crate) fn count_lapsed_leases(logs: &[PathBuf]) -> Result<usize> {
+    let count = |path: &PathBuf| {
+        let log = std::fs::read(path).with_context(|| format!("reading {}", path.display()))?;
+        anyhow::Ok(String::from_utf8_lossy(&log).matches(LEASE_WARNING).count())
+    };
+    logs.iter().map(count).sum()
 }
 
 /// Returns a command whose standard error goes to `log`, if given.

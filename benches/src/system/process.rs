@@ -89,7 +89,7 @@ impl WorkerProcess {
     }
 }
 
-fn signal(process: u32, signal: Signal) -> Result<()> {
+pub(crate) fn signal(process: u32, signal: Signal) -> Result<()> {
     let id = i32::try_from(process).ok().and_then(Pid::from_raw).context("invalid process ID")?;
     Ok(kill_process(id, signal)?)
 }

@@ -5,13 +5,13 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use anyhow::{Context, Result};
+use anyhow::Result;
 use futures_util::future::join_all;
 
 use super::REPLICAS;
 use super::results::EventResults;
 use crate::devices::Causes;
-use crate::servers::ReleaseCluster;
+use crate::servers::{ReleaseCluster, count_lapsed_leases};
 use crate::system::clock::within;
 use crate::system::http::get;
 use crate::system::usage::{ProcessUsage, UsageMeter};
@@ -20,8 +20,6 @@ const SCRAPE_INTERVAL: Duration = Duration::from_secs(1);
 const SCRAPE_TIMEOUT: Duration = Duration::from_secs(10);
 const LEASE_METRIC: &str = "revoq_broker_lease_left_milliseconds ";
 const SHED_METRIC: &str = "revoq_broker_connections_shed_total{reason=\"";
-/// The warning also reveals an expiry between two scrapes.
-const LEASE_WARNING: &str = "the lease expired";
 
 /// Measures the CPU time of the clients and, in a local cluster, of the servers.
 pub(super) struct CpuMeter {
@@ -71,7 +69,7 @@ impl BrokerMonitor {
         let nodes =
             cluster.into_iter().flat_map(ReleaseCluster::node_metrics).map(NodeMetrics::new).collect();
         let logs = cluster.map(ReleaseCluster::node_logs).unwrap_or_default();
-        Ok(BrokerMonitor { nodes, recorded_warnings: count_warnings(&logs)?, logs })
+        Ok(BrokerMonitor { nodes, recorded_warnings: count_lapsed_leases(&logs)?, logs })
     }
 
     pub(super) async fn run(&mut self) -> Infallible {
@@ -87,7 +85,7 @@ impl BrokerMonitor {
             return Ok(());
         }
         join_all(self.nodes.iter_mut().map(NodeMetrics::scrape)).await;
-        let (mut scraped, warnings) = (0, count_warnings(&self.logs)?);
+        let (mut scraped, warnings) = (0, count_lapsed_leases(&self.logs)?);
         for node in &mut self.nodes {
             scraped += std::mem::take(&mut node.expiries);
             results.shed.merge(std::mem::take(&mut node.shed));
@@ -128,14 +126,6 @@ impl NodeMetrics {
             self.shed.add(reason.to_owned(), total.saturating_sub(before));
         }
     }
-}
-
-fn count_warnings(logs: &[PathBuf]) -> Result<usize> {
-    let count = |path: &PathBuf| {
-        let log = std::fs::read(path).with_context(|| format!("reading {}", path.display()))?;
-        anyhow::Ok(String::from_utf8_lossy(&log).matches(LEASE_WARNING).count())
-    };
-    logs.iter().map(count).sum()
 }
 
 #[cfg(test)]

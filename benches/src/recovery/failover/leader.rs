@@ -1,9 +1,9 @@
-//! `failover`: the outage after the leader of both Raft groups crashes, or its disk hangs.
+//! The outage after the leader of both Raft groups crashes, or its disk hangs.
 
 use std::fs::Permissions;
 use std::net::SocketAddr;
 use std::os::unix::fs::{PermissionsExt as _, symlink};
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
@@ -14,13 +14,13 @@ use tempfile::TempDir;
 use tokio::process::Command;
 use tokio::time::{MissedTickBehavior, interval, sleep};
 
+use super::{BESIDE, CURRENT, Release};
 use crate::client::{MqttClient, message, persistent};
 use crate::report::statistics::MedianAndRange;
-use crate::report::{Limit, Thresholds, best_run, print_json};
+use crate::report::{Limit, best_run};
 use crate::servers::admin::{AUTHORITY, issue_certificate};
-use crate::servers::{ClusterSize, ReleaseCluster, TcpOrTls, broker_binary};
+use crate::servers::{ClusterSize, ReleaseCluster, TcpOrTls};
 use crate::system::clock::within;
-use crate::system::machine::MachineInfo;
 
 const CRASH_RATIO_MAX: f64 = 1.2;
 const HANG_OUTAGE_MAX_S: f64 = 15.0;
@@ -32,22 +32,9 @@ const SETTLE_TIME: Duration = Duration::from_millis(500);
 const PROBE_INTERVAL: Duration = Duration::from_millis(20);
 static PAYLOAD: [u8; 60_000] = [b'x'; 60_000];
 
-#[derive(clap::Args, Serialize)]
-pub(crate) struct FailoverArguments {
-    /// The directory with revoq-control and revoq-broker. The default is the directory of this binary.
-    #[arg(long)]
-    binaries: Option<PathBuf>,
-    /// A directory with the binaries of another release, to compare the crashes with.
-    #[arg(long)]
-    beside: Option<PathBuf>,
-    /// The number of crashes per release, each in a new cluster.
-    #[arg(long, default_value_t = 11, value_parser = clap::value_parser!(u16).range(1..))]
-    runs: u16,
-}
-
 /// The longest waits after one fault, in seconds.
 #[derive(Serialize)]
-struct Outage {
+pub(super) struct Outage {
     release: &'static str,
     version: String,
     is_crash: bool,
@@ -55,44 +42,40 @@ struct Outage {
     puback_s: f64,
 }
 
-/// Prints a summary and a line of JSON. Fails if this build exceeds a threshold.
-pub(crate) async fn run(arguments: &FailoverArguments) -> Result<()> {
-    let (machine, current) = (MachineInfo::read(), broker_binary(arguments.binaries.as_deref())?);
-    println!("{machine}");
-    let disks = with_slow_fsync(&current).await?;
-    let mut releases = vec![("current", current)];
-    if let Some(directory) = &arguments.beside {
-        releases.push(("beside", broker_binary(Some(directory))?));
-    }
-    let mut runs = Vec::new();
-    for _ in 0..arguments.runs {
-        for (release, broker) in &releases {
-            runs.push(measure(release, broker, None).await?);
+/// Kills the leader `count` times per release, adds the results to `runs`, and prints a summary.
+pub(super) async fn crashes(releases: &[Release], count: u16, runs: &mut Vec<Outage>) -> Result<Vec<Limit>> {
+    let mut crashes = Vec::new();
+    for _ in 0..count {
+        for release in releases {
+            crashes.push(measure(release.name, &release.broker, None).await?);
         }
     }
-    let mut limits = Vec::from_iter(compare("commit", &runs, |run| run.commit_s));
-    limits.extend(compare("PUBACK", &runs, |run| run.puback_s));
-    let hang = measure("current", &disks.path().join("revoq-broker"), Some(disks.path())).await?;
+    let limits =
+        [compare("commit", &crashes, |run| run.commit_s), compare("PUBACK", &crashes, |run| run.puback_s)];
+    runs.extend(crashes);
+    Ok(limits.into_iter().flatten().collect())
+}
+
+/// Hangs the leader's disk once, adds the result to `runs`, and prints it. `disks` is from [`with_slow_fsync`].
+pub(super) async fn hanging_disk(disks: &Path, runs: &mut Vec<Outage>) -> Result<Limit> {
+    let hang = measure(CURRENT, &disks.join("revoq-broker"), Some(disks)).await?;
     println!(
         "hanging disk: longest wait for a commit {:.2} s, for a PUBACK {:.2} s",
         hang.commit_s, hang.puback_s
     );
-    limits.push(("hanging disk, s".to_owned(), hang.commit_s.max(hang.puback_s), HANG_OUTAGE_MAX_S));
+    let limit = ("hanging disk, s".to_owned(), hang.commit_s.max(hang.puback_s), HANG_OUTAGE_MAX_S);
     runs.push(hang);
-    let versions: Vec<_> =
-        runs[..releases.len()].iter().map(|run| (run.release, run.version.as_str())).collect();
-    print_json("failover", &machine, arguments, &versions, &runs)?;
-    Thresholds::ALWAYS.check(&limits)
+    Ok(limit)
 }
 
 /// Prints one figure of the crashes. Returns its limit, if there is another release.
 fn compare(name: &str, runs: &[Outage], figure: fn(&Outage) -> f64) -> Option<Limit> {
     let times = |release: &'static str| runs.iter().filter(move |run| run.release == release).map(figure);
-    let current = MedianAndRange::of(times("current"));
+    let current = MedianAndRange::of(times(CURRENT));
     println!("crash to the first {name}: {current:.2} s");
-    let beside = MedianAndRange::of_any(times("beside"))?;
+    let beside = MedianAndRange::of_any(times(BESIDE))?;
     println!("  other release: {beside:.2} s, ratio {:.2}", current.median / beside.median);
-    let ratios = times("current").zip(times("beside")).map(|(now, then)| now / then);
+    let ratios = times(CURRENT).zip(times(BESIDE)).map(|(now, then)| now / then);
     best_run(&format!("first {name} relative to --beside"), ratios, CRASH_RATIO_MAX)
 }
 
@@ -158,10 +141,10 @@ async fn publish(node: SocketAddr, connected: &mut Option<MqttClient>) -> Result
 }
 
 /// Returns a directory of binaries. A file in it that is named after a replica's PID delays that replica's fsyncs.
-async fn with_slow_fsync(broker: &Path) -> Result<TempDir> {
+pub(super) async fn with_slow_fsync(broker: &Path) -> Result<TempDir> {
     let (directory, broker) = (TempDir::new()?, std::path::absolute(broker)?);
     let file = |name: &str| directory.path().join(name);
-    std::fs::write(file("slow.c"), include_str!("../../../tests/harness/hosts/slow_fsync.c"))?;
+    std::fs::write(file("slow.c"), include_str!("../../../../tests/harness/hosts/slow_fsync.c"))?;
     let mut compiler = Command::new("cc");
     compiler.current_dir(directory.path()).args(["-shared", "-fPIC", "-o", "slow.so", "slow.c"]);
     compiler.arg(format!("-DDIRECTORY=\"{}\"", directory.path().display()));
