@@ -162,6 +162,17 @@ mod tests {
     }
 
     #[test]
+    fn a_late_farewell_does_not_silence_the_notices_of_the_next_process() {
+        let mut leases = elected();
+        let cuts = Vec::new();
+        let farewell =
+            RevisionAck { node: 1, incarnation: PROCESS, revision: 9, sessions: None, cuts, farewell: true };
+        leases.acknowledge(ms(0), farewell);
+        assert_eq!(leases.pending_nodes(ms(0), 10).nodes, 1);
+        assert_eq!(notices(&leases, 10, 0, 100), [60]);
+    }
+
+    #[test]
     fn a_node_that_lags_but_advances_gets_no_notice() {
         let mut leases = serving();
         let mut schedule = NoticeSchedule::default();

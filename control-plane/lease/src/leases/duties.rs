@@ -35,6 +35,6 @@ impl LeaseTracker {
 impl TrackedNode {
     fn may_hold_lease(&self) -> bool {
         let is_leased = self.incarnations.iter().any(|process| process.lease_ends(u64::MAX).next().is_some());
-        (self.presumed || is_leased) && self.fence.is_none() && self.removed.is_none() && !self.has_ended()
+        (self.presumed || is_leased) && self.fence.is_none() && self.removed.is_none()
     }
 }
