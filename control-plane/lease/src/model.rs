@@ -2,10 +2,10 @@
 //! drift within the margin.
 //!
 //! The invariant: once the fence of a revision is complete, no process whose view lacks that revision may
-//! serve.
+//! serve. In addition, a serving node that delays a fence is due a notice, and a node that owes nothing is not.
 //!
-//! The model runs the real code in `leases.rs`, `incarnation.rs`, `terms.rs` and `fence.rs`, and simulates
-//! the brokers.
+//! The model runs the real code in `leases.rs`, `incarnation.rs`, `terms.rs`, `fence.rs` and `notices.rs`, and
+//! simulates the brokers.
 use std::time::Duration;
 
 use proptest::collection::vec;
@@ -13,8 +13,9 @@ use proptest::prelude::*;
 use revoq_credentials::LeaseGracePeriod;
 
 use super::{
-    BrokerNodeRow, IncarnationId, LeadershipProof, LeaseGrant, LeaseRenewal, LeaseTerms, LeaseTracker,
-    MonotonicTime, RenewalBatch, RevisionAck,
+    BrokerNodeRow, FenceStatus, IncarnationId, LeadershipProof, LeaseGrant, LeaseRenewal, LeaseTerms,
+    LeaseTracker, MonotonicTime, NOTICE_DELAY_MAX, NoticeSchedule, RenewalBatch, RevisionAck,
+    SessionCutReport,
 };
 
 const REPLICAS: usize = 3;
@@ -28,12 +29,14 @@ pub(super) enum ModelAction {
     ChangeTerms(u8, u8),
     Apply(usize),
     Elect(usize),
-    Restart(usize),
+    /// A process exits, with or without a farewell, and the next one starts.
+    Restart(usize, bool),
     /// A new broker joins the cluster.
     Join(usize),
     Events(usize, u8),
     Renew(usize),
-    Acknowledge(usize),
+    /// With cuts, even a repeated acknowledgement counts as new.
+    Acknowledge(usize, bool),
     Deliver(u8, usize),
     BeginProof(usize),
     Prove(u8),
@@ -56,11 +59,11 @@ pub(super) fn actions() -> impl Strategy<Value = Vec<ModelAction>> {
         1 => (1..5_u8, 0..8_u8).prop_map(|(lease, grace)| ModelAction::ChangeTerms(lease, grace)),
         3 => replica().prop_map(ModelAction::Apply),
         1 => replica().prop_map(ModelAction::Elect),
-        1 => broker().prop_map(ModelAction::Restart),
+        1 => (broker(), any::<bool>()).prop_map(|(b, farewell)| ModelAction::Restart(b, farewell)),
         2 => broker().prop_map(ModelAction::Join),
         3 => (broker(), any::<u8>()).prop_map(|(b, n)| ModelAction::Events(b, n)),
         4 => broker().prop_map(ModelAction::Renew),
-        3 => broker().prop_map(ModelAction::Acknowledge),
+        3 => (broker(), any::<bool>()).prop_map(|(b, has_cuts)| ModelAction::Acknowledge(b, has_cuts)),
         6 => (any::<u8>(), replica()).prop_map(|(n, r)| ModelAction::Deliver(n, r)),
         5 => replica().prop_map(ModelAction::BeginProof),
         5 => any::<u8>().prop_map(ModelAction::Prove),
@@ -128,6 +131,7 @@ enum BrokerMessage {
 struct ModelReplica {
     clock: DriftingClock,
     leases: LeaseTracker,
+    notices: NoticeSchedule,
     applied: u64,
     is_leader: bool,
 }
@@ -146,6 +150,9 @@ pub(super) struct ModelState {
     proofs: Vec<(usize, RenewalBatch, Option<LeadershipProof>)>,
     grants: Vec<LeaseGrant>,
     pub(super) fenced: u64,
+    /// How often a node had to be due a notice, and how often it had to be spared.
+    pub(super) noticed: u32,
+    pub(super) spared: u32,
 }
 
 fn terms(lease: u8, grace: u8) -> LeaseTerms {
@@ -164,6 +171,7 @@ impl ModelState {
         let replica = |n: usize| ModelReplica {
             clock: clock(n + 5, 995 + 5 * n as u64),
             leases: LeaseTracker::new(first),
+            notices: NoticeSchedule::default(),
             applied: 1,
             is_leader: false,
         };
@@ -189,6 +197,8 @@ impl ModelState {
             proofs: Vec::new(),
             grants: Vec::new(),
             fenced: 0,
+            noticed: 0,
+            spared: 0,
         }
     }
 
@@ -214,7 +224,11 @@ impl ModelState {
             ModelAction::ChangeTerms(lease, grace) => self.append(terms(lease, grace)),
             ModelAction::Apply(replica) => self.apply(replica),
             ModelAction::Elect(replica) => self.elect(replica),
-            ModelAction::Restart(broker) => {
+            ModelAction::Restart(broker, farewell) => {
+                if farewell {
+                    self.network
+                        .push(BrokerMessage::Ack(RevisionAck { farewell, ..self.ack(broker, false) }));
+                }
                 let broker = &mut self.brokers[broker];
                 (broker.incarnation, broker.view, broker.sequence) = (broker.incarnation + 1, 0, 0);
                 (broker.sent, broker.fresh_until) = (Vec::new(), None);
@@ -226,7 +240,9 @@ impl ModelState {
                 broker.view = broker.view.max(upto);
             }
             ModelAction::Renew(broker) => self.renew(broker),
-            ModelAction::Acknowledge(broker) => self.acknowledge(broker),
+            ModelAction::Acknowledge(broker, has_cuts) => {
+                self.network.push(BrokerMessage::Ack(self.ack(broker, has_cuts)))
+            }
             ModelAction::Deliver(n, replica) => self.deliver(n, replica),
             ModelAction::BeginProof(replica) => {
                 if let Some(batch) = self.replicas[replica].leases.begin_proof() {
@@ -239,6 +255,9 @@ impl ModelState {
             ModelAction::Lease(broker, replica) => self.lease(broker, replica),
             ModelAction::Settle(replica) => self.settle(replica),
             ModelAction::Fence(replica, n) => self.fence(replica, n),
+        }
+        if let Some(leader) = self.leader {
+            self.check_notices(leader, self.replicas[leader].applied);
         }
     }
 
@@ -302,16 +321,17 @@ impl ModelState {
         broker.sequence += 1;
     }
 
-    fn acknowledge(&mut self, number: usize) {
+    fn ack(&self, number: usize, has_cuts: bool) -> RevisionAck {
         let broker = &self.brokers[number];
-        self.network.push(BrokerMessage::Ack(RevisionAck {
+        let cut = SessionCutReport { revision: broker.view, sessions: 1, gate: Duration::ZERO };
+        RevisionAck {
             node: number as u64,
             incarnation: IncarnationId([broker.incarnation; 16]),
             revision: broker.view,
             sessions: None,
-            cuts: Vec::new(),
+            cuts: has_cuts.then_some(cut).into_iter().collect(),
             farewell: false,
-        }));
+        }
     }
 
     /// Delivers a message to a replica. The message stays in the network, so it can be delivered again later.
@@ -392,15 +412,15 @@ impl ModelState {
         }
     }
 
-    fn fence(&mut self, replica: usize, n: u8) {
-        let replica = &self.replicas[replica];
+    fn fence(&mut self, number: usize, n: u8) {
+        let replica = &self.replicas[number];
         let revision = if n.is_multiple_of(2) { replica.applied } else { 1 + u64::from(n) % replica.applied };
         let now = replica.clock.read(self.now);
         let bounded = replica
             .leases
             .fence(now, revision, revision)
             .iter()
-            .all(|line| !matches!(line.status, super::FenceStatus::Unconfirmed { .. }));
+            .all(|line| !matches!(line.status, FenceStatus::Unconfirmed { .. }));
         let covers = match self.fault {
             InjectedFault::LateDeposed => replica.leases.settled(),
             _ => replica.leases.covers(revision),
@@ -408,17 +428,44 @@ impl ModelState {
         if replica.is_leader && covers && bounded && replica.leases.pending_nodes(now, revision).nodes == 0 {
             self.fenced = self.fenced.max(revision);
         }
+        self.check_notices(number, revision);
+    }
+
+    /// Compares a settled leader's notices with its fence of `target`, if nothing further arrives.
+    fn check_notices(&mut self, replica: usize, target: u64) {
+        if self.fault != InjectedFault::None || !self.replicas[replica].leases.settled() {
+            return;
+        }
+        let serving: Vec<bool> = self.brokers.iter().map(|broker| self.is_serving(broker)).collect();
+        let ModelReplica { clock, leases, notices, .. } = &mut self.replicas[replica];
+        let now = clock.read(self.now);
+        let due_now = notices.check(now, leases, target, |_| Some(Duration::ZERO)).nodes;
+        let due_later = notices.clone().check(now + NOTICE_DELAY_MAX, leases, target, |_| Some(now)).nodes;
+        for line in leases.fence(now, target, target) {
+            let number = usize::try_from(line.node).expect("fits in usize");
+            let node = &leases.nodes[&line.node];
+            // Otherwise the fence waits for the lease of an earlier process, or for a proof.
+            let owes_ack = node.presumed || line.received.is_none() || self.brokers[number].view < target;
+            let has_renewed = now <= node.last_request + leases.terms.current().lease / 3;
+            if matches!(line.status, FenceStatus::Waiting { .. }) && serving[number] && owes_ack {
+                assert!(due_later.contains(&line.node), "no notice for {target}: {node:?}");
+                self.noticed += 1;
+            } else if line.status == FenceStatus::Confirmed && !node.presumed && has_renewed {
+                assert!(!due_now.contains(&line.node), "a needless notice for {target}: {node:?}");
+                self.spared += 1;
+            }
+        }
+    }
+
+    fn is_serving(&self, broker: &ModelBroker) -> bool {
+        broker.fresh_until.is_some_and(|end| match self.terms_at(broker.view).grace {
+            LeaseGracePeriod::Bounded(grace) => broker.clock.read(self.now) < end + grace,
+            LeaseGracePeriod::Never => true,
+        })
     }
 
     /// Returns a broker that may still serve a client that a completed fence reported as cut.
     pub(super) fn violation(&self) -> Option<usize> {
-        self.brokers.iter().position(|broker| {
-            let now = broker.clock.read(self.now);
-            let serving = broker.fresh_until.is_some_and(|end| match self.terms_at(broker.view).grace {
-                LeaseGracePeriod::Bounded(grace) => now < end + grace,
-                LeaseGracePeriod::Never => true,
-            });
-            serving && broker.view < self.fenced
-        })
+        self.brokers.iter().position(|broker| self.is_serving(broker) && broker.view < self.fenced)
     }
 }

@@ -6,7 +6,7 @@ use proptest::test_runner::{Config, RngAlgorithm, TestError, TestRng, TestRunner
 
 use super::model::{InjectedFault, ModelAction, ModelState, actions};
 
-fn walk(fault: InjectedFault, actions: &[ModelAction]) -> Result<u64, TestCaseError> {
+fn walk(fault: InjectedFault, actions: &[ModelAction]) -> Result<ModelState, TestCaseError> {
     let mut world = ModelState::new(fault);
     for (at, action) in actions.iter().enumerate() {
         world.step(*action);
@@ -15,7 +15,7 @@ fn walk(fault: InjectedFault, actions: &[ModelAction]) -> Result<u64, TestCaseEr
             return Err(TestCaseError::fail(message));
         }
     }
-    Ok(world.fenced)
+    Ok(world)
 }
 
 fn runner(mut config: Config) -> TestRunner {
@@ -26,15 +26,20 @@ fn runner(mut config: Config) -> TestRunner {
 #[test]
 fn no_process_serves_a_view_older_than_a_completed_fence() {
     let completed = Cell::new(0_u32);
+    let noticed = Cell::new(0);
+    let spared = Cell::new(0);
     let walks = if std::env::var_os("REVOQ_LONG").is_some() { 400_000 } else { 6_000 };
     let outcome = runner(Config::with_cases(walks)).run(&actions(), |actions| {
-        let fenced = walk(InjectedFault::None, &actions)?;
-        completed.set(completed.get() + u32::from(fenced > 0));
+        let world = walk(InjectedFault::None, &actions)?;
+        completed.set(completed.get() + u32::from(world.fenced > 0));
+        noticed.set(noticed.get() + world.noticed);
+        spared.set(spared.get() + world.spared);
         Ok(())
     });
     assert!(outcome.is_ok(), "{outcome:?}");
     let completed = completed.get();
     assert!(completed > 500, "too few walks completed a fence: {completed}");
+    assert!(noticed.get().min(spared.get()) > 100, "too few checks of notices: {noticed:?}, {spared:?}");
 }
 
 #[test]

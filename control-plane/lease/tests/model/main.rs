@@ -27,6 +27,10 @@
 //! - A deposed leader grants nothing, so state that would only make it wait longer is dropped. So is any
 //!   renewal that no broker is waiting for.
 //!
+//! Streams are not modelled, because any message may reach any replica at any time. That covers a broker that
+//! abandons its stream after a notice. A broker may acknowledge its view at any time, as it does after a progress
+//! message and on a new stream, and every ack is handled like one that repeats cuts.
+//!
 //! A successor is an ordinary new node, so only its report of a predecessor's exit is modelled.
 //!
 //! Not modelled: nodes joining or being removed by an administrator, changes of settings, and the limits on

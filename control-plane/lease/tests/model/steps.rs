@@ -206,8 +206,8 @@ impl ModelState {
     fn ack(&mut self, broker: usize, replica: usize, config: &Config) -> Option<()> {
         let swept = self.brokers[broker].swept;
         let tracker = self.replicas[replica].tracker.as_mut()?;
-        (tracker.nodes[broker].processes[0].acked < swept)
-            .then(|| tracker.acknowledge((broker, 0), swept, false, config))
+        tracker.acknowledge((broker, 0), swept, false, config);
+        Some(())
     }
 
     fn renew(&mut self, broker: usize, lag: SmallInt, config: &Config) {
@@ -366,9 +366,8 @@ impl ModelState {
     fn last_ack(&mut self, broker: usize, replica: usize, config: &Config) -> Option<()> {
         let (acked, farewell) = self.brokers[broker].last_ack?;
         let tracker = self.replicas[replica].tracker.as_mut()?;
-        let known = tracker.nodes[broker].processes[1];
-        (known.acked < acked || farewell && !known.ended)
-            .then(|| tracker.acknowledge((broker, 1), acked, farewell, config))
+        tracker.acknowledge((broker, 1), acked, farewell, config);
+        Some(())
     }
 
     fn exit(&mut self, broker: usize) {

@@ -189,7 +189,8 @@ impl ModelLeaseTracker {
         left > 0
     }
 
-    /// `LeaseTracker::acknowledge`, from a broker's current process (0) or its predecessor (1).
+    /// `LeaseTracker::acknowledge`, from a broker's current process (0) or its predecessor (1). Even a repeated
+    /// ack counts as new, because it may carry cuts.
     pub(crate) fn acknowledge(
         &mut self,
         (broker, process): (usize, usize),
@@ -198,21 +199,18 @@ impl ModelLeaseTracker {
         config: &Config,
     ) {
         let node = &mut self.nodes[broker];
-        let is_new = revision > node.processes[process].acked || farewell;
         let acked = &mut node.processes[process];
         acked.acked = acked.acked.max(revision);
         acked.merge(acked.acked);
         if farewell {
             acked.end();
         }
-        if is_new {
-            let other = &mut node.processes[1 - process];
-            let gone = other.registered.is_some_and(|then| then < revision);
-            if gone || config.has(Fault::AckEndsAnyOther) {
-                *other = TrackedProcess::default();
-            }
-            self.lift_presumption(broker, process);
+        let other = &mut node.processes[1 - process];
+        let gone = other.registered.is_some_and(|then| then < revision);
+        if gone || config.has(Fault::AckEndsAnyOther) {
+            *other = TrackedProcess::default();
         }
+        self.lift_presumption(broker, process);
     }
 
     /// `LeaseTracker::lift_presumption`.
