@@ -48,10 +48,18 @@ pub(crate) enum InjectedFault {
     NoReconnect,
     /// A broker that joins reports every other node with its name as exited.
     TrustsNames,
+    /// A broker requests no notices.
+    NoNotices,
+    /// The leader sends a notice although the node has acknowledged during the leadership proof.
+    NoticeWithoutRecheck,
+    /// A broker does not acknowledge progress messages.
+    ProgressUnacknowledged,
+    /// A replica sends progress only periodically, even after an election.
+    LateProgress,
 }
 
 impl InjectedFault {
-    pub(crate) const ALL: [InjectedFault; 22] = [
+    pub(crate) const ALL: [InjectedFault; 26] = [
         InjectedFault::GrantOvertakesEvents,
         InjectedFault::AckBeforeSweep,
         InjectedFault::DecideBeforeRegister,
@@ -74,5 +82,9 @@ impl InjectedFault {
         InjectedFault::AuditGap,
         InjectedFault::NoReconnect,
         InjectedFault::TrustsNames,
+        InjectedFault::NoNotices,
+        InjectedFault::NoticeWithoutRecheck,
+        InjectedFault::ProgressUnacknowledged,
+        InjectedFault::LateProgress,
     ];
 }

@@ -3,7 +3,7 @@
 
 use crate::fault::InjectedFault;
 use crate::runner::{detect, faults};
-use crate::world::run;
+use crate::world::{run, run_hangs, run_slow_network};
 
 /// The number of seeds to try for each fault.
 const SEEDS_MAX: u64 = 2_000;
@@ -45,16 +45,24 @@ fn expected_violations(fault: InjectedFault) -> &'static [&'static str] {
         InjectedFault::FenceWithoutTimer => &["fence_deadline"],
         InjectedFault::AuditGap => &["audit_chain"],
         InjectedFault::LateSecondRenewal | InjectedFault::NoReconnect => &["recovered"],
+        InjectedFault::NoNotices => &["undelayed"],
+        InjectedFault::ProgressUnacknowledged | InjectedFault::LateProgress => &["undelayed", "streams_kept"],
+        InjectedFault::NoticeWithoutRecheck => &["streams_kept"],
     }
 }
 
 /// The first seed to try. A fault that needs a rare race starts near a seed that is known to find it.
 fn first_seed(fault: InjectedFault) -> u64 {
-    if fault == InjectedFault::RenewalSequenceReused { 2_300 } else { 0 }
+    if fault == InjectedFault::RenewalSequenceReused { 3_800 } else { 0 }
 }
 
 /// Runs seeds until one detects the fault.
 fn assert_detected(fault: InjectedFault) {
+    let run = match expected_violations(fault) {
+        ["undelayed", ..] => run_hangs,
+        ["streams_kept"] => run_slow_network,
+        _ => run,
+    };
     detect(run, fault, first_seed(fault)..first_seed(fault) + SEEDS_MAX, expected_violations(fault));
 }
 
@@ -81,4 +89,8 @@ faults! {
     detects_a_gap_in_the_audit_log: AuditGap,
     detects_a_broker_that_does_not_reconnect: NoReconnect,
     detects_a_successor_that_trusts_names: TrustsNames,
+    detects_a_broker_without_notices: NoNotices,
+    detects_a_notice_without_a_second_check: NoticeWithoutRecheck,
+    detects_unacknowledged_progress: ProgressUnacknowledged,
+    detects_late_progress_after_an_election: LateProgress,
 }

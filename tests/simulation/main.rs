@@ -9,7 +9,8 @@
 //! duplicated messages, broken streams, crashes, power failures, paused processes, frozen machines, clock
 //! drift up to the lease margin, replica replacement and setting changes. [`oracle`] records everything that
 //! happens, hidden from the simulated processes. [`invariants`] checks that record, with one invariant per
-//! file. At the end of a run the disruptions stop and the cluster must recover.
+//! file. At the end of a run the disruptions stop and the cluster must recover. Two further
+//! scenarios have only replicas that hang, or only a slow network. Their tests trace the first seed that fails.
 //!
 //! [`messages`] is a separate simulation, for `revoq_message_log`.
 //!

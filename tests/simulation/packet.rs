@@ -114,6 +114,8 @@ pub(crate) enum StreamHeader {
     Watch { node: u64, incarnation: IncarnationId, revision: u64 },
     /// A replica relays its brokers' messages to the leader.
     Relay,
+    /// A broker requests notices, one at a time.
+    Notices,
 }
 
 /// A message on a stream.
@@ -123,6 +125,8 @@ pub(crate) enum StreamMessage {
     Control(ControlMessage),
     Peer(PeerMessage),
     Grant(RoutedGrant),
+    NoticeRequest { node: u64 },
+    Notice,
 }
 
 /// Models the protocol's `BrokerMessage`.
@@ -182,10 +186,12 @@ pub(crate) enum TimerEvent {
     CallTimeout { call: u64 },
     Barrier { barrier: u64 },
     Progress { stream: u64 },
+    NoticeCheck { check: u64 },
     Usage,
     PeriodicTasks,
     // Broker timers.
     Watch,
+    OpenNotices { replica: u8 },
     Work,
     Renew { stream: u64 },
     OpenTimeout { stream: u64 },

@@ -140,6 +140,31 @@ impl ScenarioPlan {
         }
     }
 
+    /// Returns a plan without disruptions, in which administrators neither change the lease terms nor remove nodes.
+    pub(crate) fn healthy(rng: &mut SeededRng) -> ScenarioPlan {
+        // In an idle cluster, only a missing renewal reveals a replica that hangs.
+        let think = rng.pick(&[200 * MILLISECOND, SECOND, 60 * SECOND]);
+        ScenarioPlan {
+            delay: (100, 2 * MILLISECOND),
+            lost_permille: 0,
+            flush: (50, 500),
+            preempted_permille: 0,
+            // Two thirds of it outlast an election with a split vote.
+            lease: "7s",
+            disruptions: Vec::new(),
+            think_time: (think / 20, think),
+            terms_change: false,
+            allows_unlimited_grace: true,
+            ..ScenarioPlan::random(rng)
+        }
+    }
+
+    /// Returns a healthy plan in which all links are about equally slow.
+    pub(crate) fn slow(rng: &mut SeededRng) -> ScenarioPlan {
+        let delay = rng.between(10, 250) * MILLISECOND;
+        ScenarioPlan { delay: (delay, delay + delay / 10), ..ScenarioPlan::healthy(rng) }
+    }
+
     /// Returns a random clock drift within the permitted range.
     pub(crate) fn random_drift(rng: &mut SeededRng) -> i64 {
         let limit = u64::try_from(DRIFT_PPM_MAX).expect("positive");

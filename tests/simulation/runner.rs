@@ -30,6 +30,12 @@ type Simulation<F, T> = fn(u64, Option<F>, bool) -> RunReport<T>;
 /// Asserts that no seed violates an invariant, and that every counted kind of event happens. Lists the
 /// failing seeds, and traces the first.
 pub(crate) fn run_seeds<F, T: AddAssign + Default + Display>(run: Simulation<F, T>, seeds: Range<u64>) {
+    let text = totals_of(run, seeds).to_string();
+    assert!(!text.split(", ").any(|part| part.starts_with("0 ")), "an event count is zero: {text}");
+}
+
+/// Like [`run_seeds`], but returns the counts instead of checking them.
+pub(crate) fn totals_of<F, T: AddAssign + Default + Display>(run: Simulation<F, T>, seeds: Range<u64>) -> T {
     let (begun, mut totals) = (Instant::now(), T::default());
     let mut failed = Vec::new();
     for seed in seeds.clone() {
@@ -52,8 +58,7 @@ pub(crate) fn run_seeds<F, T: AddAssign + Default + Display>(run: Simulation<F, 
     }
     assert!(failed.is_empty(), "seeds {failed:?} failed; to reproduce one, run one_seed with REVOQ_SEED set");
     println!("seeds {seeds:?} in {:.1?}: {totals}", begun.elapsed());
-    let text = totals.to_string();
-    assert!(!text.split(", ").any(|part| part.starts_with("0 ")), "an event count is zero: {text}");
+    totals
 }
 
 /// The seed in `REVOQ_SEED`.

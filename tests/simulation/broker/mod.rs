@@ -6,6 +6,7 @@
 
 mod admission;
 mod lookups;
+mod notices;
 mod registry;
 mod stream;
 mod watch;
@@ -52,6 +53,11 @@ pub(crate) struct SimulatedBroker {
     stream: Option<WatchStream>,
     /// The sequence number of this process's last renewal, across all streams.
     sequence: u64,
+    /// The latest cuts, which each new stream repeats, as pairs of revision and count.
+    recent_cuts: Vec<(u64, u64)>,
+    has_had_lease: bool,
+    /// The replica at the other end of each stream for notices.
+    notice_streams: BTreeMap<u64, u8>,
     watch: WatchThread,
     /// The replica to try first.
     preferred: u8,
@@ -85,6 +91,9 @@ impl SimulatedBroker {
             reported: BTreeSet::new(),
             stream: None,
             sequence: 0,
+            recent_cuts: Vec::new(),
+            has_had_lease: false,
+            notice_streams: BTreeMap::new(),
             watch: WatchThread::default(),
             preferred: slot % engine.plan.replicas,
             backoff: BACKOFF_MIN,
@@ -151,8 +160,12 @@ impl SimulatedBroker {
             NetworkPacket::StreamMessage { stream, message: StreamMessage::Control(message) } => {
                 self.enqueue(engine, WatchJob::Message(stream, message));
             }
+            NetworkPacket::StreamMessage { stream, message: StreamMessage::Notice } => {
+                self.request_notice(engine, stream);
+                self.enqueue(engine, WatchJob::Notice);
+            }
             NetworkPacket::Accepted { stream } => self.enqueue(engine, WatchJob::Accepted(stream)),
-            NetworkPacket::Closed { stream } => self.enqueue(engine, WatchJob::Closed(stream)),
+            NetworkPacket::Closed { stream } => self.closed(engine, stream),
             NetworkPacket::Reply { call, response: RpcResponse::CertificateLookup(found) } => {
                 self.found(engine, call, Some(found));
             }
@@ -165,6 +178,7 @@ impl SimulatedBroker {
     fn wake(&mut self, engine: &mut SimulationEngine, timer: TimerEvent) {
         match timer {
             TimerEvent::Watch => self.enqueue(engine, WatchJob::Open),
+            TimerEvent::OpenNotices { replica } => self.open_notices(engine, replica),
             TimerEvent::Work => self.work(engine),
             TimerEvent::Renew { stream } => self.enqueue(engine, WatchJob::Renew(stream)),
             TimerEvent::OpenTimeout { stream } => self.enqueue(engine, WatchJob::OpenTimeout(stream)),

@@ -2,9 +2,10 @@
 //! `watch/mod.rs` of broker-node/broker.
 
 use std::collections::VecDeque;
+use std::time::Duration;
 
 use revoq_credentials::Change;
-use revoq_lease::ClockReading;
+use revoq_lease::{ClockReading, StreamNotices};
 
 use super::{BACKOFF_MAX, BACKOFF_MIN, SimulatedBroker};
 use crate::clock::{MILLISECOND, SECOND, SimulatedTime};
@@ -34,6 +35,7 @@ pub(super) struct WatchStream {
     /// Whether the replica has accepted the stream. No renewal is sent before that.
     accepted: bool,
     served: bool,
+    notices: StreamNotices,
 }
 
 impl SimulatedBroker {
@@ -44,15 +46,20 @@ impl SimulatedBroker {
         let (node, incarnation, revision) = (self.node, self.incarnation, self.view.revision().0);
         let header = StreamHeader::Watch { node, incarnation, revision };
         let name = engine.open(self.address(), SimAddress::Replica(self.preferred), header);
-        let renewals = VecDeque::new();
-        let (opened, accepted) = (engine.now, false);
         if engine.has_fault(InjectedFault::RenewalSequenceReused) {
             self.sequence = 0;
         }
-        let (last_heard, renewed, renew_at) = (opened, opened, opened);
-        let (snapshot, served) = (None, false);
-        self.stream =
-            Some(WatchStream { name, renewals, snapshot, last_heard, renewed, renew_at, accepted, served });
+        self.stream = Some(WatchStream {
+            name,
+            renewals: VecDeque::new(),
+            snapshot: None,
+            last_heard: engine.now,
+            renewed: engine.now,
+            renew_at: engine.now,
+            accepted: false,
+            served: false,
+            notices: StreamNotices::default(),
+        });
         engine.after(OPEN_TIMEOUT, self.address(), TimerEvent::OpenTimeout { stream: name });
     }
 
@@ -61,7 +68,27 @@ impl SimulatedBroker {
             if let Some(current) = &mut self.stream {
                 current.accepted = true;
             }
+            if !self.recent_cuts.is_empty() {
+                engine.totals.repeated_cuts += 1;
+                let revision = self.view.revision().0;
+                self.send_message(engine, BrokerMessage::Ack { revision, cuts: self.recent_cuts.clone() });
+            }
             self.renew_due(engine, stream);
+        }
+    }
+
+    /// Watches the next replica if the stream has been silent since the previous notice. Unlike in production, that
+    /// replica need not be responsive.
+    pub(super) fn handle_notice(&mut self, engine: &mut SimulationEngine) {
+        let Some(current) = &mut self.stream else { return };
+        let silence = Duration::from_micros(engine.now - current.last_heard);
+        if current.notices.handle_notice(Duration::from_micros(engine.now), silence) {
+            engine.totals.bypassed += 1;
+            engine.totals.bypassed_running +=
+                u64::from(!engine.is_paused(SimAddress::Replica(self.preferred)));
+            self.end_stream(engine);
+            self.preferred = (self.preferred + 1) % engine.plan.replicas;
+            self.open_stream(engine);
         }
     }
 
@@ -149,6 +176,7 @@ impl SimulatedBroker {
                 stream.served = true;
                 let (name, renewed) = (stream.name, stream.renewed);
                 engine.observe(ObservedClusterEvent::Granted { broker: self.slot, asked: at, lease_ms });
+                self.start_notices(engine);
                 if !engine.has_fault(InjectedFault::LateSecondRenewal) {
                     // The granted lease may be shorter than the broker expected when it sent the request.
                     let next = renewed + lease_ms * MILLISECOND / RENEWALS_PER_LEASE;

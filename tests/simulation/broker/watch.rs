@@ -13,6 +13,9 @@ use crate::fault::InjectedFault;
 use crate::oracle::{ObservedClusterEvent, ViewUpdate};
 use crate::packet::{BrokerMessage, ControlMessage, TimerEvent};
 
+/// The number of recent cuts that are reported again on a new stream.
+const CUTS_MAX: usize = 64;
+
 /// A unit of work for the watch thread, which runs one job at a time.
 #[derive(Debug)]
 pub(super) enum WatchJob {
@@ -23,6 +26,7 @@ pub(super) enum WatchJob {
     Message(u64, ControlMessage),
     Closed(u64),
     Renew(u64),
+    Notice,
     LeaseTick,
 }
 
@@ -82,6 +86,7 @@ impl SimulatedBroker {
             WatchJob::Message(stream, message) => self.handle_message(engine, stream, message),
             WatchJob::Closed(stream) => self.handle_stream_end(engine, stream),
             WatchJob::Renew(stream) => self.renew_due(engine, stream),
+            WatchJob::Notice => self.handle_notice(engine),
             WatchJob::LeaseTick => self.lease_tick(engine),
         }
     }
@@ -102,6 +107,9 @@ impl SimulatedBroker {
                 self.view.advance(Revision(revision));
                 let (view, seen) = (self.view.clone(), ViewUpdate::Progress);
                 engine.observe(ObservedClusterEvent::ViewUpdated { broker: self.slot, view, seen });
+                if !engine.has_fault(InjectedFault::ProgressUnacknowledged) {
+                    self.watch.steps.push_back(WatchStep::Acknowledge);
+                }
             }
             ControlMessage::Grant { sequence, lease_ms } => self.handle_grant(engine, sequence, lease_ms),
         }
@@ -167,6 +175,8 @@ impl SimulatedBroker {
             }
             WatchStep::Acknowledge => {
                 let (revision, cuts) = (self.view.revision().0, std::mem::take(&mut self.watch.cuts));
+                self.recent_cuts.extend(&cuts);
+                self.recent_cuts.drain(..self.recent_cuts.len().saturating_sub(CUTS_MAX));
                 self.send_message(engine, BrokerMessage::Ack { revision, cuts });
             }
             WatchStep::Finish(affected) => {

@@ -9,11 +9,13 @@ mod lease_expiry;
 mod no_stale_view;
 mod recovered;
 mod same_state;
+mod undelayed;
 mod watch_order;
 
 use std::fmt;
 
 pub(crate) use recovered::unrecovered;
+pub(crate) use undelayed::UndelayedInvariant;
 
 use crate::oracle::{InvariantContext, ObservedClusterEvent};
 
@@ -70,6 +72,11 @@ impl InvariantSet {
             Box::<fence_deadline::FenceDeadlineInvariant>::default(),
             Box::<audit_chain::AuditChainInvariant>::default(),
         ])
+    }
+
+    /// Adds an invariant that holds only in some scenarios.
+    pub(crate) fn add(&mut self, invariant: Box<dyn Invariant>) {
+        self.0.push(invariant);
     }
 
     /// Returns an empty set, as a placeholder while the real set is moved out to be checked.

@@ -8,6 +8,7 @@ mod fences;
 mod keeper;
 mod leader_requests;
 mod machine;
+mod notices;
 mod outbound;
 mod process;
 mod relay;
@@ -24,6 +25,7 @@ pub(crate) use fences::PendingFence;
 use keeper::LeaseKeeper;
 use leader_requests::{LeaderRequest, PendingProposal, ReadBarrier, ReplyTarget};
 pub(crate) use machine::{CommandResult, SUCCESSOR_ACTOR, StateMachine, StateSnapshot};
+use notices::NoticeSender;
 use relay::LeaderRelay;
 use watchers::BrokerWatcher;
 
@@ -41,6 +43,7 @@ pub(crate) struct SimulatedReplica {
     pub(crate) machine: StateMachine,
     pub(crate) keeper: LeaseKeeper,
     relay: LeaderRelay,
+    notices: NoticeSender,
     /// The brokers' watch streams by stream ID, and the stream ID of each node.
     watchers: BTreeMap<u64, BrokerWatcher>,
     stream_of: BTreeMap<u64, u64>,
@@ -76,6 +79,10 @@ enum LeadershipProofPurpose {
         fence: Option<u64>,
     },
     Index(ReplyTarget),
+    Notices {
+        check: u64,
+        nodes: Vec<u64>,
+    },
 }
 
 impl SimulatedReplica {
@@ -97,6 +104,7 @@ impl SimulatedReplica {
             machine: StateMachine::new(snapshot, engine.plan.ring, engine.plan.changes_kept, fault),
             keeper: LeaseKeeper::new(&engine.plan),
             relay: LeaderRelay::default(),
+            notices: NoticeSender::default(),
             watchers: BTreeMap::new(),
             stream_of: BTreeMap::new(),
             relay_streams: BTreeSet::new(),
@@ -157,9 +165,15 @@ impl SimulatedReplica {
             NetworkPacket::StreamMessage { stream, message: StreamMessage::Grant(grant) } => {
                 self.handle_grant(engine, stream, grant);
             }
+            NetworkPacket::StreamMessage { stream, message: StreamMessage::NoticeRequest { node } } => {
+                self.handle_notice_request(engine, stream, node);
+            }
             // A relay sends to the leader without waiting for its stream to be accepted.
             NetworkPacket::Accepted { .. }
-            | NetworkPacket::StreamMessage { message: StreamMessage::Control(_), .. } => {}
+            | NetworkPacket::StreamMessage {
+                message: StreamMessage::Control(_) | StreamMessage::Notice,
+                ..
+            } => {}
             NetworkPacket::Closed { stream } => self.closed(engine, stream),
             NetworkPacket::Credit { stream } => self.add_credit(engine, stream),
         }
@@ -203,6 +217,7 @@ impl SimulatedReplica {
             TimerEvent::CallTimeout { call } => self.handle_response(engine, call, RpcResponse::Unknown),
             TimerEvent::Barrier { barrier } => self.expire_read_barrier(engine, barrier),
             TimerEvent::Progress { stream } => self.progress_due(engine, stream),
+            TimerEvent::NoticeCheck { check } => self.check_notices(engine, check),
             TimerEvent::Usage => self.record_usage(engine),
             TimerEvent::PeriodicTasks => self.run_periodic_tasks(engine),
             other => unreachable!("unexpected timer for a replica: {other:?}"),

@@ -42,6 +42,8 @@ impl SimulatedReplica {
             if watcher.credit == 0 || watcher.opening {
                 return;
             }
+            watcher.progress_due |=
+                engine.now < self.relay.leader_is_new_until && !engine.has_fault(InjectedFault::LateProgress);
             let overtakes = engine.has_fault(InjectedFault::GrantOvertakesEvents);
             let Some(message) = watcher.next(&self.machine, engine.now, overtakes) else { break };
             watcher.credit -= 1;

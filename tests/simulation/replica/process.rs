@@ -168,6 +168,7 @@ impl SimulatedReplica {
         self.check_read_barriers(engine);
         self.check_settling(engine);
         self.pump_all(engine);
+        self.wake_notices(engine);
     }
 
     /// Asks a quorum to confirm this replica's leadership.
@@ -189,6 +190,9 @@ impl SimulatedReplica {
             LeadershipProofPurpose::Grants(batch) => self.granted(engine, &batch, outcome),
             LeadershipProofPurpose::Settle { revision, fence } => {
                 self.settle_proven(engine, revision, fence, outcome);
+            }
+            LeadershipProofPurpose::Notices { check, nodes } => {
+                self.send_notices(engine, check, outcome.map_or(Vec::new(), |_| nodes));
             }
             LeadershipProofPurpose::Index(reply) => {
                 let response =

@@ -15,12 +15,17 @@ use crate::raft::LeadershipStatus;
 const BACKOFF_MIN: SimulatedTime = 20 * MILLISECOND;
 const BACKOFF_MAX: SimulatedTime = SECOND;
 
+/// For this long after a change of leadership, progress is sent at once.
+const NEW_LEADER_PERIOD: SimulatedTime = SECOND;
+
 /// This replica's connection to the leader, over which it relays its brokers' messages.
 #[derive(Debug, Default)]
 pub(super) struct LeaderRelay {
     followed: LeadershipStatus,
     mode: RelayMode,
     retry: SimulatedTime,
+    /// The end of the current [`NEW_LEADER_PERIOD`].
+    pub(super) leader_is_new_until: SimulatedTime,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -43,6 +48,9 @@ impl SimulatedReplica {
         }
         self.relay.followed = leadership;
         self.relay.retry = BACKOFF_MIN;
+        self.relay.leader_is_new_until = engine.now + NEW_LEADER_PERIOD;
+        self.pump_all(engine);
+        self.restart_notices(engine);
         if let RelayMode::Remote(stream) = self.relay.mode {
             engine.close_stream(self.address(), stream);
         }

@@ -10,6 +10,7 @@ use revoq_state::query;
 
 use super::SimulatedReplica;
 use super::keeper::LeaseKeeper;
+use super::notices::NoticeSender;
 use super::outbound::OutgoingSnapshot;
 use super::relay::revision_ack;
 use crate::clock::{SECOND, SimulatedTime};
@@ -134,8 +135,10 @@ impl SimulatedReplica {
         stream: u64,
         header: &StreamHeader,
     ) {
-        let StreamHeader::Watch { node, incarnation, revision } = *header else {
-            return self.accept_relay(engine, stream);
+        let (node, incarnation, revision) = match *header {
+            StreamHeader::Watch { node, incarnation, revision } => (node, incarnation, revision),
+            StreamHeader::Relay => return self.accept_relay(engine, stream),
+            StreamHeader::Notices => return,
         };
         // As in `access/mod.rs`, authorize the node against this replica's own state.
         if query::node(&self.machine.store, NodeId(node)).expect("the rows are valid").is_none() {
@@ -249,6 +252,7 @@ impl SimulatedReplica {
     pub(super) fn closed(&mut self, engine: &mut SimulationEngine, stream: u64) {
         self.forget_watcher(stream);
         self.relay_closed(engine, stream);
+        self.notices.closed(stream);
     }
 
     /// Discards the in-memory state of a crashed process.
@@ -256,6 +260,7 @@ impl SimulatedReplica {
         self.watchers.clear();
         self.stream_of.clear();
         self.reset_relay();
+        self.notices = NoticeSender::default();
         self.requests.clear();
         self.calls.clear();
         self.proposals.clear();

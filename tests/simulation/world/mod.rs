@@ -6,11 +6,13 @@ mod joins;
 mod nemesis;
 mod recovery;
 mod replacement;
+mod silence;
 mod successors;
 
 use joins::PendingJoins;
 use nemesis::ActiveDisruptions;
 use replacement::ReplicaReplacement;
+pub(crate) use silence::{run_hangs, run_slow_network};
 use successors::PredecessorExitReports;
 
 use crate::broker::SimulatedBroker;
@@ -53,11 +55,10 @@ pub(crate) struct SimulatedCluster {
 
 /// Runs one seed to completion.
 pub(crate) fn run(seed: u64, fault: Option<InjectedFault>, verbose: bool) -> RunReport<Totals> {
-    let mut world = SimulatedCluster::new(seed, fault, verbose);
-    let violation = world.run_scenario().err();
-    world.engine.totals.steps = world.engine.trace.steps();
-    let lines = world.engine.trace.lines().map(str::to_owned).collect();
-    RunReport { hash: world.engine.trace.hash(), totals: world.engine.totals, violation, lines }
+    SimulatedCluster::new(seed, ScenarioPlan::random, fault, verbose).report(|world| {
+        world.run_until(world.engine.plan.disruption_phase)?;
+        world.recover()
+    })
 }
 
 fn clock(engine: &mut SimulationEngine) -> SimulatedClock {
@@ -70,9 +71,14 @@ fn clock(engine: &mut SimulationEngine) -> SimulatedClock {
 }
 
 impl SimulatedCluster {
-    fn new(seed: u64, fault: Option<InjectedFault>, verbose: bool) -> SimulatedCluster {
+    fn new(
+        seed: u64,
+        plan: fn(&mut SeededRng) -> ScenarioPlan,
+        fault: Option<InjectedFault>,
+        verbose: bool,
+    ) -> SimulatedCluster {
         let mut rng = SeededRng::new(seed);
-        let plan = ScenarioPlan::random(&mut rng);
+        let plan = plan(&mut rng);
         let mut engine = SimulationEngine::new(plan, rng, fault, verbose);
         let InitialCluster { snapshot: image, inventory, devices, nodes, leaves } =
             build_cluster(&mut engine);
@@ -107,11 +113,13 @@ impl SimulatedCluster {
         }
     }
 
-    fn run_scenario(&mut self) -> Result<(), InvariantViolation> {
+    /// Starts the cluster and runs a scenario.
+    fn report(mut self, scenario: fn(&mut Self) -> Result<(), InvariantViolation>) -> RunReport<Totals> {
         self.start();
-        let end = self.engine.plan.disruption_phase;
-        self.run_until(end)?;
-        self.recover()
+        let violation = scenario(&mut self).err();
+        self.engine.totals.steps = self.engine.trace.steps();
+        let lines = self.engine.trace.lines().map(str::to_owned).collect();
+        RunReport { hash: self.engine.trace.hash(), totals: self.engine.totals, violation, lines }
     }
 
     fn start(&mut self) {

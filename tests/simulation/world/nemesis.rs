@@ -150,7 +150,7 @@ impl SimulatedCluster {
         self.engine.plan.preempted_permille = 0;
     }
 
-    fn resume(&mut self, address: SimAddress) {
+    pub(super) fn resume(&mut self, address: SimAddress) {
         let now = self.engine.now;
         if let Some(clock) = self.clock_mut(address) {
             clock.thaw(now);
@@ -286,7 +286,7 @@ mod tests {
     const REPLICA: SimAddress = SimAddress::Replica(0);
 
     fn started() -> SimulatedCluster {
-        let mut world = SimulatedCluster::new(0, None, false);
+        let mut world = SimulatedCluster::new(0, crate::plan::ScenarioPlan::random, None, false);
         world.start();
         world
     }
