@@ -59,6 +59,9 @@ pub(crate) struct WatchArguments {
     /// The directory with `revoq-control` and `revoq-broker` [default: that of this binary].
     #[arg(long, value_name = "DIR")]
     binaries: Option<PathBuf>,
+    /// Simulate broker nodes of release 0.6.0, which connect to only one replica.
+    #[arg(long, requires = "binaries")]
+    no_notices: bool,
     #[command(flatten)]
     #[serde(skip)]
     thresholds: Thresholds,

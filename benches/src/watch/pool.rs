@@ -31,6 +31,7 @@ impl WatcherPool {
             brokers,
             replicas: fixture.cluster.bundle.endpoints.clone(),
             token: token.clone(),
+            has_notices: !arguments.no_notices,
         };
         let (quick, each) = (arguments.watchers - arguments.slow, arguments.processes.max(1));
         let jobs = (0..each).map(|n| job(format!("quick-{n}"), (quick + n) / each));

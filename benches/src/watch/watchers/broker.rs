@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 use anyhow::Result;
 use prost::Message as _;
 use rand::RngExt as _;
+use revoq_lease::StreamNotices;
 use revoq_proto::GRPC_MESSAGE_MAX;
 use revoq_proto::client::{ControlChannel, Options, Tls};
 use revoq_proto::v1::broker_message::{Ack, Hello, Message as Outbound, Renew};
@@ -15,11 +16,13 @@ use revoq_proto::v1::control_message::{Grant, Message as Inbound};
 use revoq_proto::v1::{self, BrokerMessage};
 use tokio::sync::{mpsc, watch};
 use tokio_stream::wrappers::ReceiverStream;
+use tokio_util::task::AbortOnDropHandle;
 use tonic::Status;
 use tonic::transport::Channel;
 
 use super::counters::{AtomicWatcherStatus, SharedWatcherCounters};
 use super::join::JoinedNode;
+use super::notices;
 use crate::system::clock::now_ns;
 
 const OUTBOUND_MAX: usize = 256;
@@ -42,6 +45,11 @@ pub(super) struct SimulatedBroker {
     lease: Duration,
     /// When its lease expires.
     fresh_until: Option<Instant>,
+    /// Changes with each notice that this broker is overdue. `None` if it requests no notices.
+    overdue: Option<watch::Sender<()>>,
+    /// The current channel, until a lease allows the requests for notices to start on it.
+    unused_channel: Option<ControlChannel>,
+    receiving: Option<AbortOnDropHandle<()>>,
 }
 
 /// The state of one watch stream.
@@ -69,16 +77,21 @@ impl SimulatedBroker {
             revision: 0,
             lease: LEASE,
             fresh_until: None,
+            overdue: None,
+            unused_channel: None,
+            receiving: None,
         }
     }
 
     /// Watches forever. Each change of `drops` drops the connection.
-    pub(super) async fn run(mut self, mut drops: watch::Receiver<u64>) -> Result<()> {
+    pub(super) async fn run(mut self, mut drops: watch::Receiver<u64>, has_notices: bool) -> Result<()> {
+        self.overdue = has_notices.then(|| watch::Sender::new(()));
         let mut lost = 0;
         let mut pause = PAUSE_MIN;
         loop {
             // Dropping the previous channel closed all its connections.
             let channel = self.channel()?;
+            self.unused_channel = Some(channel.clone());
             while lost > 0 {
                 let (address, _) = channel.current();
                 channel.failed(address);
@@ -98,6 +111,7 @@ impl SimulatedBroker {
                 pause = if served { PAUSE_MIN } else { (pause * 2).min(PAUSE_MAX) };
                 let Some(status) = ended else {
                     lost = 1;
+                    self.receiving = None;
                     break;
                 };
                 self.counts
@@ -151,6 +165,8 @@ impl SimulatedBroker {
         let mut inbound = opening.await.map_err(late)??.into_inner();
         stream.last_received = Instant::now();
         let mut renew_at = tokio::time::Instant::now();
+        let mut overdue = self.overdue.clone().unwrap_or_default().subscribe();
+        let mut notices = StreamNotices::default();
         loop {
             tokio::select! {
                 biased;
@@ -158,6 +174,11 @@ impl SimulatedBroker {
                     let Some(message) = message? else { return Ok(()) };
                     stream.last_received = Instant::now();
                     self.handle_message(stream, message).await?;
+                }
+                Ok(()) = overdue.changed(), if self.overdue.is_some() => {
+                    if notices.handle_notice(Duration::from_nanos(now_ns()), stream.last_received.elapsed()) {
+                        return Err(Status::unavailable("the leader reported the broker as overdue"));
+                    }
                 }
                 () = tokio::time::sleep_until(renew_at) => {
                     stream.check_liveness(self.lease)?;
@@ -195,7 +216,12 @@ impl SimulatedBroker {
                     stream.send(Outbound::Ack(Ack { revision: self.revision, cuts: Vec::new() })).await?;
                 }
             }
-            Some(Inbound::Progress(progress)) => self.revision = self.revision.max(progress.revision),
+            Some(Inbound::Progress(progress)) => {
+                self.revision = self.revision.max(progress.revision);
+                if self.overdue.is_some() {
+                    stream.send(Outbound::Ack(Ack { revision: self.revision, cuts: Vec::new() })).await?;
+                }
+            }
             Some(Inbound::Grant(grant)) => self.grant(stream, grant),
             // The benchmark makes none of these requests.
             Some(Inbound::Sessions(_) | Inbound::Tap(_) | Inbound::Publish(_)) | None => {}
@@ -221,6 +247,9 @@ impl SimulatedBroker {
 
     fn grant(&mut self, stream: &mut WatchStreamState, grant: Grant) {
         let Some(sent) = stream.granted(grant.sequence) else { return };
+        if let Some((channel, overdue)) = self.unused_channel.take().zip(self.overdue.clone()) {
+            self.receiving = Some(AbortOnDropHandle::new(tokio::spawn(notices::receive(channel, overdue))));
+        }
         self.lease = Duration::from_millis(grant.lease_ms);
         let lapsed = self.fresh_until.is_some_and(|until| until < Instant::now());
         self.fresh_until = Some(sent + self.lease);

@@ -1,11 +1,12 @@
 //! Simulated brokers that only watch, many per process.
 //!
-//! Each is a real node of the cluster, with its own certificate and connection. It acknowledges events
+//! Each is a real node of the cluster, with its own certificate and connections. It acknowledges events
 //! immediately and renews its lease.
 
 mod broker;
 mod counters;
 mod join;
+mod notices;
 mod work;
 
 use std::collections::BTreeMap;
@@ -25,6 +26,8 @@ pub(crate) struct WatchersJob {
     pub(crate) replicas: Vec<String>,
     /// A join token for any number of brokers.
     pub(crate) token: String,
+    /// Whether the brokers request notices and acknowledge progress, unlike those of release 0.6.0.
+    pub(crate) has_notices: bool,
 }
 
 /// A request to a process of brokers.

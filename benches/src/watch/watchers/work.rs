@@ -30,7 +30,7 @@ pub(crate) async fn worker() -> Result<()> {
                 for (member, status) in members.drain(..).zip(&statuses) {
                     let broker =
                         SimulatedBroker::new(member, replicas.clone(), counts.clone(), status.clone());
-                    brokers.spawn(broker.run(drops.subscribe()));
+                    brokers.spawn(broker.run(drops.subscribe(), job.has_notices));
                 }
                 respond(&()).await?;
             }
