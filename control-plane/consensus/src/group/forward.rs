@@ -132,8 +132,11 @@ impl Group {
             let known = leadership.borrow_and_update().clone();
             let result = match known.leader_address {
                 _ if known.is_leader => local().await,
-                Some(address) => remote(RemoteLeader { address, term: known.term }).await,
-                None => Err(Error::NoLeader),
+                // A replica that is cut off would learn of neither the result nor a successor.
+                Some(address) if !self.is_cut_off(2 * self.config().election_max) => {
+                    remote(RemoteLeader { address, term: known.term }).await
+                }
+                _ => Err(Error::NoLeader),
             };
             let Err(error @ (Error::NoLeader | Error::NotLeader { .. })) = result else { return result };
             let now = Instant::now();
@@ -195,7 +198,7 @@ impl Group {
                 Err(CallError::Rejected(_)) => {
                     self.forward(leader.clone(), Kind::Propose, proposal.command.to_vec(), PROPOSE_TIMEOUT).await
                 }
-                Err(error @ CallError::Broken(_)) => match timeout(self.config().response_timeout(), is_lost).await {
+                Err(error @ CallError::Broken(_)) => match timeout(3 * self.config().election_max, is_lost).await {
                     Ok(true) => Err(Error::NoLeader),
                     Ok(false) | Err(_) => parse_reply(Err(error)),
                 },
