@@ -6,7 +6,7 @@ use revoq_tests::mqtt::login;
 use revoq_tests::process::ProcessOutput;
 use revoq_tests::scram::set_password;
 use revoq_tests::wait::now_ms;
-use revoq_tests::{ConnectRejection, InProcessTestCluster, MqttTestClient};
+use revoq_tests::{ConnectRejection, FleetConfig, InProcessTestCluster, MqttTestClient, ProcessFleet};
 
 async fn log_in(
     lab: &InProcessTestCluster,
@@ -162,4 +162,24 @@ async fn suspending_by_device_cuts_all_its_tokens_and_no_other_credential() -> R
     session(&lab, 0, tokens[1]).await?;
     lab.cluster.shutdown().await;
     Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_deleted_token_is_cut_although_the_same_batch_gives_it_to_another_device() -> Result<()> {
+    let settings = vec![("client_certificate", "optional"), ("stale_grace", "1h")];
+    let fleet = ProcessFleet::start(FleetConfig { settings, ..FleetConfig::sized(1, 1) }).await?;
+    let text = "a-token-that-changes-hands";
+    fleet.create_token("previous", text).await?;
+    let connect = login(Version::V5, text, None)?;
+    let session = MqttTestClient::connect_with(fleet.broker(0), fleet.tls(None)?, connect).await?;
+    let session = session.map_err(|refused| anyhow::anyhow!("{refused:?}"))?;
+    // The node loses its stream, and receives both changes at once on the next one.
+    fleet.broker_process(0).pause().await?;
+    fleet.replica_process(0).kill().await?;
+    fleet.start_replica(0).await?;
+    fleet.leader().await?;
+    fleet.revoqctl_ok(&["device", "delete", "previous", "--yes"]).await?;
+    fleet.create_token("next", text).await?;
+    fleet.broker_process(0).resume().await?;
+    session.disconnected(ReasonCode::AdministrativeAction).await
 }

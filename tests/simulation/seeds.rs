@@ -7,24 +7,12 @@ use crate::world::{run, run_hangs, run_slow_network};
 const SEEDS: u64 = 1_000;
 const SEEDS_LONG: u64 = 50_000;
 
-/// A broker node receives the deletion of a certificate and its registration for another device in one batch of events.
-/// It sweeps with the view after both, so the session of the previous owner stays open.
-const SEED_OF_OPEN_DEFECT: u64 = 1_084;
-
 fn seeds() -> u64 {
     if std::env::var_os("REVOQ_LONG").is_some() { SEEDS_LONG } else { SEEDS }
 }
 
 fn run_half(half: u64) {
     let seeds = seeds();
-    let run = |seed, fault, verbose| {
-        let mut report = run(seed, fault, verbose);
-        if seed == SEED_OF_OPEN_DEFECT {
-            let invariant = report.violation.take().map(|violation| violation.invariant);
-            assert_eq!(invariant, Some("fence_report"), "remove the exception for this seed");
-        }
-        report
-    };
     runner::run_seeds(run, half * seeds..(half + 1) * seeds);
 }
 

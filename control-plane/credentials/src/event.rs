@@ -39,6 +39,13 @@ impl Event {
         revoq_rows::encode(self)
     }
 
+    /// Whether the event lifts a credential's denial. A broker node must have enforced all earlier events before it applies
+    /// this one, because a deleted credential can return with another owner, and the view does not record owners.
+    #[must_use]
+    pub fn lifts_denial(&self) -> bool {
+        self.changes.iter().any(|change| matches!(change, Change::Allowed(_)))
+    }
+
     /// Whether the event's fence may be queried, now or much later.
     #[must_use]
     pub fn is_awaited(&self) -> bool {

@@ -96,7 +96,14 @@ impl SimulatedBroker {
             return;
         }
         match message {
-            ControlMessage::Events(events) => self.handle_events(&events, engine),
+            ControlMessage::Events(mut events) => {
+                let batch = events.chunk_by(|_, next| !next.lifts_denial()).next().map_or(0, <[_]>::len);
+                let later = events.split_off(batch);
+                if !later.is_empty() {
+                    self.watch.jobs.push_front(WatchJob::Message(stream, ControlMessage::Events(later)));
+                }
+                self.handle_events(&events, engine);
+            }
             ControlMessage::Snapshot { revision, changes, first, last } => {
                 if let Some(changes) = self.collect(changes, first, last) {
                     engine.totals.snapshots += 1;

@@ -325,9 +325,10 @@ impl WatchStream<'_> {
         let context = &self.driver.context;
         match message.message {
             Some(Inbound::Events(events)) => {
-                let events = decode(&events.events)?;
-                let applied = apply::events(context, &events, received);
-                self.acknowledge(applied).await
+                for batch in decode(&events.events)?.chunk_by(|_, next| !next.lifts_denial()) {
+                    self.acknowledge(apply::events(context, batch, received)).await?;
+                }
+                Ok(())
             }
             Some(Inbound::Snapshot(chunk)) => self.handle_snapshot(chunk, received).await,
             Some(Inbound::Progress(progress)) => {
