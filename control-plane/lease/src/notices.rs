@@ -35,7 +35,8 @@ struct Overdue {
 /// The result of [`NoticeSchedule::check`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct DueNotices {
-    /// The nodes to notify, once a quorum has confirmed the leadership. To a deposed leader, every node seems overdue.
+    /// The nodes to notify, in ascending order, if they are still due after a quorum has confirmed the leadership. To a
+    /// deposed leader, every node seems overdue.
     pub nodes: Vec<u64>,
     /// When to check again, unless an event is applied or a request arrives before.
     pub next_check: MonotonicTime,

@@ -97,14 +97,21 @@ async fn lead(fencing: &Fencing) {
 /// Returns the time of the next check.
 async fn send_due(fencing: &Fencing, schedule: &mut NoticeSchedule) -> Result<MonotonicTime, Status> {
     fencing.leases.settle(0).await?;
-    let target = fencing.feed.last_event(fencing.feed.revision());
-    let DueNotices { nodes, next_check } = fencing.leases.leases(|leases| {
-        let open = fencing.notices.open.lock();
-        schedule.check(moment(), leases, target, |node| Some(open.get(&node)?.arrived))
-    })?;
+    let DueNotices { mut nodes, next_check } = check(fencing, schedule)?;
     if !nodes.is_empty() {
         fencing.state.group.prove_leadership().await.map_err(crate::Error::from)?;
+        // An acknowledgement that a follower relays takes one hop more than a request, and has arrived meanwhile.
+        let still_due = check(fencing, schedule)?.nodes;
+        nodes.retain(|node| still_due.binary_search(node).is_ok());
         fencing.notices.notify(&nodes);
     }
     Ok(next_check)
+}
+
+fn check(fencing: &Fencing, schedule: &mut NoticeSchedule) -> Result<DueNotices, Status> {
+    let target = fencing.feed.last_event(fencing.feed.revision());
+    fencing.leases.leases(|leases| {
+        let open = fencing.notices.open.lock();
+        schedule.check(moment(), leases, target, |node| Some(open.get(&node)?.arrived))
+    })
 }
