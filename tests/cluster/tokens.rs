@@ -166,7 +166,8 @@ async fn suspending_by_device_cuts_all_its_tokens_and_no_other_credential() -> R
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_deleted_token_is_cut_although_the_same_batch_gives_it_to_another_device() -> Result<()> {
-    let settings = vec![("client_certificate", "optional"), ("stale_grace", "1h")];
+    // Without the message log, whose purge of the session would end the connection too.
+    let settings = vec![("client_certificate", "optional"), ("stale_grace", "1h"), ("sessions", "node")];
     let fleet = ProcessFleet::start(FleetConfig { settings, ..FleetConfig::sized(1, 1) }).await?;
     let text = "a-token-that-changes-hands";
     fleet.create_token("previous", text).await?;
