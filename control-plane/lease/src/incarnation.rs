@@ -217,6 +217,11 @@ impl BrokerIncarnation {
         self.acks.iter().find(|record| record.revision >= target).map(|record| record.received)
     }
 
+    /// Returns when the latest acknowledgement that told anything new arrived.
+    pub(crate) fn last_acknowledged(&self) -> Option<MonotonicTime> {
+        self.acks.back().map(|record| record.received)
+    }
+
     /// Returns the sessions that `revision` cut.
     pub(crate) fn cut(&self, revision: u64) -> Option<SessionCutReport> {
         self.cuts.iter().flatten().find(|cut| cut.revision == revision).copied()

@@ -8,6 +8,9 @@
 //! request has arrived, and whatever the node had sent before should have arrived too. If the watch stream has delivered
 //! nothing between two notices, the replica is at fault, and the node watches another one.
 //!
+//! While messages that are just as late still arrive from other nodes, the cluster is only busy, and notices wait. Otherwise
+//! an overload would move all nodes to one replica.
+//!
 //! Notices affect only availability, since a node may replace its stream at any time.
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -29,6 +32,8 @@ pub struct NoticeSchedule {
 struct Overdue {
     /// Since when the node has been overdue without acknowledging anything.
     since: MonotonicTime,
+    /// Since when no node that had been overdue at least as long has caught up.
+    quiet_since: MonotonicTime,
     acknowledged: u64,
 }
 
@@ -52,25 +57,48 @@ impl NoticeSchedule {
         target: u64,
         requested: impl Fn(u64) -> Option<MonotonicTime>,
     ) -> DueNotices {
-        let before = std::mem::take(&mut self.overdue);
-        let mut due = DueNotices { nodes: Vec::new(), next_check: now + leases.renewal_limit(now) };
-        for duty in leases.duties(now, target) {
-            if now < duty.due {
-                due.next_check = due.next_check.min(duty.due);
+        let mut due = DueNotices { nodes: Vec::new(), next_check: self.update(now, leases, target) };
+        for (node, overdue) in &self.overdue {
+            let Some(start) = requested(*node).map(|requested| requested.max(overdue.quiet_since)) else {
                 continue;
-            }
-            let earlier = before.get(&duty.node).filter(|earlier| earlier.acknowledged == duty.acknowledged);
-            let since = earlier.map_or(now, |earlier| earlier.since);
-            self.overdue.insert(duty.node, Overdue { since, acknowledged: duty.acknowledged });
-            let Some(start) = requested(duty.node).map(|requested| requested.max(since)) else { continue };
-            let notice_at = start + ((start - since) / 2).clamp(NOTICE_DELAY_MIN, NOTICE_DELAY_MAX);
+            };
+            let notice_at =
+                start + ((start - overdue.quiet_since) / 2).clamp(NOTICE_DELAY_MIN, NOTICE_DELAY_MAX);
             if notice_at <= now {
-                due.nodes.push(duty.node);
+                due.nodes.push(*node);
             } else {
                 due.next_check = due.next_check.min(notice_at);
             }
         }
         due
+    }
+
+    /// Finds the overdue nodes, and returns when the next of the others is due.
+    fn update(&mut self, now: MonotonicTime, leases: &LeaseTracker, target: u64) -> MonotonicTime {
+        let before = std::mem::take(&mut self.overdue);
+        let mut next_due = now + leases.renewal_limit(now);
+        // The latest late arrival among the nodes that have been overdue since each time.
+        let mut arrivals = BTreeMap::new();
+        for duty in leases.duties(now, target) {
+            let mut earlier = before.get(&duty.node).copied();
+            let has_arrived =
+                |earlier: &mut Overdue| now < duty.due || earlier.acknowledged != duty.acknowledged;
+            if let Some(arrived) = earlier.take_if(has_arrived) {
+                let latest = arrivals.entry(arrived.since).or_insert(duty.heard);
+                *latest = duty.heard.max(*latest);
+            }
+            if now < duty.due {
+                next_due = next_due.min(duty.due);
+                continue;
+            }
+            let new = Overdue { since: now, quiet_since: now, acknowledged: duty.acknowledged };
+            self.overdue.insert(duty.node, earlier.unwrap_or(new));
+        }
+        for overdue in self.overdue.values_mut() {
+            let arrivals = arrivals.range(..=overdue.since).map(|(_, arrival)| *arrival);
+            overdue.quiet_since = arrivals.fold(overdue.quiet_since, MonotonicTime::max);
+        }
+        next_due
     }
 }
 
@@ -101,21 +129,34 @@ mod tests {
         Duration::from_millis(millis)
     }
 
-    /// Returns the leader of a term that begins at revision 10, with node 1 as its only broker node.
-    fn elected() -> LeaseTracker {
+    /// Returns the leader of a term that begins at revision 10, with the broker nodes 1 to `nodes`.
+    fn elected_with(nodes: u64) -> LeaseTracker {
         let grace = LeaseGracePeriod::Bounded(ms(60_000));
         let mut leases = LeaseTracker::new(LeaseTerms { lease: ms(5_000), grace });
         leases.elected(ms(0), 2);
         leases.record_proof(LeadershipProof { term: 2, commit: 10 });
-        leases.rows(ms(0), 10, [BrokerNodeRow { node: 1, name: "a".to_owned(), joined: 1, fence: None }]);
+        let row = |node: u64| BrokerNodeRow { node, name: node.to_string(), joined: 1, fence: None };
+        leases.rows(ms(0), 10, (1..=nodes).map(row));
         leases
     }
 
+    fn elected() -> LeaseTracker {
+        elected_with(1)
+    }
+
+    fn ack(revision: u64) -> RevisionAck {
+        RevisionAck {
+            node: 1,
+            incarnation: PROCESS,
+            revision,
+            sessions: None,
+            cuts: Vec::new(),
+            farewell: false,
+        }
+    }
+
     fn acknowledge(leases: &mut LeaseTracker, at: u64, revision: u64) {
-        let cuts = Vec::new();
-        let ack =
-            RevisionAck { node: 1, incarnation: PROCESS, revision, sessions: None, cuts, farewell: false };
-        leases.acknowledge(ms(at), ack);
+        leases.acknowledge(ms(at), ack(revision));
     }
 
     fn serving() -> LeaseTracker {
@@ -165,10 +206,7 @@ mod tests {
     #[test]
     fn a_late_farewell_does_not_silence_the_notices_of_the_next_process() {
         let mut leases = elected();
-        let cuts = Vec::new();
-        let farewell =
-            RevisionAck { node: 1, incarnation: PROCESS, revision: 9, sessions: None, cuts, farewell: true };
-        leases.acknowledge(ms(0), farewell);
+        leases.acknowledge(ms(0), RevisionAck { farewell: true, ..ack(9) });
         assert_eq!(leases.pending_nodes(ms(0), 10).nodes, 1);
         assert_eq!(notices(&leases, 10, 0, 100), [60]);
     }
@@ -181,6 +219,22 @@ mod tests {
             acknowledge(&mut leases, 50 * step, 10 + step);
             assert!(schedule.check(ms(50 * step), &leases, 100, |_| Some(ms(0))).nodes.is_empty());
         }
+    }
+
+    #[test]
+    fn notices_wait_while_equally_late_acknowledgements_arrive() {
+        let mut leases = elected_with(10);
+        let mut schedule = NoticeSchedule::default();
+        let mut first = None;
+        for now in 0..1_000 {
+            // Nodes 1 to 8 acknowledge 50 ms apart.
+            if now % 50 == 0 && (1..=8).contains(&(now / 50)) {
+                leases.acknowledge(ms(now), RevisionAck { node: now / 50, ..ack(10) });
+            }
+            let due = schedule.check(ms(now), &leases, 10, |_| Some(ms(0))).nodes;
+            first = first.or((!due.is_empty()).then_some((now, due)));
+        }
+        assert_eq!(first, Some((460, vec![9, 10])));
     }
 
     #[test]

@@ -3,12 +3,15 @@ use std::time::Duration;
 
 use super::{LeaseTracker, TrackedNode};
 use crate::MonotonicTime;
+use crate::incarnation::BrokerIncarnation;
 
 /// The next acknowledgement or renewal that a node owes the leader.
 pub(crate) struct NodeDuty {
     pub(crate) node: u64,
     pub(crate) acknowledged: u64,
     pub(crate) due: MonotonicTime,
+    /// When its last acknowledgement or renewal arrived.
+    pub(crate) heard: MonotonicTime,
 }
 
 impl LeaseTracker {
@@ -27,7 +30,9 @@ impl LeaseTracker {
             let acknowledged =
                 node.incarnations.iter().map(|process| process.acknowledged).max().unwrap_or(0);
             let due = if acknowledged < expected { now } else { node.last_request + renewal_limit };
-            Some(NodeDuty { node: *id, acknowledged, due })
+            let acks = node.incarnations.iter().filter_map(BrokerIncarnation::last_acknowledged);
+            let heard = acks.fold(node.last_request, MonotonicTime::max);
+            Some(NodeDuty { node: *id, acknowledged, due, heard })
         })
     }
 }
