@@ -110,9 +110,14 @@ impl LeaderRelay {
         let mut retry = RETRY_DELAY_MIN;
         loop {
             let now = leadership.borrow_and_update().clone();
-            let work = self.follow(&now, peers);
+            let pause = retry.mul_f64(0.5 + rand::random::<f64>());
+            let work = async {
+                let status = self.follow(&now, peers).await;
+                debug!(reason = status.message(), "the stream to the leader ended");
+                sleep(pause).await;
+            };
             tokio::select! {
-                // Restart on any change. Dropping `work` closes the stream to the old leader.
+                // Restart on any change. Dropping `work` closes the stream to the old leader, or ends the pause.
                 changed = changed(&mut leadership, &now) => {
                     if changed.is_err() {
                         return;
@@ -121,12 +126,7 @@ impl LeaderRelay {
                     *self.elected.lock() = Some(Instant::now());
                     self.watchers.all().iter().for_each(|watcher| watcher.wake.notify_one());
                 }
-                status = work => {
-                    debug!(reason = status.message(), "the stream to the leader ended");
-                    let jitter = 0.5 + rand::random::<f64>();
-                    sleep(retry.mul_f64(jitter)).await;
-                    retry = (retry * 2).min(RETRY_DELAY_MAX);
-                }
+                () = work => retry = (retry * 2).min(RETRY_DELAY_MAX),
             }
         }
     }
