@@ -241,7 +241,7 @@ impl ModelState {
             }
             ModelAction::Renew(broker) => self.renew(broker),
             ModelAction::Acknowledge(broker, has_cuts) => {
-                self.network.push(BrokerMessage::Ack(self.ack(broker, has_cuts)))
+                self.network.push(BrokerMessage::Ack(self.ack(broker, has_cuts)));
             }
             ModelAction::Deliver(n, replica) => self.deliver(n, replica),
             ModelAction::BeginProof(replica) => {
