@@ -36,6 +36,7 @@ mod keys;
 mod lifecycle;
 mod limits;
 pub mod logins;
+pub mod low_disk;
 #[cfg(test)]
 mod model;
 pub mod origin;

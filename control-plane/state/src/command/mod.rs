@@ -3,6 +3,7 @@
 
 pub(crate) mod audit_entries;
 pub(crate) mod declarations;
+mod growth;
 mod steps;
 mod targets;
 
@@ -33,6 +34,7 @@ use crate::revocation::NewCrlEdition;
 use crate::revocation::crl::CrlStep;
 use crate::sso::SsoStep;
 use crate::webhooks::WebhookOperation;
+pub use growth::Growth;
 
 /// The version of commands that this build proposes, and the highest that it applies.
 pub const COMMAND_VERSION: u16 = 1;
@@ -102,7 +104,7 @@ impl Command {
     }
 }
 
-/// The operation that a command requests. Each needs a row in `declarations.rs`.
+/// The operation that a command requests. Each needs a row in `declarations.rs`, and a class in `growth.rs`.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub enum Operation {
     // Tenants
