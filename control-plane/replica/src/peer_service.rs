@@ -13,6 +13,7 @@ use tokio_util::sync::{CancellationToken, DropGuard};
 use tonic::metadata::MetadataValue;
 use tonic::{Request, Response, Status, Streaming};
 
+use crate::cluster::disk_reserve::CREDENTIAL_STORE;
 use crate::cluster::survey::shutdown::STOPPING;
 use crate::fence::lease::{LeaseGrantSink, LeaseKeeper};
 use crate::fence::relay::LeaseGrantQueue;
@@ -107,7 +108,13 @@ impl Peer for PeerService {
         Ok(Response::new(self.plane.state.clock_for_peer()))
     }
 
-    async fn disk(&self, _: Request<v1::PeerDiskRequest>) -> Result<Response<v1::PeerDiskReply>, Status> {
+    async fn disk(
+        &self,
+        request: Request<v1::PeerDiskRequest>,
+    ) -> Result<Response<v1::PeerDiskReply>, Status> {
+        if request.metadata().contains_key(CREDENTIAL_STORE) {
+            return Ok(self.plane.cluster.report_disk().await?);
+        }
         Ok(Response::new(self.plane.state.disk_for_peer().await?))
     }
 

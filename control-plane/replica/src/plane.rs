@@ -13,6 +13,7 @@ use tonic::Status;
 
 use crate::archiver::{ArchiveSettings, Archiver};
 use crate::brokers::BrokerNodes;
+use crate::cluster::disk_reserve::VoterDisks;
 use crate::cluster::tenant_locks::TenantLocks;
 use crate::cluster::upgrade::UpgradeGate;
 use crate::cluster::{Cluster, keys, maintenance, membership, mesh, node_fencing, removal, stored_fences};
@@ -124,6 +125,7 @@ impl ControlPlane {
             seal,
             secrets,
             upgrade: UpgradeGate::new(upgrade_hold),
+            disks: VoterDisks::default(),
             linking: TenantLocks::default(),
             is_stopping: false.into(),
         });
@@ -146,9 +148,8 @@ impl ControlPlane {
         });
         // Reads all stored changes now, so that no request has to wait for that.
         let keeper = Arc::clone(&plane.fencing.leases);
-        spawn_blocking(move || keeper.refresh())
-            .await
-            .map_err(|error| Error::Unavailable(error.to_string()))?;
+        let refreshed = spawn_blocking(move || keeper.refresh()).await;
+        refreshed.map_err(|error| Error::Unavailable(error.to_string()))?;
         plane.spawn_drivers(marks);
         Ok(plane)
     }
@@ -188,6 +189,7 @@ impl ControlPlane {
         tasks.spawn(message_log::publish_term(messages.clone()));
         tasks.spawn(self.archiver.clone().run());
         tasks.spawn(census::run(self.brokers.clone(), cluster.clone(), messages.clone()));
+        tasks.spawn(cluster.clone().measure_disks());
         tasks.spawn(self.jwks.clone().run());
         tasks.spawn(crl_sources::poller::run(self.crls.clone()));
         tasks.spawn(crl_sources::discovery::run(cluster.clone()));

@@ -178,6 +178,7 @@ impl SubmittedLeaf {
         let refusal = match failure {
             None => self.refusal,
             Some(Error::Refused(refusal)) => Some(refusal.to_string()),
+            Some(error @ Error::LowDisk) => Some(error.to_string()),
             Some(error) => return Err(error),
         };
         let mut response = snapshot.certificate(&self.fingerprint)?;

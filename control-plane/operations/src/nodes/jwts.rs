@@ -67,10 +67,11 @@ impl NodeOperations {
         if planned.is_empty() {
             return Ok(());
         }
-        self.commit_registrations(caller, planned).await?;
+        let failed = self.commit_registrations(caller, planned).await?;
         // A refusal means that the state has changed, so each JWT is evaluated again in either case.
         for (result, index) in self.evaluate_jwts(again).await?.into_iter().zip(indexes) {
-            results[index] = result;
+            let is_disk_low = matches!(failed.get(&index), Some(Error::LowDisk));
+            results[index] = if is_disk_low { Err(Error::LowDisk) } else { result };
         }
         Ok(())
     }
@@ -91,6 +92,9 @@ fn evaluate_jwt(snapshot: &LookupSnapshot<'_>, request: &v1::JwtLoginRequest) ->
 }
 
 fn respond(evaluated: JwtEvaluation) -> Result<v1::JwtLoginResponse, Error> {
+    if let Err(error @ Error::LowDisk) = evaluated {
+        return Ok(v1::JwtLoginResponse { refusal: error.to_string(), ..Default::default() });
+    }
     match evaluated? {
         Ok(jwt) if jwt.is_first_use => {
             Err(Error::Unavailable("the first use is not recorded yet".to_owned()))

@@ -81,8 +81,8 @@ impl NodeOperations {
                 .change(permit, Operation::Batch { tenant, operations: operations.clone() })
                 .await
             {
-                // A concurrent change conflicts with one operation, or a node lacks a feature.
-                Err(Error::Refused(_) | Error::Precondition(_)) => {}
+                // A concurrent change conflicts with one operation, a node lacks a feature, or the disks are low.
+                Err(Error::Refused(_) | Error::Precondition(_) | Error::LowDisk) => {}
                 done => return done.map(|_| FailedRegistrations::new()),
             }
         }

@@ -5,6 +5,7 @@ mod authority;
 pub mod backup;
 pub mod bootstrap;
 pub(crate) mod crl_import;
+pub mod disk_reserve;
 pub mod features;
 pub mod join;
 pub mod keys;
@@ -60,6 +61,7 @@ pub struct Cluster {
     /// The shared secrets that this replica accepts.
     pub secrets: v1::SecretDigests,
     pub upgrade: upgrade::UpgradeGate,
+    pub disks: disk_reserve::VoterDisks,
     /// Held for one page of certificates, so that linking does not fill the log ahead of other tenants' changes.
     pub(crate) linking: tenant_locks::TenantLocks,
     /// Whether this replica was asked to stop. It may serve for a long time yet.
@@ -100,6 +102,9 @@ impl Cluster {
         if !self.is_final() && query::needs_migration(&self.state.stale_read()?)? {
             // This fails unless the local state was merely behind.
             self.state.read().await?;
+        }
+        if let Some(unchanged) = self.check_room(&command).await? {
+            return Ok(unchanged);
         }
         if let Some(format) = command.features().filter(|feature| *feature >= Feature::Format5).max() {
             self.require_format(format).await?;

@@ -92,6 +92,8 @@ pub enum LimitKind {
     RevocationConnections,
     /// CRL and OCSP requests above the rate limit.
     RevocationRequests,
+    /// Changes that were refused, because the replicas are low on disk space.
+    Disk,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
@@ -221,6 +223,7 @@ impl ReplicaCounters {
             LimitKind::SsoExchanges => "sso_exchanges",
             LimitKind::RevocationConnections => "revocation_connections",
             LimitKind::RevocationRequests => "revocation_requests",
+            LimitKind::Disk => "disk",
         };
         if times > 0 {
             self.named_limit(name, u64::try_from(times).unwrap_or(u64::MAX));

@@ -140,6 +140,12 @@ pub enum Error {
         /// The suggested remedy.
         remedy: &'static str,
     },
+    /// The disks have no room for this change. Nothing changed.
+    #[error(
+        "the replicas are low on disk space, and keep the rest for suspending, revoking and deleting; a cluster \
+         administrator must free space or enlarge the disks"
+    )]
+    LowDisk,
     /// The state machine rejected the command.
     #[error(transparent)]
     Refused(#[from] Refusal),

@@ -54,7 +54,7 @@ fn code(error: &Error) -> Code {
         Error::Precondition(_) | Error::UnexpectedCount(_) => Code::FailedPrecondition,
         Error::Forbidden(_) => Code::PermissionDenied,
         Error::Unauthenticated(_) => Code::Unauthenticated,
-        Error::Limit { .. } => Code::ResourceExhausted,
+        Error::Limit { .. } | Error::LowDisk => Code::ResourceExhausted,
         Error::Unavailable(_) => Code::Unavailable,
         Error::Repeated(_) => Code::AlreadyExists,
         Error::Refused(refusal) => refused(refusal),
