@@ -396,8 +396,8 @@ groups:
         for: 10m
         labels: {severity: warning}
         annotations:
-          summary: "Replica {{ $labels.instance }} has less than 10 % of its disk left for messages."
-          description: "Grow the disk, or reduce the largest queues, which `revoqctl session queues` lists."
+          summary: "Replica {{ $labels.instance }} has less than 10 % of its disk left for messages and devices."
+          description: "Grow the disk. `revoqctl cluster status` names the largest tenants, and `revoqctl session queues` the largest queues."
           runbook: docs/operations/monitoring.md#revoqdiskisnearlyfull
 
       - alert: RevoqDiskIsFull
@@ -406,7 +406,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "The disk of replica {{ $labels.instance }} has only its reserved space left. Queues can no longer grow."
-          description: "Free some space or grow the disk. Revocations work until the reserve is used up too."
+          description: "Free some space or grow the disk, or new devices will be refused too. Revocations still work."
           runbook: docs/operations/monitoring.md#revoqdiskisfull
 
       - alert: RevoqCredentialIsCloned

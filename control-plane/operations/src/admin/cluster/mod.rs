@@ -5,6 +5,7 @@ mod authority;
 mod backup;
 mod clock;
 pub(super) mod control_settings;
+mod disks;
 mod keys;
 mod nodes;
 pub(super) mod open;
@@ -63,6 +64,7 @@ impl AdminOperations {
         warnings.extend(query::restored(&reader)?.map(|_| AWAITS_REPLAY.to_owned()));
         warnings.extend(self.state.is_drill().then(|| DRILL.to_owned()));
         if permit.tenant().is_none() {
+            warnings.extend(self.disk_warning().await?);
             warnings.extend(self.upgrade_warning(&known).await?);
             warnings.extend(restore::status_warning(&reader)?);
             warnings.extend(self.unconfirmed_time_warning(&reader)?);
