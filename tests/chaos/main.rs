@@ -21,6 +21,7 @@
 //! | Broker nodes and replicas fail at random, with replicated sessions | No acknowledged message is lost, and QoS 2 is delivered exactly once | `messages::…` |
 //! | Links, disks or processes are slow, or a disk hangs | Revocations commit, and messages are acknowledged and delivered, while the fault lasts | `slow::…` |
 //! | A replica's disk is full | The replica exits with an explanation, the cluster continues, and the replica later catches up | `disks::a_full_disk_…` |
+//! | A tenant fills the disks | Additions are refused, and denials succeed, also after a restart | `low_disk::…` |
 //! | A replica's write-ahead log is torn | The replica loses no acknowledged change, or refuses to start and explains how to replace it | `disks::a_torn_…`, `disks::a_replica_with_a_torn_log_…` |
 //! | A replica's data is lost | It rejoins from a snapshot while changes continue | `disks::a_wiped_replica_…` |
 //! | Replicas are replaced and all processes restart, under load and with a backlog | Every acknowledged message is delivered, memory and disk stay bounded, and revocations are confirmed | `soak::…` |
@@ -36,6 +37,7 @@ mod dead_nodes;
 mod disks;
 mod footprint;
 mod frozen;
+mod low_disk;
 mod mesh;
 mod messages;
 mod nemesis;

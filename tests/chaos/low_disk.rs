@@ -1,0 +1,172 @@
+//! A low disk refuses additions, and keeps room for denials.
+
+use std::fs::File;
+
+use anyhow::{Context, Result, ensure};
+use futures_util::future::join_all;
+use revoq_proto::v1::selector::Selector;
+use revoq_proto::v1::{self, FenceState, Transition};
+use revoq_tests::external::ExternalAuthority;
+use revoq_tests::{DeviceWithCertificate, FleetConfig, ProcessFleet, until};
+use tonic::transport::Channel;
+use tonic::{Code, Status};
+
+use crate::support::TIMEOUT;
+
+const TENANT: &str = "greedy";
+/// The reserve of the harness's small disk, in MiB.
+const RESERVE_MIB: u64 = 38;
+
+/// Resizes a ballast file, so that the small disk has `mib` free.
+fn leave_free(fleet: &ProcessFleet, mib: u64) -> Result<()> {
+    let data = fleet.data(fleet.small_disk().context("no replica has a small disk")?.0);
+    let ballast = File::options().create(true).append(true).open(data.join("ballast"))?;
+    let space = rustix::fs::statvfs(data)?;
+    let length = (ballast.metadata()?.len() + space.f_bavail * space.f_frsize).saturating_sub(mib << 20);
+    ballast.set_len(length)?;
+    Ok(rustix::fs::fallocate(&ballast, rustix::fs::FallocateFlags::empty(), 0, length)?)
+}
+
+/// Creates a device with the most labels, which do not compress.
+async fn create_device(channel: Channel) -> Result<(), Status> {
+    let random = || format!("{:030x}{:030x}", rand::random::<u128>() >> 8, rand::random::<u128>() >> 8);
+    let labels = (0..64).map(|_| v1::Label { key: random(), value: random() }).collect();
+    let request = v1::CreateDeviceRequest { tenant: TENANT.into(), name: random(), labels };
+    v1::devices_client::DevicesClient::new(channel).create(request).await.map(drop)
+}
+
+/// Returns whether a change was refused because of the disk. Fails on any other error.
+fn is_refused<T>(result: Result<T, Status>) -> Result<bool> {
+    let Err(status) = result else { return Ok(false) };
+    ensure!(status.code() == Code::ResourceExhausted && status.message().contains("disk space"), "{status}");
+    Ok(true)
+}
+
+/// Waits until replica `n` refuses new devices, or accepts them.
+async fn wait_refuses(fleet: &ProcessFleet, n: usize, refuses: bool) -> Result<()> {
+    until("the replica has measured the disks", TIMEOUT, || async {
+        let result = create_device(fleet.channel(n)?).await;
+        Ok(is_refused(result).is_ok_and(|is_refused| is_refused == refuses).then_some(()))
+    })
+    .await
+}
+
+async fn wait_warning(fleet: &ProcessFleet, n: usize, texts: &[&str]) -> Result<()> {
+    until("the status warns", TIMEOUT, || async {
+        let warnings = fleet.status(n).await?.warnings;
+        Ok(warnings.iter().any(|warning| texts.iter().all(|text| warning.contains(text))).then_some(()))
+    })
+    .await
+}
+
+/// Suspends, revokes and deletes a connected device's certificate, each with a confirmed fence.
+async fn expect_denials(fleet: &ProcessFleet, device: &DeviceWithCertificate) -> Result<()> {
+    let session = until("the device connects", TIMEOUT, || async {
+        Ok(fleet.connect(0, device, &device.name).await.ok())
+    })
+    .await?;
+    for transition in [Transition::Suspend, Transition::Revoke, Transition::Delete] {
+        let fence = fleet.change(0, transition, device.selector()).await?;
+        ensure!(fence.nodes.iter().any(|node| node.state() == FenceState::Confirmed), "{fence:?}");
+    }
+    session.ended().await?;
+    Ok(())
+}
+
+/// Trusts an authority whose devices are registered on first use.
+async fn trust(fleet: &ProcessFleet) -> Result<ExternalAuthority> {
+    let authority = ExternalAuthority::root("Pump factory")?;
+    std::fs::write(fleet.directory().join("ca.pem"), authority.pem())?;
+    let arguments =
+        ["authority", "trust", "pumps", "--certificate", "ca.pem", "--registration", "on-first-use"];
+    fleet.revoqctl_ok(&arguments).await?;
+    Ok(authority)
+}
+
+async fn audited_suspensions(fleet: &ProcessFleet) -> Result<usize> {
+    let listed = fleet.revoqctl_ok(&["audit", "list", "--all", "--output", "json"]).await?;
+    Ok(listed.matches("\"suspend\"").count())
+}
+
+/// Suspends a device, and then repeats and alternates that in several ways.
+async fn expect_repeats_store_nothing(fleet: &ProcessFleet, device: &DeviceWithCertificate) -> Result<()> {
+    let label = Some(v1::Label { key: "site".into(), value: "north".into() });
+    let label = v1::DeviceLabel { tenant: "default".into(), label };
+    fleet.change(0, Transition::Suspend, Selector::Label(label.clone())).await?;
+    let before = audited_suspensions(fleet).await?;
+    ensure!(before > 0, "the audit log lists no suspension");
+    let suspend = async |selector| fleet.transition(0, Transition::Suspend, selector, false).await;
+    for _ in 0..100 {
+        ensure!(is_refused(fleet.transition(0, Transition::Reactivate, device.selector(), false).await)?);
+        let again = suspend(device.selector()).await;
+        ensure!(again.as_ref().is_err_and(|status| status.message().contains("is suspended")), "{again:?}");
+        let unknown = suspend(Selector::Fingerprint(vec![7; 32].into())).await;
+        ensure!(unknown.as_ref().is_err_and(|status| status.code() == Code::NotFound), "{unknown:?}");
+        let by_label = suspend(Selector::Label(label.clone())).await?;
+        ensure!(fleet.fence(0, by_label.revision).await?.complete);
+    }
+    ensure!(audited_suspensions(fleet).await? == before, "a repeated denial was stored");
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_tenant_that_fills_the_disk_does_not_stop_a_revocation_with_mounts() -> Result<()> {
+    let fleet = ProcessFleet::start(FleetConfig { small_disk: Some(0), ..FleetConfig::sized(1, 1) }).await?;
+    fleet.revoqctl_ok(&["tenant", "create", TENANT]).await?;
+    let first = fleet.issue("first").await?;
+    let second = fleet.issue("second").await?;
+    fleet.revoqctl_ok(&["device", "create", "repeated", "--label", "site=north"]).await?;
+    let repeated = fleet.issue("repeated").await?;
+    let newcomer = trust(&fleet).await?.leaf("newcomer", 1)?;
+    leave_free(&fleet, 5 * RESERVE_MIB / 2)?;
+    wait_warning(&fleet, 0, &["disk space is low", "may soon be refused"]).await?;
+    let channel = fleet.channel(0)?;
+    let mut is_full = false;
+    while !is_full {
+        for result in join_all((0..8).map(|_| create_device(channel.clone()))).await {
+            is_full |= is_refused(result)?;
+        }
+    }
+    // A compaction may free a little, which must not end the refusals.
+    leave_free(&fleet, RESERVE_MIB)?;
+    wait_warning(&fleet, 0, &["add data are refused", "device data are greedy"]).await?;
+    expect_denials(&fleet, &first).await?;
+    ensure!(fleet.connect_leaf(0, &newcomer, "newcomer").await?.is_none(), "registered on first use");
+    let refused = fleet.revoqctl_ok(&["session", "refused"]).await?;
+    ensure!(refused.contains("low on disk space"), "{refused}");
+    expect_repeats_store_nothing(&fleet, &repeated).await?;
+
+    fleet.replica_process(0).kill().await?;
+    fleet.start_replica(0).await?;
+    fleet.wait_ready().await?;
+    leave_free(&fleet, RESERVE_MIB / 3)?;
+    wait_refuses(&fleet, 0, true).await?;
+    expect_denials(&fleet, &second).await?;
+    fleet.revoqctl_ok(&["device", "delete", "second", "--yes", "--wait"]).await?;
+
+    leave_free(&fleet, 4 * RESERVE_MIB)?;
+    wait_refuses(&fleet, 0, false).await?;
+    fleet.change(0, Transition::Reactivate, repeated.selector()).await?;
+    until("the newcomer is registered", TIMEOUT, || fleet.connect_leaf(0, &newcomer, "newcomer")).await?;
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn one_low_disk_counts_only_if_the_majority_needs_it_with_mounts() -> Result<()> {
+    let fleet = ProcessFleet::start(FleetConfig { small_disk: Some(1), ..FleetConfig::sized(3, 1) }).await?;
+    fleet.revoqctl_ok(&["tenant", "create", TENANT]).await?;
+    leave_free(&fleet, RESERVE_MIB)?;
+    let device = fleet.issue("device").await?;
+    for n in 0..3 {
+        wait_warning(&fleet, n, &["disk space is low"]).await?;
+        wait_refuses(&fleet, n, false).await?;
+    }
+    fleet.replica_process(2).kill().await?;
+    wait_refuses(&fleet, 0, true).await?;
+    until("a denial commits", TIMEOUT, || async {
+        Ok(fleet.change(0, Transition::Revoke, device.selector()).await.ok())
+    })
+    .await?;
+    fleet.start_replica(2).await?;
+    wait_refuses(&fleet, 0, false).await
+}
