@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use anyhow::{Result, ensure};
+use anyhow::{Context as _, Result, ensure};
 use futures_util::future::try_join_all;
 use revoq_mqtt::{ReasonCode, Version};
 use revoq_proto::context::Bundle;
@@ -16,14 +16,15 @@ use crate::support::TIMEOUT;
 const NO_PING_TIMEOUT: (&str, &str) = ("TEST_REVOQ_NO_PING_TIMEOUT", "1");
 const NODES: usize = 3;
 
-async fn start(lease: &'static str) -> Result<ProcessFleet> {
+async fn start(lease: &'static str, nodes: usize) -> Result<ProcessFleet> {
     let config = FleetConfig {
         settings: vec![("lease", lease), ("sessions", "replicated"), ("client_certificate", "optional")],
         replica_environment: vec![NO_PING_TIMEOUT],
         broker_environment: vec![NO_PING_TIMEOUT],
-        ..FleetConfig::sized(3, NODES)
+        ..FleetConfig::sized(3, nodes)
     };
     let fleet = ProcessFleet::start(config).await?;
+    fleet.revoqctl_ok(&["setting", "set", "message_access", "allow", "--tenant", "default"]).await?;
     fleet.wait_linked().await?;
     fleet.wait_message_log().await?;
     Ok(fleet)
@@ -107,7 +108,7 @@ impl NodeClients {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn cuts_fences_messages_and_connects_wait_for_no_frozen_replica() -> Result<()> {
     // The timeouts that derive from the lease are longer than those of this test.
-    let fleet = start("60s").await?;
+    let fleet = start("60s", NODES).await?;
     let bystander = fleet.issue("bystander").await?;
     for frozen in 0..3 {
         let victim = fleet.issue(&format!("device-of-round-{frozen}")).await?;
@@ -123,16 +124,50 @@ async fn cuts_fences_messages_and_connects_wait_for_no_frozen_replica() -> Resul
         ensure!(nodes.len() == NODES && nodes.iter().all(has_cut), "{suspended:#}");
         let shown = revoqctl(&fleet, frozen, &["device", "show", &victim.name]).await?;
         ensure!(shown.to_string().contains("suspended"), "{shown:#}");
+        let listed = revoqctl(&fleet, frozen, &["session", "list"]).await?;
+        ensure!(listed["missing"].as_array().is_none_or(Vec::is_empty), "{listed:#}");
+        publish_through_the_others(&fleet, frozen).await?;
         fleet.replica_process(frozen).resume().await?;
         fleet.wait_ready().await?;
     }
     expect_uninterrupted(&fleet).await
 }
 
+/// A replica that serves no broker node relays the message, on a stream that it may have opened in an earlier round.
+async fn publish_through_the_others(fleet: &ProcessFleet, frozen: usize) -> Result<()> {
+    for replica in (0..3).filter(|replica| *replica != frozen) {
+        revoqctl(fleet, replica, &["message", "publish", "commands", "on", "--qos", "1", "--retain"]).await?;
+    }
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn requests_follow_the_only_broker_node_away_from_a_frozen_replica() -> Result<()> {
+    let fleet = start("5s", 1).await?;
+    let device = fleet.issue("device").await?;
+    let _session = fleet.connect(0, &device, "device").await?;
+    let mut served = None;
+    for n in 0..3 {
+        // This opens the streams between the replicas.
+        publish_through_the_others(&fleet, n).await?;
+        if fleet.replica_metric(n, "revoq_control_watchers").await? > 0.0 {
+            served = Some(n);
+        }
+    }
+    let frozen = served.context("no replica serves the node")?;
+    fleet.replica_process(frozen).pause().await?;
+    // On a busy machine, the node can move too late, which is reported as a certain failure and never as unknown.
+    let publish = ["message", "publish", "commands", "on", "--qos", "1", "--retain", "--timeout", "60s"];
+    revoqctl(&fleet, (frozen + 1) % 3, &publish).await?;
+    let listed = revoqctl(&fleet, (frozen + 2) % 3, &["session", "list"]).await?;
+    ensure!(listed["total"] == 1, "{listed:#}");
+    Ok(())
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_idle_node_renews_its_lease_without_its_frozen_replica() -> Result<()> {
     const LEASE: Duration = Duration::from_secs(15);
-    let fleet = start("15s").await?;
+    let fleet = start("15s", NODES).await?;
     for frozen in 0..3 {
         fleet.replica_process(frozen).pause().await?;
         let paused = Instant::now();

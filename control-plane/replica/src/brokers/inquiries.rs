@@ -19,6 +19,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, Streaming};
 
 use super::BrokerNodes;
+use super::gather::NodeQuery;
 use super::sessions::{BROKER_TIMEOUT, BrokerResponses, REPLICA_TIMEOUT};
 use crate::counts::LimitKind;
 use crate::peers::caller;
@@ -40,17 +41,16 @@ impl BrokerNodes {
     /// Returns one reply from each broker node that responds.
     #[boxed]
     pub async fn inquire(&self, query: Query) -> BrokerResponses<v1::InquiryReply> {
-        let raft = self.state.group.status();
-        let others = raft.members.iter().filter(|member| member.node != raft.node);
-        let remote = others.map(|member| {
-            self.inquire_through(&member.address, &query).map(Option::unwrap_or_default).boxed()
-        });
-        let replicas = remote.chain([self.inquire_locally(&query).boxed()]).collect();
-        self.gather(replicas, |reply| reply.node).await
+        let send = |replica| match replica {
+            Some(address) => self.inquire_through(address, &query).map(Option::unwrap_or_default).boxed(),
+            None => self.inquire_locally(&query).boxed(),
+        };
+        let is_repeatable = !matches!(query, Query::Census(_) | Query::Conclusions(_) | Query::Trace(_));
+        self.gather(NodeQuery { send: &send, node: |reply| reply.node, is_repeatable }).await
     }
 
-    async fn inquire_through(&self, address: &str, query: &Query) -> Option<Vec<v1::InquiryReply>> {
-        let mut replica = InquiriesClient::new(self.state.peers.channel(address).ok()?)
+    async fn inquire_through(&self, address: String, query: &Query) -> Option<Vec<v1::InquiryReply>> {
+        let mut replica = InquiriesClient::new(self.state.peers.channel(&address).ok()?)
             .max_decoding_message_size(GRPC_PAGE_MAX);
         let inquiry = v1::Inquiry { number: 0, query: Some(query.clone()) };
         let replies =

@@ -1,6 +1,7 @@
 //! Queries and orders to the broker nodes, through the replicas that serve them.
 
-pub mod inquiries;
+pub mod gather;
+mod inquiries;
 pub mod load;
 pub mod sessions;
 pub mod topics;

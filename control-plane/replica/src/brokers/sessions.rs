@@ -1,12 +1,11 @@
 //! Sends session queries and commands to all brokers, through all replicas.
 use std::cmp::Reverse;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use async_recursion::async_recursion as boxed;
 use futures_util::FutureExt as _;
-use futures_util::future::{BoxFuture, join_all};
-use futures_util::stream::FuturesUnordered;
+use futures_util::future::join_all;
 use prost::Message as _;
 use revoq_credentials::{AuthorityName, Feature, Fingerprint, NodeKind, TenantName, TopicMap};
 use revoq_proto::convert::policies::to_topic_map;
@@ -23,8 +22,8 @@ use tonic::Status;
 use tracing::debug;
 
 use crate::brokers::BrokerNodes;
+use crate::brokers::gather::NodeQuery;
 use crate::counts::{LimitKind, ReplicaCounters};
-use crate::fence::may_serve;
 use crate::fence::watch::BrokerWatcher;
 
 /// How long a broker may take to respond.
@@ -220,41 +219,14 @@ impl BrokerNodes {
         limit: u32,
     ) -> (Vec<PeerSessionsReply>, Vec<String>) {
         let filter: v1::SessionFilter = filter.into();
-        let members = self.state.group.status();
-        let others = members.members.into_iter().filter(|member| member.node != members.node);
-        let remote =
-            others.map(|member| self.remote_sessions(member.address, &filter, action, limit).boxed());
-        let local = self.local_sessions(filter.clone(), action, limit).boxed();
-        let BrokerResponses { items, missing } =
-            self.gather(remote.chain([local]).collect(), |reply| reply.node).await;
+        let send = |replica| match replica {
+            Some(address) => self.remote_sessions(address, &filter, action, limit).boxed(),
+            None => self.local_sessions(filter.clone(), action, limit).boxed(),
+        };
+        let query =
+            NodeQuery { send: &send, node: |reply| reply.node, is_repeatable: action != Action::Disconnect };
+        let BrokerResponses { items, missing } = self.gather(query).await;
         (items, missing)
-    }
-
-    /// Merges the replies that each replica has collected, ordered by `node`. It does not wait for the remaining
-    /// replicas once every broker node has replied.
-    pub(super) async fn gather<T>(
-        &self,
-        mut replicas: FuturesUnordered<BoxFuture<'_, Vec<T>>>,
-        node: fn(&T) -> u64,
-    ) -> BrokerResponses<T> {
-        let mut replies = BTreeMap::new();
-        let mut pending_status = self.fencing.broker_status();
-        let mut status = None;
-        loop {
-            tokio::select! {
-                known = &mut pending_status, if status.is_none() => status = Some(known),
-                Some(collected) = replicas.next() => {
-                    for reply in collected {
-                        replies.entry(node(&reply)).or_insert(reply);
-                    }
-                }
-            }
-            let Some(status) = &status else { continue };
-            let missing = missing_nodes(status, &replies);
-            if missing.is_empty() || replicas.is_empty() {
-                return BrokerResponses { items: replies.into_values().collect(), missing };
-            }
-        }
     }
 
     /// Queries the brokers that this replica serves.
@@ -312,12 +284,6 @@ impl BrokerNodes {
         let brokers = nodes.into_iter().filter(|node| node.kind == NodeKind::Broker);
         brokers.map(|node| (node.id.0, node.name.to_string())).collect()
     }
-}
-
-/// Returns the names of the nodes that may have sessions, but have no reply.
-fn missing_nodes<T>(status: &[v1::NodeStatus], replies: &BTreeMap<u64, T>) -> Vec<String> {
-    let silent = status.iter().filter(|broker| may_serve(broker) && !replies.contains_key(&broker.node));
-    Vec::from_iter(silent.map(|broker| broker.name.clone()).collect::<BTreeSet<_>>())
 }
 
 async fn query_broker(

@@ -1,6 +1,7 @@
 //! Calls between the nodes of a cluster.
 mod dial;
 mod identity;
+mod probes;
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -31,11 +32,17 @@ pub struct PeerClients {
     /// Runs the connections, even those that a task of the message log uses first.
     runtime: Handle,
     channels: Mutex<HashMap<(String, u64), Channel>>,
+    probes: probes::Probes,
 }
 
 impl PeerClients {
     pub fn new(dial: Arc<dyn Dial>) -> PeerClients {
-        PeerClients { dial, runtime: Handle::current(), channels: Mutex::default() }
+        PeerClients {
+            dial,
+            runtime: Handle::current(),
+            channels: Mutex::default(),
+            probes: Default::default(),
+        }
     }
 
     /// Makes the replica at `address` the only member of the message log, in a term after `term`.

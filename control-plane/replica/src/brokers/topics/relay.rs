@@ -17,7 +17,7 @@ use revoq_proto::v1::publish_relay_server::{PublishRelay, PublishRelayServer};
 use revoq_proto::v1::relayed_result::Result as Relayed;
 use revoq_state::query;
 use tokio::sync::{mpsc, oneshot};
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, Streaming};
 
@@ -28,6 +28,8 @@ use crate::peers::caller;
 
 /// How long another replica may take to accept a stream.
 const OPEN_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long a request waits for a silent replica to respond, or for its broker nodes to move to another one.
+const MOVE_TIMEOUT: Duration = Duration::from_secs(3);
 /// The capacity of the queue to a stream.
 const QUEUED_MAX: usize = 32;
 const NO_NODE: &str = "no broker node is available to publish";
@@ -62,17 +64,33 @@ impl BrokerNodes {
         slot: RequestSlot,
     ) -> Option<Relayed> {
         let slot = Arc::new(slot);
-        let mut result = self.relay_here(request, Some(&slot)).await?;
-        if matches!(result, Relayed::Unavailable(_)) {
-            for address in self.other_replicas() {
-                match send(&self.stream_to(address), request, Some(&slot)).await? {
+        let give_up = Instant::now() + MOVE_TIMEOUT;
+        let mut others = None;
+        loop {
+            let mut result = self.relay_here(request, Some(&slot)).await?;
+            if !matches!(result, Relayed::Unavailable(_)) {
+                return Some(result);
+            }
+            let probed = |address: String| (self.state.peers.probe(&address), address);
+            let others =
+                others.get_or_insert_with(|| Vec::from_iter(self.other_replicas().into_iter().map(probed)));
+            let mut has_skipped = false;
+            for (probe, address) in others {
+                // A message that was sent to a replica that hangs could not be sent elsewhere.
+                if probe.is_silent().await {
+                    has_skipped = true;
+                    continue;
+                }
+                match send(&self.stream_to(address.clone()), request, Some(&slot)).await? {
                     Relayed::Unavailable(why) if why == NO_NODE => {}
                     unavailable @ Relayed::Unavailable(_) => result = unavailable,
                     done => return Some(done),
                 }
             }
+            if !has_skipped || Instant::now() >= give_up {
+                return Some(result);
+            }
         }
-        Some(result)
     }
 
     /// Prefers the same broker node each time, which keeps consecutive messages in order.
