@@ -319,6 +319,8 @@ async fn a_subscribe_with_more_filters_than_one_read_covers_gets_every_retained_
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn in_flight_messages_that_need_several_commands_are_all_resent() -> Result<()> {
     let fleet = ProcessFleet::start(plan(1, 2)).await?;
+    // A new cluster enables the rules of its message log shortly after the first broker node has joined.
+    fleet.wait_feature("complete-delivery").await?;
     let device = fleet.issue("device").await?;
     let mut publisher = fleet.connect(0, &device, "publisher").await?;
     for (number, size) in [100_000, 100_000, 100_000, 300_000, 100_000].into_iter().enumerate() {
