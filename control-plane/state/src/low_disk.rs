@@ -1,4 +1,4 @@
-//! What a command would do to a low disk, and which tenants have filled it.
+//! Dry runs of commands on a low disk, and estimates of each tenant's disk usage.
 
 use revoq_credentials::{Outcome, Refusal, Revision, TenantName};
 use revoq_rows::{ReadError, Reader, Write};
@@ -15,7 +15,7 @@ const DEVICE_COPIES: u64 = 3;
 /// The approximate size of a certificate or password, with its indexes and audit entry.
 const CREDENTIAL_BYTES: u64 = 1_000;
 
-/// What a command would write.
+/// The writes of a command, according to its dry run.
 #[derive(Debug)]
 pub enum Effect {
     /// At most audit entries. The result, with the revision of the dry run, can be returned without a commit.

@@ -21,7 +21,7 @@ const MARKER_SHAPE: u32 = 0b100;
 const AT_QOS_1: QosClasses = QosClasses { qos_0: true, qos_1_2: false };
 const AT_QOS_2: QosClasses = QosClasses { qos_0: false, qos_1_2: true };
 
-/// What one subscription needs from other nodes.
+/// The interest that one subscription announces to other nodes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct SubscriptionInterest {
     /// The messages to forward.
