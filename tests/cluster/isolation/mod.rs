@@ -7,6 +7,7 @@ mod commands;
 mod device_pages;
 mod fixture;
 mod pages;
+mod pools;
 mod routes;
 mod rpcs;
 pub(crate) mod transport;
