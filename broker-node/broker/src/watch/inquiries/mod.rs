@@ -83,6 +83,7 @@ impl Responder {
             Query::Subscribers(query) => {
                 reply.subscribers = self.subscribers(&query).await.unwrap_or_default();
             }
+            Query::Traffic(_) => return None,
             Query::Trace(trace) => {
                 (reply.events, reply.events_count) = traces.poll(trace, self.now)?;
                 reply.events.iter_mut().for_each(|event| event.time_ms += self.epoch);
