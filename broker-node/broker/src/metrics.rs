@@ -2,7 +2,7 @@
 
 use std::sync::atomic::AtomicU64;
 
-use prometheus_client::encoding::text::encode;
+use prometheus_client::encoding::text::{encode, encode_registry};
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
@@ -12,6 +12,8 @@ use revoq_credentials::admission::will::WillDenial;
 use revoq_mqtt::ReasonCode;
 
 use crate::gate::DisconnectCounters;
+
+pub(crate) const METRICS_PREFIX: &str = "revoq_broker";
 
 type LabelSet = [(&'static str, &'static str); 1];
 pub(crate) type U64Gauge = Gauge<u64, AtomicU64>;
@@ -277,7 +279,7 @@ impl MetricsBuilder {
 
 impl Metrics {
     pub(crate) fn new() -> Metrics {
-        let mut b = MetricsBuilder(Registry::with_prefix("revoq_broker"));
+        let mut b = MetricsBuilder(Registry::with_prefix(METRICS_PREFIX));
         let cuts = b.counters("gates_shut", "Live sessions ended by the node, by `cause`", "cause");
         let faults = b.counters(
             "session_faults",
@@ -363,11 +365,11 @@ impl Metrics {
         self.dropped_wills.of(denial.name())
     }
 
-    /// Encodes all metrics in the OpenMetrics text format.
-    pub(crate) fn encode(&self) -> String {
+    /// Encodes all metrics in the OpenMetrics text format, followed by those of the tenants.
+    pub(crate) fn encode(&self, tenants: &Registry) -> String {
         let mut text = String::new();
         // Writing to a string cannot fail.
-        let _ = encode(&mut text, &self.registry);
+        let _ = encode_registry(&mut text, &self.registry).and_then(|()| encode(&mut text, tenants));
         text
     }
 }
@@ -552,7 +554,7 @@ mod tests {
         metrics.cuts.of(DisconnectCause::Denied).inc();
         metrics.limits.handshakes.inc();
         metrics.gate_seconds.observe(0.0005);
-        let text = metrics.encode();
+        let text = metrics.encode(&Registry::default());
         for line in [
             "revoq_broker_gates_shut_total{cause=\"denied\"} 1",
             "revoq_broker_gates_shut_total{cause=\"lapsed\"} 0",

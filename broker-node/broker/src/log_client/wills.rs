@@ -33,6 +33,7 @@ impl LogClient {
             }));
         }
         let will = Arc::new(will);
+        tenant_router.stats.count_submitted(&will);
         tenant_router.copy_to_taps(&will, None);
         tenant_router.route((&will, Retention::InLog(position)), owners, PublisherIdentity::default());
     }

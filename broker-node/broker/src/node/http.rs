@@ -13,6 +13,7 @@ use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;
 
 use super::NodeComponents;
+use crate::router::usage_metrics;
 
 const OPEN_METRICS: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
 
@@ -67,5 +68,5 @@ async fn ready(State(node): State<Arc<NodeComponents>>, RawQuery(query): RawQuer
 
 async fn metrics(State(node): State<Arc<NodeComponents>>) -> impl IntoResponse {
     node.update_gauges();
-    ([(header::CONTENT_TYPE, OPEN_METRICS)], node.metrics.encode())
+    ([(header::CONTENT_TYPE, OPEN_METRICS)], node.metrics.encode(&usage_metrics(&node.router.usage())))
 }

@@ -79,6 +79,7 @@ impl NodeComponents {
             &limits,
             session_config.clone(),
             shared_strategy,
+            access.view.clone(),
             mesh.clone(),
             metrics.clone(),
         );

@@ -6,13 +6,15 @@ mod stats;
 pub(crate) mod taps;
 mod tenant_router;
 pub(crate) mod traffic;
+mod usage;
 
 use std::collections::HashMap;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
+use arc_swap::ArcSwap;
 use parking_lot::{Mutex, RwLock};
-use revoq_credentials::TenantName;
+use revoq_credentials::{TenantName, View};
 use revoq_routing::SharedSubscriptionStrategy;
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 
@@ -26,6 +28,7 @@ use taps::TapRegistry;
 use tenant_router::DeliveryContext;
 pub(crate) use tenant_router::{PublisherIdentity, Retention, TenantRouter};
 use traffic::TrafficHistory;
+pub(crate) use usage::{TenantUsage, usage_metrics};
 
 /// The routers of all tenants. Every publish and every subscription change on this node goes through one of
 /// them.
@@ -36,6 +39,7 @@ pub(crate) struct NodeMessageRouter {
     pub(crate) limits: Limits,
     pub(crate) traffic: TrafficHistory,
     context: Arc<DeliveryContext>,
+    view: Arc<ArcSwap<View>>,
     /// Receives the name of each tenant once, so the channel is bounded by the number of tenants.
     new_tenants: Mutex<Option<UnboundedSender<TenantName>>>,
 }
@@ -46,7 +50,7 @@ impl NodeMessageRouter {
         limits: &Limits,
         session_config: Arc<revoq_session::Config>,
         strategy: SharedSubscriptionStrategy,
-
+        view: Arc<ArcSwap<View>>,
         mesh: Arc<Mesh>,
         metrics: Arc<Metrics>,
     ) -> NodeMessageRouter {
@@ -57,6 +61,7 @@ impl NodeMessageRouter {
             limits: limits.clone(),
             traffic: TrafficHistory::default(),
             context,
+            view,
             new_tenants: Mutex::default(),
         }
     }
@@ -101,6 +106,14 @@ impl NodeMessageRouter {
     /// Returns every tenant that has had a client.
     pub(crate) fn tenants(&self) -> Vec<TenantName> {
         self.tenants.read().keys().cloned().collect()
+    }
+
+    /// Returns the usage of every tenant that exists and has had a client or a message on this node.
+    pub(crate) fn usage(&self) -> Vec<(TenantName, TenantUsage)> {
+        let view = self.view.load();
+        let tenants = self.tenants.read();
+        let existing = tenants.iter().filter(|(tenant, _)| view.tenant(tenant).is_some());
+        existing.map(|(tenant, router)| (tenant.clone(), router.stats.usage())).collect()
     }
 
     /// Returns the number of retained messages across all tenants, and their size in bytes.

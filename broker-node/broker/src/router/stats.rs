@@ -1,9 +1,10 @@
-//! The counters behind a tenant's `$SYS` topics.
+//! The counters behind a tenant's `$SYS` topics and its usage.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use revoq_session::PacketCount;
+use revoq_session::{Message, PacketCount};
 
+use super::TenantUsage;
 use crate::registry::ConnectionEntry;
 
 /// The topic prefix for statistics.
@@ -20,9 +21,25 @@ pub(crate) struct TenantStats {
     pub(crate) sent: AtomicU64,
     /// Messages dropped because the recipient was too slow.
     pub(crate) dropped: AtomicU64,
-    /// MQTT packets of any type, and their bytes.
-    pub(crate) traffic_received: [AtomicU64; 2],
-    pub(crate) traffic_sent: [AtomicU64; 2],
+    pub(crate) traffic_received: PacketTotals,
+    pub(crate) traffic_sent: PacketTotals,
+    /// Wills and messages from the API, which arrive in no packet of their own.
+    submitted: Total,
+    /// See [`TenantUsage::throttled_ms`].
+    pub(super) throttled_ms: AtomicU64,
+}
+
+/// The MQTT packets of one direction.
+#[derive(Debug, Default)]
+pub(crate) struct PacketTotals {
+    messages: Total,
+    others: Total,
+}
+
+#[derive(Debug, Default)]
+struct Total {
+    count: AtomicU64,
+    bytes: AtomicU64,
 }
 
 impl TenantStats {
@@ -38,11 +55,54 @@ impl TenantStats {
 
     #[inline]
     pub(crate) fn count_traffic(&self, (received, sent): (PacketCount, PacketCount)) {
-        for ([packets, bytes], count) in [(&self.traffic_received, received), (&self.traffic_sent, sent)] {
-            if count.packets > 0 {
-                TenantStats::add(packets, count.packets.into());
-                TenantStats::add(bytes, count.bytes);
-            }
+        self.traffic_received.add(received);
+        self.traffic_sent.add(sent);
+    }
+
+    /// Counts a will, or a message from the API.
+    pub(crate) fn count_submitted(&self, message: &Message) {
+        self.submitted.add(1, message.size() as u64);
+    }
+
+    pub(super) fn usage(&self) -> TenantUsage {
+        let (received, sent) = (&self.traffic_received.messages, &self.traffic_sent.messages);
+        TenantUsage {
+            connections: load(&self.clients),
+            messages_in: load(&received.count) + load(&self.submitted.count),
+            bytes_in: load(&received.bytes) + load(&self.submitted.bytes),
+            messages_out: load(&sent.count),
+            bytes_out: load(&sent.bytes),
+            throttled_ms: load(&self.throttled_ms),
         }
     }
+}
+
+impl PacketTotals {
+    #[inline]
+    fn add(&self, count: PacketCount) {
+        self.messages.add(count.messages, count.message_bytes);
+        self.others.add(count.packets.wrapping_sub(count.messages), count.bytes - count.message_bytes);
+    }
+
+    pub(crate) fn packets(&self) -> u64 {
+        load(&self.messages.count) + load(&self.others.count)
+    }
+
+    pub(crate) fn bytes(&self) -> u64 {
+        load(&self.messages.bytes) + load(&self.others.bytes)
+    }
+}
+
+impl Total {
+    #[inline]
+    fn add(&self, count: u32, bytes: u64) {
+        if count > 0 {
+            TenantStats::add(&self.count, count.into());
+            TenantStats::add(&self.bytes, bytes);
+        }
+    }
+}
+
+fn load(counter: &AtomicU64) -> u64 {
+    counter.load(Ordering::Relaxed)
 }

@@ -106,6 +106,7 @@ impl FiredWill {
         }
         let message = Arc::new(message);
         self.tenant_router.copy_to_taps(&message, Some((self.principal.device.as_ref(), &self.client_id)));
+        self.tenant_router.stats.count_submitted(&message);
         self.tenant_router.publish(&message, self.publisher);
     }
 }

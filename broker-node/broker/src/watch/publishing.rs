@@ -79,7 +79,9 @@ pub(super) async fn publish(context: &WatchContext, request: v1::PublishMessageR
     let reply = subscription.as_ref().map(|subscription| subscription.expect_reply(correlation));
     // A client may connect or disconnect while the message is being stored.
     let was_connected = router.has_connected_subscriber(&topic);
-    let reason = context.log_client.publish(&tenant, stamp(context, &tenant, publish)).await?;
+    let message = stamp(context, &tenant, publish);
+    router.stats.count_submitted(&message);
+    let reason = context.log_client.publish(&tenant, message).await?;
     let is_live = was_connected
         || router.has_connected_subscriber(&topic)
         || context.log_client.is_forwarded(tenant.as_str(), &topic);

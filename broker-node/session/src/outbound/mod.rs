@@ -56,6 +56,8 @@ pub struct PacketCount {
     pub messages: u32,
     /// The total size of all packets.
     pub bytes: u64,
+    /// The total size of the PUBLISH packets.
+    pub message_bytes: u64,
 }
 
 impl PacketCount {
@@ -66,6 +68,7 @@ impl PacketCount {
         self.packets = self.packets.wrapping_add(1);
         self.messages = self.messages.wrapping_add(is_message.into());
         self.bytes += frame.len() as u64;
+        self.message_bytes += u64::from(is_message) * frame.len() as u64;
     }
 }
 
