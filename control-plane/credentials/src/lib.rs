@@ -24,6 +24,7 @@ pub mod policy;
 pub mod records;
 pub mod selector;
 pub mod settings;
+pub mod share;
 pub mod state;
 pub mod subordinate;
 pub mod text_encoding;
