@@ -8,7 +8,6 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Result, ensure};
 use async_recursion::async_recursion as boxed;
-use revoq_credentials::Feature;
 use tokio::process::Command;
 
 use crate::process::run_with;
@@ -29,11 +28,6 @@ pub const SIXTH: &str = "676094e";
 
 /// The release from which a rolling upgrade starts.
 pub const PREVIOUS: &str = SIXTH;
-/// Whether the current binaries add a feature to [`PREVIOUS`]. Without one, the upgrade is final from the start, and
-/// can always be rolled back.
-pub const ADDS_FEATURE: bool = !matches!(Feature::LATEST, Feature::Format6);
-/// The newest release that lacks [`Feature::LATEST`].
-pub const BEFORE_LATEST_FEATURE: &str = if ADDS_FEATURE { PREVIOUS } else { FIFTH };
 
 /// The binaries of a release.
 pub struct UnpackedRelease {

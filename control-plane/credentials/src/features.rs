@@ -138,11 +138,14 @@ features! {
     // Release 0.6.0
     /// Everything that release 0.6.0 adds to the replicated data.
     Format6 = "format-6",
+    // Release 0.7.0
+    /// Everything that release 0.7.0 adds to the replicated data, such as the quotas of plans.
+    Format7 = "format-7",
 }
 
 impl Feature {
     /// The feature of this release. An upgrade is final once it is in use.
-    pub const LATEST: Feature = Feature::Format6;
+    pub const LATEST: Feature = Feature::Format7;
 }
 
 /// The names of all supported features, as announced to other nodes.

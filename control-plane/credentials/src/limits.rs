@@ -175,6 +175,8 @@ pub const BULK_ENTRIES_MAX: usize = 1_000; // limit: cluster
 pub const USAGE_REPORT_MAX: usize = 1_000;
 /// The maximum length of a setting's value.
 pub const SETTING_BYTES_MAX: usize = 256;
+/// The maximum length of the value of a setting that `apply` does not parse.
+pub const SETTING_VALUE_BYTES_MAX: usize = 1_024;
 /// The maximum number of rows in one page of a list.
 pub const PAGE_SIZE_MAX: usize = 1_000;
 

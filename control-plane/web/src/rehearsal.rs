@@ -2,7 +2,7 @@
 
 use revoq_api::view::SessionList;
 use revoq_api::{Api, ApiError, AuthenticatedCaller};
-use revoq_credentials::settings::control::OUTBOUND_ALLOW;
+use revoq_credentials::settings::table::OUTBOUND_ALLOW;
 use revoq_proto::v1;
 
 /// Returns the sessions that the value would cut, and warnings about the integrations that it would cut off.

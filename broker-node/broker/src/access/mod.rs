@@ -144,7 +144,7 @@ impl AccessControl {
             self.history.add_token_pattern(pattern);
         }
         let before = self.view.load_full();
-        let has_new_policies = !view.shares_policies(&before) || !view.shares_switches(&before);
+        let has_new_policies = !view.shares_policies(&before) || !view.shares_settings(&before);
         self.view.store(Arc::new(view));
         if has_new_policies {
             // Nothing else is needed here: each client's rights and stamp are recomputed on its next action.

@@ -1,6 +1,6 @@
 //! The identity that a client's messages carry.
 
-use revoq_credentials::settings::Switch;
+use revoq_credentials::settings::table;
 use revoq_credentials::{DeviceName, Principal, View};
 use revoq_message::PublisherStamp;
 use revoq_mqtt::ClientId;
@@ -11,7 +11,7 @@ pub(crate) fn publisher_stamp(
     principal: &Principal,
     client_id: &ClientId,
 ) -> Option<Box<PublisherStamp>> {
-    if !view.is_on(Switch::PublisherIdentity, &principal.tenant) {
+    if !view.is_on(&table::PUBLISHER_IDENTITY, &principal.tenant) {
         return None;
     }
     let device = principal.device.as_ref().map(DeviceName::as_str);

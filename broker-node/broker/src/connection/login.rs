@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use revoq_credentials::login::jwt::VerifiedJwt;
-use revoq_credentials::settings::Switch;
+use revoq_credentials::settings::table;
 use revoq_credentials::{
     AnonymousClientPolicy, DeviceName, Principal, RejectionCause, SecretCredential, SecretKind, TenantName,
 };
@@ -105,7 +105,7 @@ pub(super) fn username<'a>(
     let whole = request.username.as_ref().map(Text::as_str).unwrap_or_default();
     let is_ignored = |name: &&str| {
         let tenant = jwt::tenant(presented, &peer_info.listener.qualify(name));
-        server.access.view.load().is_on(Switch::IgnoreUsernameQuery, &tenant)
+        server.access.view.load().is_on(&table::IGNORE_USERNAME_QUERY, &tenant)
     };
     before_query(whole).filter(is_ignored).unwrap_or(whole)
 }

@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicU8, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use futures_util::FutureExt;
-use revoq_credentials::settings::Switch;
+use revoq_credentials::settings::table;
 use revoq_credentials::{DeviceName, Principal};
 use revoq_message::Message;
 use revoq_message_log::{
@@ -264,7 +264,7 @@ impl LogClient {
         let left = until.map(|until| until.saturating_duration_since(Instant::now()));
         let will = request.will.as_ref().map(|(will, delay_s)| (self.epoch.encode(will), *delay_s));
         let will = will.as_ref().map(|(message, delay_s)| Will { message, delay_s: *delay_s });
-        let has_address = self.view.load().is_on(Switch::PresenceAddress, &entry.tenant);
+        let has_address = self.view.load().is_on(&table::PRESENCE_ADDRESS, &entry.tenant);
         let address = has_address.then(|| entry.address.to_string());
         let command = LogCommand::Claim(ClaimCommand {
             client: client(entry),

@@ -11,7 +11,7 @@ use std::time::Duration;
 use futures_util::StreamExt as _;
 use parking_lot::Mutex;
 use revoq_credentials::admission::will::{self, WillDenial};
-use revoq_credentials::settings::Switch;
+use revoq_credentials::settings::table;
 use revoq_credentials::{AdmissionVerdict, Principal, State, TenantName, View};
 use revoq_message_log::WillAuthorization;
 use revoq_mqtt::ClientId;
@@ -162,7 +162,7 @@ impl WillDispatcher {
         let view = self.access.view.load();
         match will.authorize(&view) {
             Ok(()) => {
-                let until = until.filter(|_| !view.is_on(Switch::PublisherIdentity, &will.principal.tenant));
+                let until = until.filter(|_| !view.is_on(&table::PUBLISHER_IDENTITY, &will.principal.tenant));
                 let check = until.map_or(WillAuthorization::Deferred, WillAuthorization::AuthorizedUntil);
                 WillReport { is_void: false, check: Some(check) }
             }

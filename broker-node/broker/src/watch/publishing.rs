@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use futures_util::StreamExt as _;
 use revoq_credentials::TenantName;
-use revoq_credentials::settings::Switch;
+use revoq_credentials::settings::table;
 use revoq_message::{Message, PublisherStamp};
 use revoq_mqtt::{
     Forwarded, ForwardedProperty, PayloadFormat, Publish, PublishProperties, QoS, ReasonCode, TopicFilter,
@@ -101,7 +101,7 @@ pub(super) async fn publish(context: &WatchContext, request: v1::PublishMessageR
 fn stamp(context: &WatchContext, tenant: &TenantName, publish: Publish) -> Arc<Message> {
     let now = clock::now();
     let mut message = Message::new(publish, clock::tick(now));
-    if context.access.view.load().is_on(Switch::PublisherIdentity, tenant) {
+    if context.access.view.load().is_on(&table::PUBLISHER_IDENTITY, tenant) {
         PublisherStamp::of_operator().apply(&mut message, context.epoch.time_ms(now));
     }
     Arc::new(message)

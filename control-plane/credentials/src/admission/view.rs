@@ -23,7 +23,7 @@ use crate::lineage::{HistoryGap, LineageChange, LineageId, TenantLineages};
 use crate::names::{DeviceName, NodeName, TenantName};
 use crate::policy::TenantPolicies;
 use crate::records::{AuthorityView, Drained, SealedTicketKeys};
-use crate::settings::{Settings, Switch, events};
+use crate::settings::{ON, Setting, Settings, released};
 use crate::state::{State, Status};
 
 /// The principals whose verdict may have changed. Their sessions must be reevaluated and their cached lookups
@@ -79,8 +79,8 @@ pub struct View {
     /// Credentials that expired before this time may be missing from `denied`.
     horizon: Millis,
     settings: Settings,
-    /// The values that are set, by [`Switch::scoped_key`].
-    switches: OrdMap<String, bool>,
+    /// The values of all other settings, by [`Setting::scoped_key`].
+    values: OrdMap<String, String>,
     ticket_keys: Option<SealedTicketKeys>,
     peers: OrdMap<NodeId, Peer>,
     /// Keyed by broker node name.
@@ -162,9 +162,9 @@ impl View {
                 self.change_hierarchy(&ca.tenant, |all| all.add_intermediate(&ca.der))
             }
             Change::Horizon(time) => affects_no_principal(std::mem::replace(&mut self.horizon, *time)),
-            Change::Setting { key, value } if Switch::is_scoped_key(key) => self.change_switch(key, value),
+            Change::Setting { key, value } if released::field(key).is_none() => self.change_value(key, value),
             Change::Setting { key, value } => {
-                // Ignore a key or value that only a newer control plane supports.
+                // Ignore a value that only a newer control plane supports.
                 let before = self.settings.clone();
                 let _ = self.settings.set(key, Some(value));
                 (self.settings != before).then_some(AffectedPrincipals::Settings)
@@ -199,10 +199,10 @@ impl View {
         }
     }
 
-    fn change_switch(&mut self, key: &str, value: &str) -> Option<AffectedPrincipals> {
+    fn change_value(&mut self, key: &str, value: &str) -> Option<AffectedPrincipals> {
         affects_no_principal(match value {
-            "" => self.switches.remove(key),
-            value => self.switches.insert(key.to_owned(), value == events::ON),
+            "" => self.values.remove(key),
+            value => self.values.insert(key.to_owned(), value.to_owned()),
         })
     }
 
@@ -350,15 +350,25 @@ impl View {
         self.policies.ptr_eq(&other.policies)
     }
 
-    /// Like [`View::shares_policies`], for the switches.
-    pub fn shares_switches(&self, other: &View) -> bool {
-        self.switches.ptr_eq(&other.switches)
+    /// Like [`View::shares_policies`], for the values that [`View::setting`] reads.
+    pub fn shares_settings(&self, other: &View) -> bool {
+        self.values.ptr_eq(&other.values)
     }
 
-    /// The effective value of a switch in a tenant.
-    pub fn is_on(&self, switch: Switch, tenant: &TenantName) -> bool {
-        let own = self.switches.get(&switch.scoped_key(Some(tenant)));
-        own.or_else(|| self.switches.get(switch.key())).copied().unwrap_or(switch.is_on_by_default())
+    /// The effective value of a setting in a tenant. Nodes must enforce it, and it must not be a field of [`Settings`].
+    pub fn setting(&self, setting: &Setting, tenant: &TenantName) -> &str {
+        let own = self.values.get(&setting.scoped_key(Some(tenant)));
+        own.or_else(|| self.values.get(setting.key)).map_or(setting.default, String::as_str)
+    }
+
+    /// Whether a [setting](View::setting) is on.
+    pub fn is_on(&self, setting: &Setting, tenant: &TenantName) -> bool {
+        self.setting(setting, tenant) == ON
+    }
+
+    /// The value of a [setting](View::setting) that is a count or a size; `None` if it is unlimited.
+    pub fn limit(&self, setting: &Setting, tenant: &TenantName) -> Option<u64> {
+        setting.value_type.number(self.setting(setting, tenant))
     }
 
     /// The effective settings.
@@ -384,6 +394,11 @@ impl View {
     /// The state of a tenant; `None` if it does not exist.
     pub fn tenant(&self, name: &TenantName) -> Option<State> {
         self.tenants.get(name).copied()
+    }
+
+    /// The number of tenants.
+    pub fn tenant_count(&self) -> usize {
+        self.tenants.len()
     }
 
     /// The denial of a credential, caused by its own state or its device's.

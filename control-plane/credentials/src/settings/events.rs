@@ -4,15 +4,7 @@
 
 use std::collections::BTreeMap;
 
-/// The key.
-pub const KEY: &str = "events";
-/// The value that enables events.
-pub const ON: &str = "on";
-/// The value that disables events, which is the default.
-pub const OFF: &str = "off";
-/// A description of the setting and its values.
-pub const DESCRIPTION: &str = "Whether presence, credential and fence events are published under \
-                               $revoq/events/: on or off. A client receives them only if a policy allows it.";
+use super::{OFF, ON};
 
 /// Returns a value as text.
 pub fn show(is_enabled: bool) -> &'static str {

@@ -1,24 +1,17 @@
-//! Quota settings: the limits of the message log, for the cluster and for each tenant.
+//! The limits of the message log, for the cluster and for each tenant.
 //!
 //! They are separate from [`Settings`](super::Settings) because broker nodes do not need them. The leader of
 //! the message log reads them and commits the resulting limits to its own log.
 
 use minicbor::{Decode, Encode};
 
-use super::size::UNITS;
 use super::values::{KeywordSetting as _, keywords};
-use super::{SettingError, ValueKind};
-use crate::names::TenantName;
+use super::{Setting, SettingError, table};
 
-/// The key of [`QuotaSettings::overflow`], the only quota setting that a tenant's own administrators may
-/// change.
-pub const OVERFLOW: &str = "quota_overflow";
 /// The default of [`QuotaSettings::retained_messages`].
 pub const RETAINED_MESSAGES_DEFAULT: u64 = 1_000_000;
 /// The default of [`QuotaSettings::sessions`].
 pub const SESSIONS_DEFAULT: u64 = 10_000_000;
-
-const TOTAL_BYTES: &str = "quota_total_bytes";
 
 /// The policy for a message that matches a full queue.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Encode, Decode)]
@@ -62,15 +55,11 @@ pub struct QuotaSettings {
     pub total_bytes: Option<u64>,
 }
 
-/// A quota setting.
+/// A field of [`QuotaSettings`].
 #[derive(Debug)]
 pub struct QuotaDefinition {
-    /// The key.
-    pub key: &'static str,
-    /// The default value, as text.
-    pub default: &'static str,
-    /// A description of the setting and its values.
-    pub description: &'static str,
+    /// Its row in the table.
+    pub setting: &'static Setting,
     field: QuotaField,
 }
 
@@ -81,88 +70,37 @@ enum QuotaField {
     Count(fn(&mut QuotaSettings) -> &mut Option<u64>),
 }
 
-/// All quota settings, sorted by key.
-pub static DEFINITIONS: [QuotaDefinition; 7] = [
+static DEFINITIONS: [QuotaDefinition; 7] = [
+    QuotaDefinition { setting: &table::QUOTA_OVERFLOW, field: QuotaField::Overflow },
     QuotaDefinition {
-        key: OVERFLOW,
-        default: "drop-oldest",
-        description: "The policy when a tenant's queues are full. drop-oldest: evict the oldest messages of its \
-                      largest offline or stalled queues. reject: reject publishes that match a full queue.",
-        field: QuotaField::Overflow,
-    },
-    QuotaDefinition {
-        key: "quota_queue_bytes",
-        default: "auto",
-        description: "The size limit for a tenant's queued messages: a size such as 10GiB, or auto for \
-                      three quarters of `quota_total_bytes`.",
+        setting: &table::QUOTA_QUEUE_BYTES,
         field: QuotaField::Bytes(|settings| &mut settings.queue_bytes),
     },
     QuotaDefinition {
-        key: "quota_queue_messages",
-        default: "unlimited",
-        description: "The maximum number of messages in one queue, or unlimited. Depending on \
-                      `quota_overflow`, the oldest eighth of a full queue is evicted, or the publish is \
-                      rejected.",
+        setting: &table::QUOTA_QUEUE_MESSAGES,
         field: QuotaField::Count(|settings| &mut settings.queue_messages),
     },
     QuotaDefinition {
-        key: "quota_retained_bytes",
-        default: "auto",
-        description: "The size limit for a tenant's retained messages: a size such as 1GiB, or auto for a \
-                      quarter of `quota_total_bytes`. Beyond it, an MQTT 5.0 message with QoS 1 or 2 is \
-                      refused, and any other is delivered but not retained.",
+        setting: &table::QUOTA_RETAINED_BYTES,
         field: QuotaField::Bytes(|settings| &mut settings.retained_bytes),
     },
     QuotaDefinition {
-        key: "quota_retained_messages",
-        default: "1000000",
-        description: "The maximum number of a tenant's retained messages, or unlimited.",
+        setting: &table::QUOTA_RETAINED_MESSAGES,
         field: QuotaField::Count(|settings| &mut settings.retained_messages),
     },
     QuotaDefinition {
-        key: "quota_sessions",
-        default: "10000000",
-        description: "The maximum number of a tenant's sessions, including those of connected clients, or \
-                      unlimited. Further clients are rejected.",
+        setting: &table::QUOTA_SESSIONS,
         field: QuotaField::Count(|settings| &mut settings.sessions),
     },
     QuotaDefinition {
-        key: TOTAL_BYTES,
-        default: "auto",
-        description: "The size limit for the queued and retained messages of all tenants: a size such as \
-                      20GiB, or auto for a third of the space on the smallest replica's disk.",
+        setting: &table::QUOTA_TOTAL_BYTES,
         field: QuotaField::Bytes(|settings| &mut settings.total_bytes),
     },
 ];
 
-/// Returns the quota setting with this key.
+/// Returns the field with this key.
 pub fn definition(key: &str) -> Option<&'static QuotaDefinition> {
-    DEFINITIONS.iter().find(|definition| definition.key == key)
-}
-
-/// The subject of audit entries about a quota setting.
-pub fn subject(tenant: Option<&TenantName>, key: &str) -> String {
-    tenant.map_or_else(|| format!("setting {key}"), |tenant| format!("tenant {tenant} setting {key}"))
-}
-
-impl QuotaDefinition {
-    pub(super) fn kind(&self) -> ValueKind {
-        match self.field {
-            QuotaField::Overflow => ValueKind::keywords::<QueueOverflowPolicy>(),
-            QuotaField::Count(_) => {
-                ValueKind::Quantity { units: vec![("", "at most")], keywords: &["unlimited"] }
-            }
-            QuotaField::Bytes(_) => {
-                let units = UNITS.iter().map(|(unit, _)| (*unit, *unit)).chain([("", "bytes")]).rev();
-                ValueKind::Quantity { units: units.collect(), keywords: &["auto"] }
-            }
-        }
-    }
-
-    /// Whether a tenant can have its own value.
-    pub fn is_per_tenant(&self) -> bool {
-        self.key != TOTAL_BYTES
-    }
+    DEFINITIONS.iter().find(|definition| definition.setting.key == key)
 }
 
 impl QuotaSettings {
@@ -173,7 +111,7 @@ impl QuotaSettings {
     /// Fails, and changes nothing, if the text is not a valid value.
     pub fn set(&mut self, definition: &QuotaDefinition, text: Option<&str>) -> Result<(), SettingError> {
         let invalid = |remedy: &str| SettingError {
-            key: definition.key.to_owned(),
+            key: definition.setting.key.to_owned(),
             value: text.unwrap_or_default().to_owned(),
             remedy: remedy.to_owned(),
         };
@@ -198,14 +136,18 @@ impl QuotaSettings {
     }
 
     /// Returns a value as text, or the default if it is not set.
-    pub fn show(mut self, definition: &QuotaDefinition) -> String {
+    pub fn show(self, definition: &QuotaDefinition) -> String {
+        self.value(definition).unwrap_or_else(|| definition.setting.default.to_owned())
+    }
+
+    /// Returns a value as text, if it is set.
+    pub fn value(mut self, definition: &QuotaDefinition) -> Option<String> {
         let count = |count: u64| if count == u64::MAX { "unlimited".to_owned() } else { count.to_string() };
-        let text = match definition.field {
+        match definition.field {
             QuotaField::Overflow => self.overflow.map(|overflow| overflow.to_string()),
-            QuotaField::Bytes(field) => field(&mut self).map(format_size),
+            QuotaField::Bytes(field) => field(&mut self).map(super::size::format),
             QuotaField::Count(field) => field(&mut self).map(count),
-        };
-        text.unwrap_or_else(|| definition.default.to_owned())
+        }
     }
 
     /// Fills the values that are not set from `cluster`.
@@ -229,11 +171,4 @@ fn count(text: &str) -> Option<u64> {
 
 fn size(text: &str) -> Option<u64> {
     super::size::parse(text).filter(|bytes| *bytes >= 1024)
-}
-
-/// Formats a size in the largest unit that needs no fraction.
-fn format_size(bytes: u64) -> String {
-    let unit =
-        UNITS.iter().filter(|(_, factor)| bytes.is_multiple_of(*factor)).max_by_key(|(_, factor)| *factor);
-    unit.map_or_else(|| bytes.to_string(), |(unit, factor)| format!("{}{unit}", bytes / factor))
 }

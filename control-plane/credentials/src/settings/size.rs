@@ -24,3 +24,10 @@ pub fn parse(text: &str) -> Option<u64> {
     };
     number.trim_end().parse::<u64>().ok()?.checked_mul(factor)
 }
+
+/// Formats a size in the largest unit that needs no fraction. `apply` writes this text to the audit log, so it is frozen.
+pub fn format(bytes: u64) -> String {
+    let unit =
+        UNITS.iter().filter(|(_, factor)| bytes.is_multiple_of(*factor)).max_by_key(|(_, factor)| *factor);
+    unit.map_or_else(|| bytes.to_string(), |(unit, factor)| format!("{}{unit}", bytes / factor))
+}

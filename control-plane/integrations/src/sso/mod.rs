@@ -14,7 +14,7 @@ use std::time::Duration;
 
 use revoq_credentials::login::jwt::JwtKey;
 use revoq_credentials::pem;
-use revoq_credentials::settings::control::OUTBOUND_ALLOW;
+use revoq_credentials::settings::table::OUTBOUND_ALLOW;
 use revoq_pki::jwks::parse_published;
 use revoq_rows::Reader;
 use revoq_state::query;
@@ -40,8 +40,7 @@ pub struct RelyingParty {
 
 impl RelyingParty {
     pub fn new(reader: &dyn Reader, provider: SsoProvider) -> Result<RelyingParty, Error> {
-        let allowed =
-            query::control_setting(reader, &OUTBOUND_ALLOW)?.parse().map_err(Error::Precondition)?;
+        let allowed = query::setting(reader, &OUTBOUND_ALLOW, None)?.parse().map_err(Error::Precondition)?;
         let roots =
             provider.ca_certificates.as_ref().map(|text| pem::decode_all("ca", pem::CERTIFICATE, text));
         let roots = roots

@@ -9,7 +9,7 @@ mod tests;
 
 use std::time::Duration;
 
-use revoq_credentials::settings::control::OUTBOUND_ALLOW;
+use revoq_credentials::settings::table::OUTBOUND_ALLOW;
 use revoq_credentials::{State, TenantName};
 use revoq_rows::Reader;
 use revoq_state::query;
@@ -28,8 +28,7 @@ const RESPONSE_BYTES_MAX: usize = 64 * 1024; // limit: webhooks
 
 /// Returns a client that also trusts the tenant's active external authorities.
 pub fn http_client(credentials: &dyn Reader, tenant: &TenantName) -> Result<HttpClient, Error> {
-    let allowed =
-        query::control_setting(credentials, &OUTBOUND_ALLOW)?.parse().map_err(Error::Precondition)?;
+    let allowed = query::setting(credentials, &OUTBOUND_ALLOW, None)?.parse().map_err(Error::Precondition)?;
     let mut authorities = query::list_authorities(credentials, tenant)?;
     authorities.retain(|authority| authority.sealed_key.is_none() && authority.status.state == State::Active);
     let roots = authorities.into_iter().map(|authority| authority.der).collect();

@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use revoq_credentials::lineage::{issued_serial, mark_external_origin};
-use revoq_credentials::settings::control::REVOCATION_URL;
 use revoq_credentials::settings::format_duration;
+use revoq_credentials::settings::table::REVOCATION_URL;
 use revoq_credentials::x509::{self, DeviceUri, ParsedCertificate, SUPPORTED_KEYS, X509Error};
 use revoq_credentials::{Authority, AuthorityName, DeviceName, Fingerprint, Millis, State, TenantName};
 use revoq_rows::Reader;
@@ -60,7 +60,7 @@ pub fn sign(
 ) -> Result<SignedCertificate, Error> {
     let authority = authority(reader, &request.tenant, request.authority.as_ref())?;
     let sealed_key = sealed_key(&authority)?;
-    let status_url = query::control_setting(reader, &REVOCATION_URL)?;
+    let status_url = query::setting(reader, &REVOCATION_URL, None)?;
     let (not_after, ends_with_authority) = not_after(&authority, request.ttl_ms, now)?;
     let mut serial = random_serial()?;
     if let Some(predecessor) = &request.predecessor

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use futures_util::FutureExt as _;
 use revoq_consensus::Error as ConsensusError;
 use revoq_credentials::limits::AUDIT_TEXT_BYTES_MAX;
-use revoq_credentials::settings::control::OUTBOUND_ALLOW;
+use revoq_credentials::settings::table::OUTBOUND_ALLOW;
 use revoq_credentials::x509::CrlScope;
 use revoq_credentials::{Change, CrlSourceName, Feature, Millis, Refusal, Revision, TenantName};
 use revoq_integrations::outbound::{HttpClient, HttpError};
@@ -162,8 +162,7 @@ impl CrlLoader {
     /// Returns a client for small CRLs. It also trusts the tenant's CAs, which often certify their own servers.
     async fn http_client(&self, job: &CrlJob) -> Result<HttpClient, Error> {
         let (reader, tenant) = (self.cluster.state.read().await?, job.tenant.clone());
-        let allowed =
-            query::control_setting(&reader, &OUTBOUND_ALLOW)?.parse().map_err(Error::Precondition)?;
+        let allowed = query::setting(&reader, &OUTBOUND_ALLOW, None)?.parse().map_err(Error::Precondition)?;
         let mut roots = run_blocking(move || Ok(plan::known_issuers(&reader, &tenant)?)).await?;
         roots.extend(Some(job.config.issuer.clone()).filter(|issuer| !issuer.is_empty()));
         Ok(HttpClient { allowed, roots, body_bytes_max: SMALL_BYTES_MAX, timeout: SMALL_TIMEOUT })

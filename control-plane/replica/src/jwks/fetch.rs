@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use async_recursion::async_recursion as boxed;
 use revoq_credentials::login::jwt::{JwtIssuer, JwtIssuerConfig};
-use revoq_credentials::settings::control::OUTBOUND_ALLOW;
+use revoq_credentials::settings::table::OUTBOUND_ALLOW;
 use revoq_credentials::{JwtIssuerName, Refusal, TenantName, pem};
 use revoq_integrations::outbound::{Authorization, HttpClient, HttpError};
 use revoq_pki::jwks::{KeySet, parse_published};
@@ -105,8 +105,7 @@ impl JwksFetcher {
     /// Unlike the client for CRLs, this one does not trust device authorities, because a JWKS is not signed.
     async fn http_client(&self, config: &JwtIssuerConfig) -> Result<HttpClient, Error> {
         let reader = self.cluster.state.read().await?;
-        let allowed =
-            query::control_setting(&reader, &OUTBOUND_ALLOW)?.parse().map_err(Error::Precondition)?;
+        let allowed = query::setting(&reader, &OUTBOUND_ALLOW, None)?.parse().map_err(Error::Precondition)?;
         let roots =
             config.ca_certificates.as_ref().map(|text| pem::decode_all("jwks_ca", pem::CERTIFICATE, text));
         let roots = roots.transpose()?.unwrap_or_default();

@@ -198,7 +198,7 @@ impl Machine for CredentialStateMachine {
                 | Operation::Recovery(RecoveryStep::OpenWithoutLoss)
                 | Operation::FoundMessages { .. }
                 | Operation::Resize { .. }
-        ) || matches!(&command.operation, Operation::SetSetting { key, .. } if key == "sessions" || key == "stale_grace");
+        ) || matches!(&command.operation, Operation::SetSetting { key, .. } | Operation::ChangeSetting(revoq_state::cluster::SettingChange { key, .. }) if key == "sessions" || key == "stale_grace");
         let change = done.event.as_ref().map(Event::encode);
         let event = done.event.map(|event| Arc::new(self.feed_event(event, nodes, begun)));
         Ok(Applied { writes: done.writes, change, response: encode_response(&done.result), event })

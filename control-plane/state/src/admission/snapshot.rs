@@ -29,7 +29,7 @@ enum SnapshotTable {
     Policies,
     Attachments,
     TopicMaps,
-    Switches,
+    Settings,
 }
 
 impl SnapshotCursor {
@@ -52,7 +52,7 @@ impl SnapshotTable {
             SnapshotTable::Policies => policies::keys::POLICIES,
             SnapshotTable::Attachments => policies::keys::ATTACHMENTS,
             SnapshotTable::TopicMaps => policies::keys::TOPIC_MAPS,
-            SnapshotTable::Switches => cluster::keys::SWITCHES,
+            SnapshotTable::Settings => cluster::keys::NODE_SETTINGS,
         }
     }
 
@@ -68,8 +68,8 @@ impl SnapshotTable {
             SnapshotTable::Lineages => Some(SnapshotTable::Policies),
             SnapshotTable::Policies => Some(SnapshotTable::Attachments),
             SnapshotTable::Attachments => Some(SnapshotTable::TopicMaps),
-            SnapshotTable::TopicMaps => Some(SnapshotTable::Switches),
-            SnapshotTable::Switches => None,
+            SnapshotTable::TopicMaps => Some(SnapshotTable::Settings),
+            SnapshotTable::Settings => None,
         }
     }
 
@@ -92,7 +92,7 @@ impl SnapshotTable {
             SnapshotTable::Lineages => Some(Change::Lineage(decode_row(key, bytes)?)),
             SnapshotTable::Policies => Some(Change::Policy(tenant_of(key)?, decode_row(key, bytes)?)),
             SnapshotTable::TopicMaps => Some(Change::TopicMap(tenant_of(key)?, decode_row(key, bytes)?)),
-            SnapshotTable::Switches => {
+            SnapshotTable::Settings => {
                 let (key, value) = decode_row(key, bytes)?;
                 Some(Change::Setting { key, value })
             }

@@ -25,7 +25,7 @@ use crate::cluster::apply::{
 };
 use crate::command::audit_entries::record_refusal;
 use crate::command::{COMMAND_VERSION, Command, Operation, audit_entries};
-use crate::compat::apply::{format_4, recall, repair};
+use crate::compat::apply::{format_4, recall, repair, settings as released_settings};
 use crate::compat::format_4::unknown_issuers;
 use crate::error::Error;
 use crate::lifecycle::authorities::{first_use, links, subordinates};
@@ -105,13 +105,18 @@ fn dispatch(txn: &mut CommandTransaction<'_>, operation: &Operation) -> Result<O
         SetLabels { tenant, name, set, remove } => labels::set(txn, tenant, name, set, remove),
         AddCertificate { certificate } => lifecycle::certificates::add(txn, certificate),
         Transition { selector, transition: to, comment } => transitions::change(txn, selector, *to, comment),
-        SetSetting { .. } | SetQuota { .. } | WithholdPayloads { .. } | SetTopicToken { .. } => {
-            dispatch_setting(txn, operation)
-        }
-        SetControlSetting(change) => settings::set_control(txn, change),
-        SetSwitch(change) => settings::set_switch(txn, change),
-        SetTenantMessageAccess(change) => settings::set_message_access(txn, change),
-        SetEvents(change) => settings::set_events(txn, change),
+        ChangeSetting(change) => match change.released_operation() {
+            Some(released) => released_settings::dispatch(txn, &released),
+            None => settings::store(txn, change),
+        },
+        SetSetting { .. }
+        | SetQuota { .. }
+        | WithholdPayloads { .. }
+        | SetTopicToken { .. }
+        | SetControlSetting(_)
+        | SetSwitch(_)
+        | SetTenantMessageAccess(_)
+        | SetEvents(_) => released_settings::dispatch(txn, operation),
         SetCrlDiscovery { tenant, enabled } => crl_discovery::set(txn, tenant, *enabled),
         RecordUsage { used, time } => usage::record(txn, used, *time),
         CreateJoinToken { .. } | JoinNode { .. } | RemoveNode { .. } => dispatch_node(txn, operation),
@@ -158,24 +163,6 @@ fn dispatch(txn: &mut CommandTransaction<'_>, operation: &Operation) -> Result<O
         FinishLinking { tenant, authority, scanned } => links::finish(txn, tenant, authority, *scanned),
         RevokeSerial { serial, comment } => serials::revoke(txn, serial, comment),
         UseFeature { .. } => Ok(OperationResult::default()),
-    }
-}
-
-fn dispatch_setting(
-    txn: &mut CommandTransaction<'_>,
-    operation: &Operation,
-) -> Result<OperationResult, Error> {
-    use Operation::*;
-    match operation {
-        SetSetting { key, value, before } => settings::set(txn, key, value.as_deref(), before.as_deref()),
-        SetQuota { tenant, key, value, before } => {
-            settings::set_quota(txn, tenant.as_ref(), key, value.as_deref(), before.as_deref())
-        }
-        WithholdPayloads { before } => settings::withhold_payloads(txn, before.as_deref()),
-        SetTopicToken { value, before } => {
-            settings::set_topic_token(txn, value.as_deref(), before.as_deref())
-        }
-        _ => unreachable!("`dispatch` passes only the operations above"),
     }
 }
 

@@ -1,8 +1,8 @@
 //! The contents of commands about the cluster.
 
 use minicbor::{Decode, Encode};
-use revoq_credentials::settings::events::KEY;
-use revoq_credentials::settings::{Switch, quota};
+use revoq_credentials::settings::released::Switch;
+use revoq_credentials::settings::{subject, table};
 use revoq_credentials::{Fingerprint, NodeKind, NodeName, TenantName};
 
 /// A node to add. `apply` assigns its id.
@@ -19,7 +19,30 @@ pub struct NewNode {
     pub fingerprint: Fingerprint,
 }
 
-/// A change of a setting.
+/// A change of any setting in the [`table`].
+#[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
+pub struct SettingChange {
+    /// `None` changes the cluster's value, which applies to tenants without their own.
+    #[n(0)]
+    pub tenant: Option<TenantName>,
+    /// The key.
+    #[n(1)]
+    pub key: String,
+    /// The value, which the proposer has validated. `None` removes it.
+    #[n(2)]
+    pub value: Option<String>,
+    /// If set, the change applies only if the setting has this value.
+    #[n(3)]
+    pub before: Option<String>,
+}
+
+impl SettingChange {
+    pub(crate) fn subject(&self) -> String {
+        subject(self.tenant.as_ref(), &self.key)
+    }
+}
+
+/// A change of a released setting that only replicas read.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub struct ControlSettingChange {
     /// The key.
@@ -56,7 +79,7 @@ pub struct EventSettingChange {
 
 impl EventSettingChange {
     pub(crate) fn subject(&self) -> String {
-        quota::subject(self.tenant.as_ref(), KEY)
+        subject(self.tenant.as_ref(), table::EVENTS.key)
     }
 }
 
@@ -76,7 +99,7 @@ pub struct SwitchChange {
 
 impl SwitchChange {
     pub(crate) fn subject(&self) -> String {
-        quota::subject(self.tenant.as_ref(), self.switch.key())
+        subject(self.tenant.as_ref(), self.switch.setting().key)
     }
 }
 
@@ -94,6 +117,6 @@ pub struct MessageAccessChange {
 
 impl MessageAccessChange {
     pub(crate) fn subject(&self) -> String {
-        quota::subject(Some(&self.tenant), revoq_credentials::settings::MESSAGE_ACCESS)
+        subject(Some(&self.tenant), table::MESSAGE_ACCESS.key)
     }
 }

@@ -6,10 +6,11 @@
 //! | `cg` | | [`AuthorityRenewals`](crate::cluster::authority::AuthorityRenewals) |
 //! | `se` | key | value |
 //! | `sh` | revision, key | the value of `lease` or `stale_grace` that the revision replaced |
-//! | `so` | key | the value of a [`ControlSetting`](revoq_credentials::settings::control::ControlSetting) |
+//! | `so` | key | the value of a released setting that only replicas read |
 //! | `sm` | tenant | its own value of `message_access` |
 //! | `sv` | tenant (empty: the cluster) | the `events` setting |
-//! | `sw` | scoped key | that key, and the value of a [`Switch`](revoq_credentials::settings::Switch) |
+//! | `sw` | scoped key | that key, and the value of a setting that broker nodes enforce |
+//! | `sx` | scoped key | that key, and the value of a setting that only replicas read |
 //! | `qu` | tenant (empty: the cluster) | [`QuotaSettings`](revoq_credentials::settings::quota::QuotaSettings) |
 //! | `no` | node | [`Node`](revoq_credentials::Node) |
 //! | `nf` | fingerprint | node |
@@ -30,6 +31,7 @@
 //! | `tk` | | ticket keys |
 //! | `kr` | | [`SealingKeys`](crate::cluster::key_rotation::SealingKeys) |
 
+use revoq_credentials::settings::{EnforcedBy, Setting};
 use revoq_credentials::{AdministratorName, Fingerprint, Millis, NodeId, NodeName, Revision, TenantName};
 
 use crate::keys::{RowKeyBuilder, table};
@@ -66,10 +68,14 @@ pub(crate) fn event_setting(tenant: Option<&TenantName>) -> Vec<u8> {
     RowKeyBuilder::of(&EVENT_SETTINGS).text(tenant.map_or("", TenantName::as_str)).end()
 }
 
-pub(crate) const SWITCHES: [u8; 2] = *b"sw";
+pub(crate) const NODE_SETTINGS: [u8; 2] = *b"sw";
 
-pub(crate) fn switch(scoped_key: &str) -> Vec<u8> {
-    RowKeyBuilder::of(&SWITCHES).text(scoped_key).end()
+pub(crate) fn setting_value(setting: &Setting, tenant: Option<&TenantName>) -> Vec<u8> {
+    let table = match setting.enforced_by {
+        EnforcedBy::Nodes => &NODE_SETTINGS,
+        EnforcedBy::Replicas => b"sx",
+    };
+    RowKeyBuilder::of(table).text(setting.scoped_key(tenant)).end()
 }
 
 pub(crate) const QUOTAS: [u8; 2] = *b"qu";

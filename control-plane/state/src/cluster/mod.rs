@@ -12,9 +12,11 @@ mod rows;
 mod sign_in;
 pub mod time;
 
-pub use command::{ControlSettingChange, EventSettingChange, MessageAccessChange, NewNode, SwitchChange};
+pub use command::{
+    ControlSettingChange, EventSettingChange, MessageAccessChange, NewNode, SettingChange, SwitchChange,
+};
 pub use idempotency::IdempotentRequest;
 pub use kept_fence::{FenceEnd, KeptFence, KeptFenceNode, StoredFenceRange};
-pub(crate) use rows::audit_credential_label;
 pub use rows::{Cluster, JoinToken, Seat};
+pub(crate) use rows::{EventSettingRow, audit_credential_label};
 pub use sign_in::SignInStep;

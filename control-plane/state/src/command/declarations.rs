@@ -4,7 +4,7 @@
 //! of all releases must write the same audit entries, and mark the same features as in use.
 
 use revoq_credentials::records::node_fence::NODE_FENCE_ACTION;
-use revoq_credentials::settings::{MESSAGE_ACCESS, TOPIC_TOKEN, control, quota};
+use revoq_credentials::settings::{released, table};
 use revoq_credentials::{
     Attachment, Feature, Fingerprint, FirstUse, LabelValue, NodeFenceStep, RevocationReason, Selector,
     Transition, audit, settings,
@@ -242,19 +242,21 @@ declare! {
     Self::SignIn { step: SignInStep::End { .. } } => "console.sign-out", "console", [Access], Never;
 
     // Cluster: settings and keys
+    Self::ChangeSetting(change) =>
+        "setting.set", change.subject(), [Format7, table::find(&change.key).and_then(|of| of.feature)], Itself;
     Self::SetSetting { key, before, .. } =>
         "setting.set", format!("setting {key}"),
-        [settings::feature(key), before.as_ref().and(Some(Access))], Itself;
+        [feature_of_field(key), before.as_ref().and(Some(Access))], Itself;
     Self::WithholdPayloads { .. } =>
-        "setting.set", format!("setting {MESSAGE_ACCESS}"), [WithheldPayloads], Itself;
-    Self::SetQuota { tenant, key, .. } => "setting.set", quota::subject(tenant.as_ref(), key), [Quotas], Itself;
+        "setting.set", "setting message_access", [WithheldPayloads], Itself;
+    Self::SetQuota { tenant, key, .. } => "setting.set", settings::subject(tenant.as_ref(), key), [Quotas], Itself;
     Self::SetControlSetting(change) =>
-        "setting.set", change.subject(), [control::definition(&change.key).map(|of| of.feature)], Itself;
+        "setting.set", change.subject(), [table::find(&change.key).and_then(|of| of.feature)], Itself;
     // Fence events need the stored fences of `Access`.
     Self::SetEvents(change) => "setting.set", change.subject(), [Events, Access], Itself;
-    Self::SetSwitch(change) => "setting.set", change.subject(), [change.switch.feature()], Itself;
+    Self::SetSwitch(change) => "setting.set", change.subject(), [change.switch.setting().feature], Itself;
     Self::SetTenantMessageAccess(change) => "setting.set", change.subject(), [Format6], Itself;
-    Self::SetTopicToken { .. } => "setting.set", format!("setting {TOPIC_TOKEN}"), [Format6], Itself;
+    Self::SetTopicToken { .. } => "setting.set", "setting topic_token", [Format6], Itself;
     Self::UseFeature { name } =>
         "feature.use", format!("feature {name}"), [Feature::ALL.into_iter().find(|of| of.name() == name)], Never;
     Self::RotateTicketKeys { .. } => "ticket-keys.rotate", "ticket keys", [], Never;
@@ -349,4 +351,9 @@ fn for_rule_fields(rule: &Option<FirstUse>) -> Option<Feature> {
 
 fn for_options(rule: &Option<FirstUse>) -> Option<Feature> {
     rule.as_ref()?.has_options().then_some(Feature::FirstUseOptions)
+}
+
+/// [`Operation::SetSetting`] refuses `topic_token` and unknown keys, and needs no feature for that.
+fn feature_of_field(key: &str) -> Option<Feature> {
+    released::field(key).filter(|_| key != table::TOPIC_TOKEN.key)?.setting.feature
 }

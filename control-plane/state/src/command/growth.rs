@@ -79,6 +79,10 @@ impl Operation {
             SignIn { step: SignInStep::Use { .. } } => Upkeep,
             SignIn { step: SignInStep::End { .. } } => Removal,
             Sso(step) => of_sso(step),
+            ChangeSetting(change) => match change.released_operation() {
+                Some(released) => released.growth(),
+                None => in_tenant(change.tenant.as_ref(), Repeatable),
+            },
             SetSetting { .. } | WithholdPayloads { .. } | SetTopicToken { .. } => Upkeep,
             SetQuota { tenant, .. } => in_tenant(tenant.as_ref(), Repeatable),
             SetEvents(change) => in_tenant(change.tenant.as_ref(), Addition),

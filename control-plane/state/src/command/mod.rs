@@ -4,17 +4,17 @@
 pub(crate) mod audit_entries;
 pub(crate) mod declarations;
 mod growth;
+mod settings;
 mod steps;
 mod targets;
 
 use minicbor::{Decode, Encode};
 use revoq_credentials::records::{AuditHead, AuditTarget};
-use revoq_credentials::settings::{MESSAGE_ACCESS, Switch, TOPIC_TOKEN, control, events, quota};
 use revoq_credentials::{
     Administrator, AdministratorName, Attachment, Authority, AuthorityName, CertificateId, CrlSourceName,
-    DeviceName, Feature, Fingerprint, FirstUse, JwtIssuerName, LabelKey, Labels, MessageAccess, Millis, Node,
-    NodeFenceStep, NodeId, NodeName, Policy, PolicyName, Revision, RevokedSerial, SealedTicketKeys, Selector,
-    TenantName, TopicMap, Transition,
+    DeviceName, Feature, Fingerprint, FirstUse, JwtIssuerName, LabelKey, Labels, Millis, Node, NodeFenceStep,
+    NodeId, NodeName, Policy, PolicyName, Revision, RevokedSerial, SealedTicketKeys, Selector, TenantName,
+    TopicMap, Transition,
 };
 
 use crate::authorities::SubordinateOperation;
@@ -25,7 +25,7 @@ use crate::cluster::authority::AuthorityStep;
 use crate::cluster::key_rotation::KeyRotationStep;
 use crate::cluster::{
     Cluster, ControlSettingChange, EventSettingChange, IdempotentRequest, JoinToken, KeptFence,
-    MessageAccessChange, NewNode, Seat, SignInStep, SwitchChange,
+    MessageAccessChange, NewNode, Seat, SettingChange, SignInStep, SwitchChange,
 };
 use crate::logins::{JwtStep, NewPassword, NewToken};
 use crate::recovery;
@@ -77,19 +77,25 @@ impl Command {
 
     /// The features that a replica needs to apply the command.
     pub fn features(&self) -> impl Iterator<Item = Feature> + use<> {
-        let batched: std::collections::BTreeSet<Feature> = match &self.operation {
+        let contained: std::collections::BTreeSet<Feature> = match &self.operation {
             Operation::Batch { operations, .. } => operations.iter().flat_map(Operation::features).collect(),
+            Operation::ChangeSetting(change) => {
+                change.released_operation().iter().flat_map(Operation::features).collect()
+            }
             _ => Default::default(),
         };
         let of_replay = self.original_time.map(|_| Feature::DerivedDenials);
         self.operation
             .features()
-            .chain(batched)
+            .chain(contained)
             .chain(self.idempotency.map(|_| Feature::Access))
             .chain(of_replay)
             // Data that has skipped a release lacks its format.
             .flat_map(|feature| {
-                (feature == Feature::Format6).then_some(Feature::Format5).into_iter().chain([feature])
+                let formats = Feature::ALL
+                    .into_iter()
+                    .filter(move |format| (Feature::Format5..feature).contains(format));
+                formats.chain([feature])
             })
     }
 
@@ -562,10 +568,13 @@ pub enum Operation {
     },
 
     // Cluster: settings and keys
-    /// Changes a setting.
+    /// Changes any setting. The seven operations after it are those of earlier releases, and are frozen.
+    #[n(700)]
+    ChangeSetting(#[n(0)] SettingChange),
+    /// Changes a field of [`Settings`](revoq_credentials::Settings).
     #[n(6)]
     SetSetting {
-        /// The setting; see [`settings::definitions`](revoq_credentials::settings::definitions).
+        /// The key of the setting.
         #[n(0)]
         key: String,
         /// The new value. `None` restores the default.
@@ -605,7 +614,7 @@ pub enum Operation {
     /// Changes the `events` setting.
     #[n(210)]
     SetEvents(#[n(0)] EventSettingChange),
-    /// Changes a [`Switch`].
+    /// Changes a setting that is on or off.
     #[n(211)]
     SetSwitch(#[n(0)] SwitchChange),
     /// Changes a tenant's own value of `message_access`.
@@ -759,29 +768,4 @@ pub enum Operation {
 #[expect(clippy::trivially_copy_pass_by_ref, reason = "minicbor passes a reference")]
 fn is_false(value: &bool) -> bool {
     !*value
-}
-
-impl Operation {
-    /// Returns the operation that sets a setting to a value, or to its default.
-    pub fn set_setting(key: String, value: Option<String>, before: Option<String>) -> Operation {
-        if key == MESSAGE_ACCESS && value == Some(MessageAccess::Withhold.to_string()) {
-            return Operation::WithholdPayloads { before };
-        }
-        if key == TOPIC_TOKEN {
-            return Operation::SetTopicToken { value, before };
-        }
-        if key == events::KEY {
-            return Operation::SetEvents(EventSettingChange { tenant: None, value, before });
-        }
-        if let Some(switch) = Switch::find(&key) {
-            return Operation::SetSwitch(SwitchChange { switch, tenant: None, value, before });
-        }
-        if control::definition(&key).is_some() {
-            return Operation::SetControlSetting(ControlSettingChange { key, value, before });
-        }
-        if quota::definition(&key).is_some() {
-            return Operation::SetQuota { tenant: None, key, value, before };
-        }
-        Operation::SetSetting { key, value, before }
-    }
 }

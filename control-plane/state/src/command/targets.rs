@@ -9,7 +9,7 @@ use crate::bridges::BridgeOperation;
 use crate::certificates::ExpiryCommand;
 use crate::certificates::renewal::RenewalCommand;
 use crate::cluster::authority::AuthorityStep;
-use crate::cluster::{EventSettingChange, MessageAccessChange, NewNode, SwitchChange};
+use crate::cluster::{EventSettingChange, MessageAccessChange, NewNode, SettingChange, SwitchChange};
 use crate::logins::JwtStep;
 use crate::recovery::RecoveryStep;
 use crate::sso::{SsoMapping, SsoStep};
@@ -86,6 +86,7 @@ impl Operation {
             | AddAdministratorWithin { administrator: of }
             | Expiry(ExpiryCommand::ReissueAdministrator(of)) => of.tenant.as_ref(),
             RemoveAdministratorWithin { tenant, .. }
+            | ChangeSetting(SettingChange { tenant, .. })
             | SetQuota { tenant, .. }
             | SetEvents(EventSettingChange { tenant, .. })
             | SetSwitch(SwitchChange { tenant, .. })

@@ -2,11 +2,13 @@
 
 use std::time::Duration;
 
-use revoq_credentials::settings::{definitions, quota, to_replicated_form};
+use revoq_credentials::settings::released::FIELDS;
+use revoq_credentials::settings::{EnforcedBy, Setting, ValueType, quota, table, to_replicated_form};
 use revoq_credentials::{
     AnonymousClientPolicy, Change, ClientCertificateMode, ExpiredLeaseConnectPolicy, Feature,
-    LeaseGracePeriod, MessageAccess, Refusal, Settings,
+    LeaseGracePeriod, MessageAccess, Refusal, Settings, TenantName,
 };
+use revoq_state::cluster::SettingChange;
 use revoq_state::{Operation, query};
 
 use crate::support::{TestControlPlane, set_setting};
@@ -14,14 +16,15 @@ use crate::support::{TestControlPlane, set_setting};
 #[test]
 fn definitions_agree_with_the_defaults() {
     let mut settings = Settings { will_on_cut: false, lease: Duration::from_secs(1), ..Settings::default() };
-    for definition in definitions() {
+    for field in &FIELDS {
+        let definition = field.setting;
         settings.set(definition.key, None).expect("a default is valid");
-        settings.set(definition.key, Some(definition.unset)).expect("the unset value is valid");
-        assert_eq!(Settings::default().show(definition.key).as_deref(), Some(definition.unset));
+        settings.set(definition.key, Some(field.unset)).expect("the unset value is valid");
+        assert_eq!(Settings::default().show(definition.key).as_deref(), Some(field.unset));
         assert!(!definition.description.is_empty());
     }
     assert_eq!(settings, Settings::default());
-    assert!(definitions().windows(2).all(|pair| pair[0].key < pair[1].key), "not sorted by key");
+    assert!(FIELDS.is_sorted_by_key(|field| field.setting.key), "not sorted by key");
 }
 
 #[test]
@@ -93,7 +96,7 @@ fn setting_and_resetting() {
     assert_eq!((outcome.changed, outcome.unchanged), (1, 0));
     assert_eq!(plane.changes(), [Change::Setting { key: "lease".to_owned(), value: "2s".to_owned() }]);
     assert_eq!(plane.view.settings().lease, Duration::from_secs(2));
-    assert_eq!(query::setting(&plane.store, "lease").expect("reads").as_deref(), Some("2s"));
+    assert_eq!(query::setting(&plane.store, &table::LEASE, None).expect("reads"), "2s");
     let entry = plane.last_entry();
     assert_eq!(
         (entry.action.as_str(), entry.before.as_str(), entry.after.as_str()),
@@ -173,7 +176,7 @@ fn anonymous_is_unchecked_until_it_is_first_set() {
     let mut plane = TestControlPlane::new();
     let set = |value: Option<&str>| set_setting("anonymous", value);
     assert!(set(None).features().eq([Feature::Login]));
-    let shown = |plane: &TestControlPlane| query::setting(&plane.store, "anonymous").expect("reads");
+    let shown = |plane: &TestControlPlane| query::setting(&plane.store, &table::ANONYMOUS, None).ok();
     assert_eq!(shown(&plane).as_deref(), Some("unchecked"));
     plane.run(set(Some("refuse"))).expect("sets");
     plane.run(set(None)).expect("sets");
@@ -224,5 +227,56 @@ fn quota_values() {
             (quota::QuotaSettings::default(), quota::definition(key).expect("a key"));
         let result = settings.set(definition, Some(value)).map(|()| settings.show(definition));
         assert_eq!(result.ok().as_deref(), shown, "{key} = {value}");
+    }
+}
+
+fn change(tenant: Option<&TenantName>, setting: &Setting, value: Option<&str>) -> SettingChange {
+    SettingChange {
+        tenant: tenant.cloned(),
+        key: setting.key.to_owned(),
+        value: value.map(str::to_owned),
+        before: None,
+    }
+}
+
+/// A value other than the default.
+fn other_value(setting: &Setting) -> &'static str {
+    match setting.value_type {
+        ValueType::Keywords(all) => all.iter().rfind(|word| **word != setting.default).expect("two keywords"),
+        ValueType::Count(_) => "7",
+        ValueType::Size(_) => "7MiB",
+        ValueType::Duration(_) => "7s",
+        ValueType::Text => "a/{token}",
+    }
+}
+
+#[test]
+fn one_operation_stores_every_setting_as_its_row_declares() {
+    let tenant = TenantName::default();
+    for setting in table::ALL {
+        let mut plane = TestControlPlane::new();
+        plane.run(set_setting("sessions", None)).expect("events need the message log");
+        let value = other_value(setting);
+        let effective =
+            |plane: &TestControlPlane, tenant| query::setting(&plane.store, setting, tenant).expect("reads");
+
+        let own = plane.run(Operation::ChangeSetting(change(Some(&tenant), setting, Some(value))));
+        assert_eq!(own.is_ok(), setting.is_per_tenant(), "{}", setting.key);
+        if setting.is_per_tenant() {
+            assert_eq!([effective(&plane, Some(&tenant)), effective(&plane, None)], [value, setting.default]);
+            plane.run(Operation::ChangeSetting(change(Some(&tenant), setting, None))).expect("resets");
+            assert_eq!(query::stored_setting(&plane.store, setting, Some(&tenant)).expect("reads"), None);
+        }
+
+        let stale = SettingChange { before: Some(value.to_owned()), ..change(None, setting, Some(value)) };
+        plane.run(Operation::ChangeSetting(stale)).expect_err("the condition does not hold");
+        plane.run(Operation::ChangeSetting(change(None, setting, Some(value)))).expect("sets");
+        assert_eq!(effective(&plane, Some(&tenant)), value, "{}", setting.key);
+        let entry = plane.last_entry();
+        assert_eq!([entry.subject, entry.after], [format!("setting {}", setting.key), value.to_owned()]);
+
+        let of_nodes = plane.view.settings().show(setting.key);
+        let of_nodes = of_nodes.as_deref().unwrap_or(plane.view.setting(setting, &tenant));
+        assert_eq!(of_nodes == value, setting.enforced_by == EnforcedBy::Nodes, "{}", setting.key);
     }
 }

@@ -7,7 +7,7 @@ use axum::response::{IntoResponse as _, Redirect, Response};
 use maud::{Markup, html};
 use revoq_api::view::{Reported, TransitionResult};
 use revoq_api::{AdminAction, has_role};
-use revoq_credentials::settings::control::REVOCATION_THRESHOLD;
+use revoq_credentials::settings::table::REVOCATION_THRESHOLD;
 use revoq_credentials::{Role, State};
 use revoq_proto::v1;
 use revoq_proto::v1::selector::Selector;

@@ -6,7 +6,7 @@ use futures_util::StreamExt as _;
 use maud::{Markup, html};
 use revoq_api::{AdminAction, ApiError};
 use revoq_credentials::MessageAccess;
-use revoq_credentials::settings::MESSAGE_ACCESS;
+use revoq_credentials::settings::table::MESSAGE_ACCESS;
 use revoq_proto::v1;
 use revoq_proto::v1::follow_request::Of;
 use revoq_proto::v1::follow_update::Update;
@@ -26,12 +26,12 @@ pub(super) async fn page(
     let address = link::about_device("values", &tenant, &name);
     let listed = browser.api().list_settings(browser.caller_in(&tenant)?, v1::ListSettingsRequest {}).await?;
     let allow = MessageAccess::Allow.to_string();
-    let content = if listed.settings.iter().any(|one| one.key == MESSAGE_ACCESS && one.value == allow) {
+    let content = if listed.settings.iter().any(|one| one.key == MESSAGE_ACCESS.key && one.value == allow) {
         chart(&tenant, &name, &format!("/live{address}"))
     } else if browser.is_cluster_wide()
         && browser.broker_settings().await?.message_access == MessageAccess::Allow
     {
-        html! { p .warning { "Viewing device messages is disabled by this tenant's own value of " code { (MESSAGE_ACCESS) } "." } }
+        html! { p .warning { "Viewing device messages is disabled by this tenant's own value of " code { (MESSAGE_ACCESS.key) } "." } }
     } else {
         render_disabled_notice(&browser, &address)
     };

@@ -2,7 +2,7 @@
 
 use axum::http::StatusCode;
 use revoq_api::{AdminAction, Scope, has_role};
-use revoq_credentials::settings::is_chosen_by_tenant;
+use revoq_credentials::settings::{Setting, table};
 
 use super::Problem;
 use super::signed_in::ConsoleSession;
@@ -22,7 +22,8 @@ impl ConsoleSession {
 
     /// Whether the viewer may change a setting.
     pub(super) fn may_set(&self, key: &str) -> bool {
-        self.may(AdminAction::SetSetting) && (self.is_cluster_wide() || is_chosen_by_tenant(key))
+        self.may(AdminAction::SetSetting)
+            && (self.is_cluster_wide() || table::find(key).is_some_and(Setting::is_chosen_by_tenant))
     }
 
     /// Whether the viewer is not restricted to one tenant.

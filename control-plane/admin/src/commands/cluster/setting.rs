@@ -2,8 +2,8 @@
 use std::net::IpAddr;
 
 use clap::{Args, Subcommand};
-use revoq_credentials::settings::control::OUTBOUND_ALLOW;
-use revoq_credentials::settings::is_per_tenant;
+use revoq_credentials::settings::table;
+use revoq_credentials::settings::table::OUTBOUND_ALLOW;
 use revoq_proto::v1;
 use revoq_proto::v1::forwarding_client::ForwardingClient;
 use revoq_proto::v1::settings_client::SettingsClient;
@@ -29,9 +29,8 @@ pub enum SettingCommand {
     },
     /// Change a setting
     ///
-    /// With --tenant, `events`, `ignore_username_query`, `message_access`, `presence_address`,
-    /// `publisher_identity` or a `quota_` setting changes for that
-    /// tenant only. This replaces the whole of a list; `add` and `remove` change single entries.
+    /// With --tenant, a setting that a tenant can have changes for that tenant only. This
+    /// replaces the whole of a list; `add` and `remove` change single entries.
     Set(SetSettingArgs),
     /// Add entries to a setting that is a list, and keep the others
     Add(ListEntryArgs),
@@ -51,6 +50,10 @@ impl SettingCommand {
             SettingCommand::Add(_) | SettingCommand::Remove(_) => false,
         }
     }
+}
+
+fn is_per_tenant(key: &str) -> bool {
+    table::find(key).is_some_and(revoq_credentials::settings::Setting::is_per_tenant)
 }
 
 /// The arguments of `setting add` and `setting remove`.

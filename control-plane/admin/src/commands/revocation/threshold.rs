@@ -1,5 +1,5 @@
 //! Applies `revocation_threshold` to a command that sends several requests, each of which may be below it.
-use revoq_credentials::settings::control::REVOCATION_THRESHOLD;
+use revoq_credentials::settings::table::REVOCATION_THRESHOLD;
 use revoq_proto::v1;
 use revoq_proto::v1::settings_client::SettingsClient;
 

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use revoq_api::{AdminAction, AuthenticatedCaller};
-use revoq_credentials::settings::control::REVOCATION_URL;
+use revoq_credentials::settings::table::REVOCATION_URL;
 use revoq_integrations::outbound::parse_url;
 use revoq_proto::convert::parse;
 use revoq_proto::{GRPC_MESSAGE_MAX, v1};

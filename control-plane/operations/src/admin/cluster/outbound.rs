@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use futures_util::{StreamExt as _, stream};
 use revoq_api::{AdminAction, AuthenticatedCaller};
-use revoq_credentials::settings::control::OUTBOUND_ALLOW;
+use revoq_credentials::settings::table::OUTBOUND_ALLOW;
 use revoq_integrations::outbound::{AllowList, HttpError, parse_url, resolve};
 use revoq_proto::v1;
 use revoq_replica::Error;
@@ -13,7 +13,7 @@ use revoq_rows::{ReadError, Reader};
 use revoq_state::query;
 use tokio::time::sleep;
 
-use super::control_settings;
+use super::setting_values;
 use super::warnings::format_truncated_list;
 use crate::access::AuthorizationProof;
 use crate::admin::AdminOperations;
@@ -39,7 +39,7 @@ impl AdminOperations {
         let permit = self.access.permit(caller, AdminAction::RehearseAllowList)?;
         let proposed = match request.value.is_empty() {
             true => AllowList::default(),
-            false => control_settings::allow_list(request.value)?,
+            false => setting_values::allow_list(request.value)?,
         };
         let reader = self.read(permit).await?;
         let destinations = at_risk(&reader, &allow_list(&reader)?, &proposed)?;
@@ -106,7 +106,7 @@ async fn is_allowed(list: &AllowList, host: String) -> Option<(String, bool)> {
 
 pub(crate) fn allow_list(reader: &dyn Reader) -> Result<AllowList, ReadError> {
     // A value that cannot be parsed allows nothing, and must not prevent its own replacement.
-    Ok(query::control_setting(reader, &OUTBOUND_ALLOW)?.parse().unwrap_or_default())
+    Ok(query::setting(reader, &OUTBOUND_ALLOW, None)?.parse().unwrap_or_default())
 }
 
 /// Returns all destinations if a change drops an entry of the list, and otherwise none.

@@ -3,20 +3,19 @@
 use std::time::Duration;
 
 use revoq_api::{AdminAction, AuthenticatedCaller};
-use revoq_credentials::settings::{
-    MESSAGE_ACCESS, SettingError, Switch, TOPIC_TOKEN, control, definitions, events, is_chosen_by_tenant,
-    is_per_tenant, quota,
+use revoq_credentials::settings::{Scope, Setting, SettingError, released, table};
+use revoq_credentials::{
+    Change, ClientCertificateMode, Feature, Refusal, SessionStorageMode, Settings, TenantName,
 };
-use revoq_credentials::{Change, ClientCertificateMode, Refusal, SessionStorageMode, Settings, TenantName};
 use revoq_proto::v1;
 use revoq_replica::Error;
 use revoq_replica::brokers::sessions::SessionFilter;
 use revoq_rows::{ReadError, Reader};
-use revoq_state::cluster::{EventSettingChange, MessageAccessChange, SwitchChange};
+use revoq_state::cluster::SettingChange;
 use revoq_state::{AppliedCommand, Operation, query};
 
 use super::outbound::allow_list;
-use super::{control_settings, warnings};
+use super::{setting_values, warnings};
 use crate::access::AccessTarget;
 use crate::admin::AdminOperations;
 
@@ -42,97 +41,60 @@ pub(crate) fn newly_rejected_sessions(current: &Settings, proposed: &Settings) -
     }
 }
 
-/// Rewrites the error for an invalid setting to list all valid keys or values. The refusal from `apply` lists
-/// only those that every release supports.
+/// Rewrites the error for an invalid value to list all valid ones. The refusal from `apply` lists only those that every
+/// release supports.
 pub(crate) fn with_all_valid_values(error: Error, key: &str, value: Option<&str>) -> Error {
-    let quotas = quota::DEFINITIONS.iter().map(|definition| definition.key).chain([events::KEY, TOPIC_TOKEN]);
-    let keys: Vec<_> = quotas
-        .chain(Switch::ALL.map(Switch::key))
-        .chain(control::DEFINITIONS.iter().map(|definition| definition.key))
-        .collect();
-    match (error, Settings::default().set(key, value)) {
-        (Error::Refused(Refusal::Invalid { .. }), Err(mut invalid)) if !keys.contains(&key) => {
-            if Settings::default().show(key).is_none() {
-                invalid =
-                    SettingError { remedy: format!("{}, {}", invalid.remedy, keys.join(", ")), ..invalid };
-            }
-            Refusal::from(invalid).into()
-        }
+    let invalid: Option<SettingError> =
+        released::field(key).and_then(|_| Settings::default().set(key, value).err());
+    match (error, invalid) {
+        (Error::Refused(Refusal::Invalid { .. }), Some(invalid)) => Refusal::from(invalid).into(),
         (error, _) => error,
     }
-}
-
-/// Returns the required scope of access and the operation for a change. A call that is limited to a tenant
-/// changes that tenant's own value.
-pub(crate) fn change_of<'a>(
-    caller: &'a AuthenticatedCaller,
-    key: &str,
-    value: Option<String>,
-    before: Option<String>,
-) -> (AccessTarget<'a>, Operation) {
-    let Some(tenant) = caller.scope().filter(|_| is_per_tenant(key)) else {
-        return (AccessTarget::Cluster, Operation::set_setting(key.to_owned(), value, before));
-    };
-    if key == events::KEY {
-        let change = EventSettingChange { tenant: Some(tenant.clone()), value, before };
-        return (AccessTarget::Tenant(tenant), Operation::SetEvents(change));
-    }
-    if let Some(switch) = Switch::find(key) {
-        let change = SwitchChange { switch, tenant: Some(tenant.clone()), value, before };
-        return (AccessTarget::Tenant(tenant), Operation::SetSwitch(change));
-    }
-    if key == MESSAGE_ACCESS {
-        let change = MessageAccessChange { tenant: tenant.clone(), value, before };
-        return (AccessTarget::TenantItself(tenant), Operation::SetTenantMessageAccess(change));
-    }
-    // A tenant chooses its overflow policy, but not its limits.
-    let reach = if is_chosen_by_tenant(key) {
-        AccessTarget::Tenant(tenant)
-    } else {
-        AccessTarget::TenantItself(tenant)
-    };
-    (reach, Operation::SetQuota { tenant: Some(tenant.clone()), key: key.to_owned(), value, before })
 }
 
 /// Returns the effective settings of a tenant or of the cluster, sorted by key.
 pub(crate) fn all_settings(
     reader: &dyn Reader,
     tenant: Option<&TenantName>,
-    shows_control: bool,
+    shows_infrastructure: bool,
 ) -> Result<Vec<v1::Setting>, ReadError> {
-    let mut settings = Vec::new();
-    let mut add = |key: &str, value, default: &str, description: &str| {
-        let [key, default, description] = [key, default, description].map(str::to_owned);
-        settings.push(v1::Setting { key, value, default, description });
-    };
-    for definition in definitions() {
-        let value = match definition.key {
-            MESSAGE_ACCESS => query::message_access(reader, tenant)?.to_string(),
-            key => query::setting(reader, key)?.unwrap_or_default(),
-        };
-        add(definition.key, value, definition.default, definition.description);
-    }
-    let quotas = query::quota_settings(reader, tenant)?.or(query::quota_settings(reader, None)?);
-    for definition in &quota::DEFINITIONS {
-        add(definition.key, quotas.show(definition), definition.default, definition.description);
-    }
-    let has_events = query::events_since(reader, tenant)?.is_some();
-    add(events::KEY, events::show(has_events).to_owned(), events::OFF, events::DESCRIPTION);
-    for switch in Switch::ALL {
-        let value = events::show(query::is_switch_on(reader, switch, tenant)?);
-        add(switch.key(), value.to_owned(), events::show(switch.is_on_by_default()), switch.description());
-    }
-    // The others describe the cluster's infrastructure, which a tenant must not see.
-    let is_visible = |key| shows_control || key == control::REVOCATION_THRESHOLD.key;
-    for definition in control::DEFINITIONS.iter().filter(|definition| is_visible(definition.key)) {
-        let value = query::control_setting(reader, definition)?;
-        add(definition.key, value, definition.default, definition.description);
-    }
-    settings.sort_by(|one, other| one.key.cmp(&other.key));
-    Ok(settings)
+    let visible =
+        table::ALL.iter().filter(|setting| shows_infrastructure || setting.scope != Scope::Infrastructure);
+    visible
+        .map(|setting| {
+            Ok(v1::Setting {
+                key: setting.key.to_owned(),
+                value: query::setting(reader, setting, tenant)?,
+                default: setting.default.to_owned(),
+                description: setting.help(),
+            })
+        })
+        .collect()
 }
 
 impl AdminOperations {
+    /// Returns the required scope of access and the operation for a change. A call that is limited to a tenant
+    /// changes that tenant's own value.
+    pub(crate) fn setting_change<'a>(
+        &self,
+        caller: &'a AuthenticatedCaller,
+        setting: &Setting,
+        value: Option<String>,
+        before: Option<String>,
+    ) -> (AccessTarget<'a>, Operation) {
+        let tenant = caller.scope().filter(|_| setting.is_per_tenant());
+        let reach = match tenant {
+            None => AccessTarget::Cluster,
+            Some(tenant) if setting.is_chosen_by_tenant() => AccessTarget::Tenant(tenant),
+            Some(tenant) => AccessTarget::TenantItself(tenant),
+        };
+        let change = SettingChange { tenant: tenant.cloned(), key: setting.key.to_owned(), value, before };
+        match self.state.is_in_use(Feature::Format7) {
+            true => (reach, Operation::ChangeSetting(change)),
+            false => (reach, change.oldest_operation()),
+        }
+    }
+
     /// Returns every setting, sorted by key. A call that is limited to a tenant gets that tenant's values.
     pub(crate) async fn list_settings(
         &self,
@@ -154,8 +116,9 @@ impl AdminOperations {
     ) -> Result<v1::ListSessionsResponse, Error> {
         let v1::RehearseSettingRequest { key, value, limit } = request;
         let value = Some(value).filter(|value| !value.is_empty());
-        let value = value.map(|value| control_settings::canonical(&key, value)).transpose()?;
-        let (reach, operation) = change_of(caller, &key, value.clone(), None);
+        let setting = setting_values::find(&key, value.as_deref())?;
+        let value = value.map(|value| setting_values::canonical(setting, value)).transpose()?;
+        let (reach, operation) = self.setting_change(caller, setting, value.clone(), None);
         let permit = self.access.permit_on(caller, AdminAction::RehearseSetting, reach)?;
         let reader = self.read(permit).await?;
         let current = query::settings(&reader)?;
@@ -169,7 +132,7 @@ impl AdminOperations {
         let mut proposed = current.clone();
         for change in event.iter().flat_map(|event| &event.changes) {
             if let Change::Setting { key, value } = change
-                && !Switch::is_scoped_key(key)
+                && released::field(key).is_some()
             {
                 proposed.set(key, Some(value)).map_err(|error| Error::corrupt("a setting", error))?;
             }
@@ -191,10 +154,11 @@ impl AdminOperations {
     ) -> Result<v1::ChangeResponse, Error> {
         let v1::SetSettingRequest { key, value, before } = request;
         let value = Some(value).filter(|value| !value.is_empty());
-        let value = value.map(|value| control_settings::canonical(&key, value)).transpose()?;
-        let (reach, operation) = change_of(caller, &key, value.clone(), before);
+        let setting = setting_values::find(&key, value.as_deref())?;
+        let value = value.map(|value| setting_values::canonical(setting, value)).transpose()?;
+        let (reach, operation) = self.setting_change(caller, setting, value.clone(), before);
         let permit = self.access.permit_on(caller, AdminAction::SetSetting, reach)?;
-        let allowed_before = match key == control::OUTBOUND_ALLOW.key {
+        let allowed_before = match key == table::OUTBOUND_ALLOW.key {
             true => Some(allow_list(&self.read(permit).await?)?),
             false => None,
         };
@@ -211,7 +175,7 @@ impl AdminOperations {
             let is_paused =
                 key == "sessions" && query::event_settings(&reader)?.values().any(Option::is_some);
             warnings.extend(is_paused.then(|| EVENTS_PAUSED.to_owned()));
-        } else if key == events::KEY {
+        } else if key == table::EVENTS.key {
             let is_enabled = query::events_since(&reader, caller.scope())?.is_some();
             let applied =
                 tokio::time::timeout(EVENTS_TIMEOUT, self.until_events_are(caller.scope(), is_enabled));

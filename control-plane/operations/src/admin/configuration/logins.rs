@@ -6,7 +6,7 @@
 use std::collections::BTreeSet;
 
 use revoq_api::view::plural;
-use revoq_credentials::settings::control::REVOCATION_THRESHOLD;
+use revoq_credentials::settings::table::REVOCATION_THRESHOLD;
 use revoq_credentials::{
     DeviceName, LabelKey, Labels, Password, Selector, State, TenantName, Transition, Username, Verifier,
 };

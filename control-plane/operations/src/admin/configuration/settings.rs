@@ -2,8 +2,8 @@
 
 use revoq_api::AdminAction;
 use revoq_credentials::TenantName;
-use revoq_credentials::settings::control::OUTBOUND_ALLOW;
-use revoq_credentials::settings::is_per_tenant;
+use revoq_credentials::settings::table::OUTBOUND_ALLOW;
+use revoq_credentials::settings::{Setting, table};
 use revoq_proto::v1;
 use revoq_proto::v1::declaration::Object;
 use revoq_replica::Error;
@@ -14,10 +14,8 @@ use super::export::TenantExport;
 use super::rehearsal::{Commit, Compared, Difference, Rehearsal, Target};
 use crate::access::AccessTarget;
 use crate::admin::AdminOperations;
-use crate::admin::cluster::settings::{
-    all_settings, change_of, newly_rejected_sessions, with_all_valid_values,
-};
-use crate::admin::cluster::{control_settings, warnings};
+use crate::admin::cluster::settings::{all_settings, newly_rejected_sessions, with_all_valid_values};
+use crate::admin::cluster::{setting_values, warnings};
 
 /// Returns the settings that differ from their defaults.
 pub(super) fn export_cluster(reader: &dyn Reader) -> Result<Vec<v1::Declaration>, ReadError> {
@@ -74,19 +72,20 @@ impl AdminOperations {
         value: &str,
     ) -> Compared<'a> {
         let (key, caller) = (target.name.clone(), target.permit.caller().clone().limited_to(tenant.cloned()));
+        let setting = setting_values::find(&key, Some(value))?;
         if tenant.is_none() {
             self.access.permit_on(&caller, AdminAction::SetSetting, AccessTarget::Cluster)?;
-        } else if !is_per_tenant(&key) && value_of(rehearsal, None, &key)?.is_some() {
+        } else if !setting.is_per_tenant() {
             return Err(Error::invalid("setting", key, "it can only be set for the whole cluster").into());
         }
         let value =
-            (!target.remove).then(|| control_settings::canonical(&key, value.to_owned())).transpose()?;
-        let (before, old) = (value_of(rehearsal, tenant, &key)?, query::settings(rehearsal)?);
-        let (reach, operation) = change_of(&caller, &key, value.clone(), None);
+            (!target.remove).then(|| setting_values::canonical(setting, value.to_owned())).transpose()?;
+        let (before, old) = (value_of(rehearsal, tenant, setting)?, query::settings(rehearsal)?);
+        let (reach, operation) = self.setting_change(&caller, setting, value.clone(), None);
         rehearsal
             .perform(&operation)
             .map_err(|error| with_all_valid_values(error, &key, value.as_deref()))?;
-        let after = value_of(rehearsal, tenant, &key)?;
+        let after = value_of(rehearsal, tenant, setting)?;
         if before == after {
             return Ok(None);
         }
@@ -119,21 +118,21 @@ fn has_discovery(reader: &dyn Reader, tenant: &TenantName) -> Result<bool, ReadE
 fn value_of(
     reader: &dyn Reader,
     tenant: Option<&TenantName>,
-    key: &str,
+    setting: &Setting,
 ) -> Result<Option<String>, ReadError> {
-    let all = match tenant {
-        Some(tenant) => own_settings(reader, tenant)?,
-        None => all_settings(reader, None, true)?.into_iter().map(|one| (one.key, one.value)).collect(),
-    };
-    Ok(all.into_iter().find(|(other, _)| other == key).map(|(_, value)| value))
+    match tenant {
+        Some(_) => query::stored_setting(reader, setting, tenant),
+        None => query::setting(reader, setting, None).map(Some),
+    }
 }
 
 fn own_settings(reader: &dyn Reader, tenant: &TenantName) -> Result<Vec<(String, String)>, ReadError> {
     let mut own = Vec::new();
-    for v1::Setting { key, value, .. } in all_settings(reader, Some(tenant), false)? {
-        if is_per_tenant(&key) && query::has_own_setting(reader, tenant, &key)? {
-            own.push((key, value));
-        }
+    for setting in table::ALL {
+        own.extend(
+            query::stored_setting(reader, setting, Some(tenant))?
+                .map(|value| (setting.key.to_owned(), value)),
+        );
     }
     Ok(own)
 }

@@ -6,7 +6,7 @@ use std::collections::HashSet;
 
 use revoq_api::{AuthenticatedCaller, has_role};
 use revoq_consensus::StateReader;
-use revoq_credentials::settings::control::REVOCATION_THRESHOLD;
+use revoq_credentials::settings::table::REVOCATION_THRESHOLD;
 use revoq_credentials::x509::{CertificateSummary, name_id};
 use revoq_credentials::{Fingerprint, Revision, Role, Selector, Serial, TenantName, Transition};
 use revoq_replica::Error;
@@ -160,7 +160,7 @@ impl AdminOperations {
 }
 
 fn stored_threshold(reader: &dyn Reader) -> Result<Option<u64>, Error> {
-    Ok(query::control_setting(reader, &REVOCATION_THRESHOLD)?.parse().ok())
+    Ok(query::setting(reader, &REVOCATION_THRESHOLD, None)?.parse().ok())
 }
 
 fn problem(

@@ -91,7 +91,7 @@ impl ViewSnapshotReader {
 
 #[cfg(test)]
 pub(super) mod tests {
-    use revoq_credentials::settings::definitions;
+    use revoq_credentials::settings::released::FIELDS;
     use revoq_proto::v1::change::Change;
     use revoq_rows::MemoryStore;
     use revoq_state::Operation;
@@ -119,7 +119,7 @@ pub(super) mod tests {
         assert_eq!(chunks.len(), 1);
         assert!(chunks[0].first && chunks[0].last);
         let setting = |change: &&v1::Change| matches!(change.change, Some(Change::Setting(_)));
-        assert_eq!(chunks[0].changes.iter().filter(setting).count(), definitions().len());
+        assert_eq!(chunks[0].changes.iter().filter(setting).count(), FIELDS.len());
         let sealed = |change: &v1::Change| matches!(change.change, Some(Change::TicketKeys(_)));
         assert!(!chunks[0].changes.iter().any(sealed), "undecryptable keys are omitted");
     }

@@ -86,7 +86,7 @@ fn remove(transaction: &mut CommandTransaction<'_>, row: NodeFence) -> Result<Op
 
 /// Invalidates the completions that were evaluated under the previous `stale_grace`. A node that has not stopped
 /// yet may learn of a longer grace period.
-pub(super) fn restart_pending(transaction: &mut CommandTransaction<'_>) -> Result<(), ReadError> {
+pub(crate) fn restart_pending(transaction: &mut CommandTransaction<'_>) -> Result<(), ReadError> {
     for row in query::node_fences(transaction)? {
         if row.state == NodeFencing::Pending {
             put(transaction, row);

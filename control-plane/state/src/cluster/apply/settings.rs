@@ -1,236 +1,38 @@
 //! Settings and ticket keys.
 
-use revoq_credentials::settings::quota::QuotaSettings;
-use revoq_credentials::settings::{
-    MESSAGE_ACCESS, SettingError, Switch, TOPIC_TOKEN, control, definitions, events, quota,
-};
-use revoq_credentials::{
-    Change, Feature, Fingerprint, MessageAccess, Refusal, SealedTicketKeys, SessionStorageMode, TenantName,
-};
+use revoq_credentials::settings::{EnforcedBy, Setting, table};
+use revoq_credentials::{Change, Feature, Fingerprint, Refusal, SealedTicketKeys, TenantName};
 
-use super::node_fences;
-use crate::cluster::command::{ControlSettingChange, EventSettingChange, MessageAccessChange, SwitchChange};
-use crate::cluster::query::lease_settings::ReplacedSetting;
-use crate::cluster::rows::EventSettingRow;
+use crate::cluster::command::SettingChange;
 use crate::cluster::{apply, keys, query};
 use crate::error::Error;
-use crate::limits::{SEALED_BYTES_MAX, SETTING_BYTES_MAX};
+use crate::limits::{SEALED_BYTES_MAX, SETTING_VALUE_BYTES_MAX};
 use crate::transaction::{CommandTransaction, OperationResult, check_length};
-use crate::{audit, read, tenants};
+use crate::{read, tenants};
 
-pub(crate) fn set(
+/// Stores the value of a setting for a tenant or for the cluster.
+pub(crate) fn store(
     transaction: &mut CommandTransaction<'_>,
-    key: &str,
-    value: Option<&str>,
-    expected: Option<&str>,
+    change: &SettingChange,
 ) -> Result<OperationResult, Error> {
-    check_length("setting", key.len().max(value.map_or(0, str::len)), SETTING_BYTES_MAX)?;
-    // The refusal is written to the audit log, so its values and wording must match those of older replicas.
-    if let Some(value) = value.filter(|value| key == MESSAGE_ACCESS && !["refuse", "allow"].contains(value)) {
-        let remedy = "give one of refuse, allow".to_owned();
-        return Err(
-            Refusal::from(SettingError { key: key.to_owned(), value: value.to_owned(), remedy }).into()
-        );
-    }
-    if key == TOPIC_TOKEN {
-        return Err(Refusal::from(SettingError::unknown(key, value)).into());
-    }
-    write(transaction, key, value, expected)
-}
-
-pub(crate) fn set_topic_token(
-    transaction: &mut CommandTransaction<'_>,
-    value: Option<&str>,
-    expected: Option<&str>,
-) -> Result<OperationResult, Error> {
-    check_length("setting", value.map_or(0, str::len), SETTING_BYTES_MAX)?;
-    write(transaction, TOPIC_TOKEN, value, expected)
-}
-
-pub(crate) fn withhold_payloads(
-    transaction: &mut CommandTransaction<'_>,
-    expected: Option<&str>,
-) -> Result<OperationResult, Error> {
-    write(transaction, MESSAGE_ACCESS, Some(&MessageAccess::Withhold.to_string()), expected)
-}
-
-fn write(
-    transaction: &mut CommandTransaction<'_>,
-    key: &str,
-    value: Option<&str>,
-    expected: Option<&str>,
-) -> Result<OperationResult, Error> {
-    let mut settings = query::settings(transaction)?;
-    let before = settings.show(key).unwrap_or_default();
-    settings.set(key, value).map_err(Refusal::from)?;
-    if expected.is_some_and(|expected| expected != before) {
-        let remedy = "read it again";
-        return Err(Refusal::precondition(format!("setting {key}"), "has changed meanwhile", remedy).into());
-    }
-    let after = settings.show(key).unwrap_or_default();
-    // For some settings, a missing row means a value other than the default, so the default must be stored.
-    if value.is_some() || !is_default_unset(key) {
-        transaction.put(keys::setting(key), &after);
-    } else {
-        transaction.delete(keys::setting(key));
-    }
-    let changed = before != after;
-    if changed && key == "stale_grace" {
-        node_fences::restart_pending(transaction)?;
-    }
-    if changed {
-        transaction.changes.push(Change::Setting { key: key.to_owned(), value: after.clone() });
-        if let Some(replaced) = ReplacedSetting::new(transaction.revision, key, &before)
-            && transaction.uses(Feature::DerivedDenials)?
-        {
-            transaction.put(replaced.row_key(), &replaced);
-        }
-    }
-    let subject = format!("setting {key}");
-    transaction.audit(subject).before(before).after(after);
-    Ok(OperationResult::one_if(changed))
-}
-
-/// Changes a quota setting of a tenant or of the cluster. Broker nodes are not notified.
-pub(crate) fn set_quota(
-    transaction: &mut CommandTransaction<'_>,
-    tenant: Option<&TenantName>,
-    key: &str,
-    value: Option<&str>,
-    expected: Option<&str>,
-) -> Result<OperationResult, Error> {
-    check_length("setting", key.len().max(value.map_or(0, str::len)), SETTING_BYTES_MAX)?;
-    let Some(definition) = quota::definition(key).filter(|known| tenant.is_none() || known.is_per_tenant())
-    else {
-        return Err(Refusal::invalid(
-            "setting",
-            key,
-            "it cannot be set for one tenant; leave the tenant out",
-        )
-        .into());
-    };
-    let mut inherited = QuotaSettings::default();
+    let tenant = change.tenant.as_ref();
+    let known = table::find(&change.key).filter(|setting| tenant.is_none() || setting.is_per_tenant());
+    let setting = read::expect_found(known, "setting", change.key.as_str())?;
+    check_length("setting", change.value.as_ref().map_or(0, String::len), SETTING_VALUE_BYTES_MAX)?;
     if let Some(tenant) = tenant {
         read::expect_found(tenants::query::tenant(transaction, tenant)?, "tenant", tenant.as_str())?;
-        inherited = query::quota_settings(transaction, None)?;
     }
-    let old = query::quota_settings(transaction, tenant)?;
-    let mut new = old;
-    new.set(definition, value).map_err(Refusal::from)?;
-    let (before, after) = (old.or(inherited).show(definition), new.or(inherited).show(definition));
-    let subject = quota::subject(tenant, key);
-    if expected.is_some_and(|expected| expected != before) {
-        return Err(Refusal::precondition(subject, "has changed meanwhile", "read it again").into());
-    }
-    if new == QuotaSettings::default() {
-        transaction.delete(keys::quota(tenant));
-    } else {
-        transaction.put(keys::quota(tenant), &new);
-    }
-    transaction.audit(subject).before(before).after(after);
-    Ok(OperationResult::one_if(new != old))
-}
-
-/// Changes a setting that only replicas read.
-pub(crate) fn set_control(
-    transaction: &mut CommandTransaction<'_>,
-    change: &ControlSettingChange,
-) -> Result<OperationResult, Error> {
-    let definition = read::expect_found(control::definition(&change.key), "setting", change.key.as_str())?;
-    let before = query::control_setting(transaction, definition)?;
-    let after = change.value.as_deref().unwrap_or(definition.default).to_owned();
-    check_length("setting", after.len(), control::VALUE_BYTES_MAX)?;
+    let before = query::setting(transaction, setting, tenant)?;
     if change.before.as_ref().is_some_and(|expected| *expected != before) {
         return Err(Refusal::precondition(change.subject(), "has changed meanwhile", "read it again").into());
     }
-    transaction.put(keys::control_setting(definition.key), &after);
-    let changed = before != after;
+    let changed = write(transaction, setting, tenant, change.value.as_deref())?;
+    let after = query::setting(transaction, setting, tenant)?;
     transaction.audit(change.subject()).before(before).after(after);
     Ok(OperationResult::one_if(changed))
 }
 
-/// Enables or disables events for a tenant or for the cluster. Broker nodes are not notified.
-pub(crate) fn set_events(
-    transaction: &mut CommandTransaction<'_>,
-    change: &EventSettingChange,
-) -> Result<OperationResult, Error> {
-    let (tenant, subject) = (change.tenant.as_ref(), change.subject());
-    check_length("setting", change.value.as_ref().map_or(0, String::len), SETTING_BYTES_MAX)?;
-    if let Some(tenant) = tenant {
-        read::expect_found(tenants::query::tenant(transaction, tenant)?, "tenant", tenant.as_str())?;
-    }
-    let enabled = query::events_since(transaction, tenant)?;
-    let before = events::show(enabled.is_some());
-    if change.before.as_ref().is_some_and(|expected| expected != before) {
-        return Err(Refusal::precondition(subject, "has changed meanwhile", "read it again").into());
-    }
-    let (key, row) =
-        (keys::event_setting(tenant), |since| EventSettingRow { tenant: tenant.cloned(), since });
-    match change.value.as_deref() {
-        None => transaction.delete(key),
-        Some(events::OFF) => transaction.put(key, &row(None)),
-        Some(events::ON) if query::settings(transaction)?.sessions == SessionStorageMode::Node => {
-            let remedy = "run `revoqctl setting set sessions replicated` first";
-            return Err(Refusal::precondition(subject, "needs the message log", remedy).into());
-        }
-        Some(events::ON) => {
-            let this_entry = audit::query::audit_head(transaction)?.map_or(0, |head| head.number) + 1;
-            transaction.put(key, &row(enabled.or(Some(this_entry))));
-        }
-        Some(other) => return Err(Refusal::invalid("setting events", other, "give on or off").into()),
-    }
-    let after = events::show(query::events_since(transaction, tenant)?.is_some());
-    transaction.audit(subject).before(before.to_owned()).after(after.to_owned());
-    Ok(OperationResult::one_if(before != after))
-}
-
-/// Changes a switch of a tenant or of the cluster.
-pub(crate) fn set_switch(
-    transaction: &mut CommandTransaction<'_>,
-    change: &SwitchChange,
-) -> Result<OperationResult, Error> {
-    let (tenant, value, subject) = (change.tenant.as_ref(), change.value.as_deref(), change.subject());
-    check_length("setting", value.map_or(0, str::len), SETTING_BYTES_MAX)?;
-    if let Some(tenant) = tenant {
-        read::expect_found(tenants::query::tenant(transaction, tenant)?, "tenant", tenant.as_str())?;
-    }
-    if let Some(other) = value.filter(|value| ![events::ON, events::OFF].contains(value)) {
-        return Err(Refusal::invalid(&subject, other, "give on or off").into());
-    }
-    let before = events::show(query::is_switch_on(transaction, change.switch, tenant)?);
-    if change.before.as_ref().is_some_and(|expected| expected != before) {
-        return Err(Refusal::precondition(subject, "has changed meanwhile", "read it again").into());
-    }
-    let changed = write_switch(transaction, change.switch.scoped_key(tenant), value)?;
-    let after = events::show(query::is_switch_on(transaction, change.switch, tenant)?);
-    transaction.audit(subject).before(before.to_owned()).after(after.to_owned());
-    Ok(OperationResult::one_if(changed))
-}
-
-/// Changes a tenant's own value of `message_access`. Broker nodes are not notified.
-pub(crate) fn set_message_access(
-    transaction: &mut CommandTransaction<'_>,
-    change: &MessageAccessChange,
-) -> Result<OperationResult, Error> {
-    let (tenant, subject) = (&change.tenant, change.subject());
-    check_length("setting", change.value.as_ref().map_or(0, String::len), SETTING_BYTES_MAX)?;
-    read::expect_found(tenants::query::tenant(transaction, tenant)?, "tenant", tenant.as_str())?;
-    let value = change.value.as_deref().map(MessageAccess::parse).transpose().map_err(Refusal::from)?;
-    let before = query::message_access(transaction, Some(tenant))?.to_string();
-    if change.before.as_ref().is_some_and(|expected| *expected != before) {
-        return Err(Refusal::precondition(subject, "has changed meanwhile", "read it again").into());
-    }
-    match value {
-        Some(value) => transaction.put(keys::message_access(tenant), &value.to_string()),
-        None => transaction.delete(keys::message_access(tenant)),
-    }
-    let after = query::message_access(transaction, Some(tenant))?.to_string();
-    let changed = before != after;
-    transaction.audit(subject).before(before).after(after);
-    Ok(OperationResult::one_if(changed))
-}
-
-/// Removes `events`, `message_access` and the switches of a deleted tenant.
+/// Removes the values of a deleted tenant, except for the quotas of the message log.
 pub(crate) fn remove_all_of_tenant(
     transaction: &mut CommandTransaction<'_>,
     tenant: &TenantName,
@@ -241,32 +43,35 @@ pub(crate) fn remove_all_of_tenant(
     if transaction.exists(&keys::message_access(tenant))? {
         transaction.delete(keys::message_access(tenant));
     }
-    for switch in Switch::ALL {
-        write_switch(transaction, switch.scoped_key(Some(tenant)), None)?;
+    // Released replicas remove these three in this order.
+    let switches = [&table::PUBLISHER_IDENTITY, &table::PRESENCE_ADDRESS, &table::IGNORE_USERNAME_QUERY];
+    for setting in switches.into_iter().chain(table::ALL).filter(|setting| setting.is_per_tenant()) {
+        write(transaction, setting, Some(tenant), None)?;
     }
     Ok(())
 }
 
 /// Returns `false`, and writes nothing, if the stored value is the same.
-fn write_switch(
+fn write(
     transaction: &mut CommandTransaction<'_>,
-    key: String,
+    setting: &Setting,
+    tenant: Option<&TenantName>,
     value: Option<&str>,
 ) -> Result<bool, Error> {
-    let stored: Option<(String, String)> = read::row(transaction, &keys::switch(&key))?;
+    let row_key = keys::setting_value(setting, tenant);
+    let stored: Option<(String, String)> = read::row(transaction, &row_key)?;
     if stored.map(|(_, stored)| stored).as_deref() == value {
         return Ok(false);
     }
+    let key = setting.scoped_key(tenant);
     match value {
-        Some(value) => transaction.put(keys::switch(&key), &(key.as_str(), value)),
-        None => transaction.delete(keys::switch(&key)),
+        Some(value) => transaction.put(row_key, &(key.as_str(), value)),
+        None => transaction.delete(row_key),
     }
-    transaction.changes.push(Change::Setting { key, value: value.unwrap_or_default().to_owned() });
+    if setting.enforced_by == EnforcedBy::Nodes {
+        transaction.changes.push(Change::Setting { key, value: value.unwrap_or_default().to_owned() });
+    }
     Ok(true)
-}
-
-fn is_default_unset(key: &str) -> bool {
-    definitions().iter().any(|definition| definition.key == key && definition.default == definition.unset)
 }
 
 pub(crate) fn rotate_ticket_keys(

@@ -30,8 +30,8 @@ pub use nodes::{
     node_by_fingerprint, node_fence, node_fences, nodes,
 };
 pub use settings::{
-    control_setting, event_settings, events_since, has_own_setting, is_switch_on, message_access,
-    quota_settings, setting, settings, strictest_message_access, tenant_quota_settings,
+    event_settings, events_since, limit, message_access, quota_settings, setting, settings, stored_setting,
+    strictest_message_access, tenant_quota_settings,
 };
 
 /// The stored outcome of a completed request. Refuses a key that a different request has used.

@@ -2,60 +2,79 @@
 
 use std::collections::BTreeMap;
 
-use revoq_credentials::settings::Switch;
-use revoq_credentials::settings::control::ControlSetting;
-use revoq_credentials::settings::events::EventSettings;
+use revoq_credentials::settings::events::{self, EventSettings};
 use revoq_credentials::settings::quota::QuotaSettings;
-use revoq_credentials::{MessageAccess, Settings, TenantName, settings};
+use revoq_credentials::settings::released::{self, FIELDS, ReleasedStorage};
+use revoq_credentials::settings::{Setting, table};
+use revoq_credentials::{MessageAccess, Settings, TenantName};
 use revoq_rows::{ReadError, Reader, decode_row, prefix};
 
 use crate::cluster::keys;
 use crate::cluster::rows::EventSettingRow;
-use crate::keys::table;
 use crate::read::{row, rows};
 use crate::tenants::query::tenant;
 
-/// The effective value of a setting; `None` if the key is unknown.
-pub fn setting(reader: &dyn Reader, key: &str) -> Result<Option<String>, ReadError> {
-    let Some(definition) = settings::definitions().iter().find(|definition| definition.key == key) else {
-        return Ok(None);
-    };
-    Ok(Some(row(reader, &keys::setting(key))?.unwrap_or_else(|| definition.unset.to_owned())))
+/// The effective value of a setting for a tenant, or for the cluster.
+pub fn setting(
+    reader: &dyn Reader,
+    setting: &Setting,
+    tenant: Option<&TenantName>,
+) -> Result<String, ReadError> {
+    match stored_setting(reader, setting, tenant)? {
+        Some(value) => Ok(value),
+        None if tenant.is_some() => self::setting(reader, setting, None),
+        None => Ok(released::field(setting.key).map_or(setting.default, |field| field.unset).to_owned()),
+    }
 }
 
-/// The effective settings.
+/// The value of a setting that is a count or a size; `None` if it is unlimited.
+pub fn limit(reader: &dyn Reader, setting: &Setting, tenant: &TenantName) -> Result<Option<u64>, ReadError> {
+    Ok(setting.value_type.number(&self::setting(reader, setting, Some(tenant))?))
+}
+
+/// The value that is set for a tenant itself, or for the cluster.
+pub fn stored_setting(
+    reader: &dyn Reader,
+    setting: &Setting,
+    tenant: Option<&TenantName>,
+) -> Result<Option<String>, ReadError> {
+    match (ReleasedStorage::of(setting.key), tenant) {
+        (_, Some(_)) if !setting.is_per_tenant() => Ok(None),
+        (None | Some(ReleasedStorage::Switch(_)), _) => {
+            let stored: Option<(String, String)> = row(reader, &keys::setting_value(setting, tenant))?;
+            Ok(stored.map(|(_, value)| value))
+        }
+        (Some(ReleasedStorage::Field(_)), None) => row(reader, &keys::setting(setting.key)),
+        (Some(ReleasedStorage::Field(_)), Some(tenant)) => row(reader, &keys::message_access(tenant)),
+        (Some(ReleasedStorage::Quota(field)), _) => Ok(quota_settings(reader, tenant)?.value(field)),
+        (Some(ReleasedStorage::Control), _) => row(reader, &keys::control_setting(setting.key)),
+        (Some(ReleasedStorage::Events), _) => {
+            let stored: Option<EventSettingRow> = row(reader, &keys::event_setting(tenant))?;
+            Ok(stored.map(|stored| events::show(stored.since.is_some()).to_owned()))
+        }
+    }
+}
+
+/// The effective values of the fields of [`Settings`].
 pub fn settings(reader: &dyn Reader) -> Result<Settings, ReadError> {
     let mut settings = Settings::default();
-    for definition in settings::definitions() {
-        if let Some(value) = setting(reader, definition.key)? {
-            settings
-                .set(definition.key, Some(&value))
-                .map_err(|error| ReadError(format!("stored setting: {error}")))?;
-        }
+    for field in &FIELDS {
+        let stored: Option<String> = row(reader, &keys::setting(field.setting.key))?;
+        settings
+            .set(field.setting.key, Some(stored.as_deref().unwrap_or(field.unset)))
+            .map_err(|error| ReadError(format!("stored setting: {error}")))?;
     }
     Ok(settings)
 }
 
-/// The value of a setting that only replicas read.
-pub fn control_setting(reader: &dyn Reader, setting: &ControlSetting) -> Result<String, ReadError> {
-    Ok(row(reader, &keys::control_setting(setting.key))?.unwrap_or_else(|| setting.default.to_owned()))
-}
-
 /// The effective value of `message_access` for a tenant, or for the cluster.
 pub fn message_access(reader: &dyn Reader, tenant: Option<&TenantName>) -> Result<MessageAccess, ReadError> {
-    let own: Option<String> = match tenant {
-        Some(tenant) => row(reader, &keys::message_access(tenant))?,
-        None => None,
-    };
-    match own {
-        Some(value) => parse_message_access(&value),
-        None => parse_message_access(&setting(reader, settings::MESSAGE_ACCESS)?.unwrap_or_default()),
-    }
+    parse_message_access(&setting(reader, &table::MESSAGE_ACCESS, tenant)?)
 }
 
 /// The value of `message_access` that applies to a view of all tenants.
 pub fn strictest_message_access(reader: &dyn Reader) -> Result<MessageAccess, ReadError> {
-    let own: Vec<String> = rows(reader, table(keys::MESSAGE_ACCESS), usize::MAX)?;
+    let own: Vec<String> = rows(reader, crate::keys::table(keys::MESSAGE_ACCESS), usize::MAX)?;
     own.iter()
         .try_fold(message_access(reader, None)?, |least, value| Ok(least.min(parse_message_access(value)?)))
 }
@@ -75,37 +94,9 @@ pub fn events_since(reader: &dyn Reader, tenant: Option<&TenantName>) -> Result<
 
 /// Returns all values that are set.
 pub fn event_settings(reader: &dyn Reader) -> Result<EventSettings, ReadError> {
-    let all: Vec<EventSettingRow> = rows(reader, table(keys::EVENT_SETTINGS), usize::MAX)?;
+    let all: Vec<EventSettingRow> = rows(reader, crate::keys::table(keys::EVENT_SETTINGS), usize::MAX)?;
     let name = |tenant: Option<TenantName>| tenant.map(|tenant| tenant.to_string()).unwrap_or_default();
     Ok(all.into_iter().map(|row| (name(row.tenant), row.since)).collect())
-}
-
-/// The effective value of a switch for a tenant, or for the cluster.
-pub fn is_switch_on(
-    reader: &dyn Reader,
-    switch: Switch,
-    tenant: Option<&TenantName>,
-) -> Result<bool, ReadError> {
-    match row::<(String, String)>(reader, &keys::switch(&switch.scoped_key(tenant)))? {
-        Some((_, value)) => Ok(value == settings::events::ON),
-        None if tenant.is_some() => is_switch_on(reader, switch, None),
-        None => Ok(switch.is_on_by_default()),
-    }
-}
-
-/// Whether a tenant has its own value of a setting, even one that equals the cluster's.
-pub fn has_own_setting(reader: &dyn Reader, tenant: &TenantName, key: &str) -> Result<bool, ReadError> {
-    if let Some(definition) = settings::quota::definition(key) {
-        let own = quota_settings(reader, Some(tenant))?;
-        let mut reset = own;
-        return Ok(reset.set(definition, None).is_ok() && reset != own);
-    }
-    let row_key = match key {
-        settings::events::KEY => keys::event_setting(Some(tenant)),
-        settings::MESSAGE_ACCESS => keys::message_access(tenant),
-        _ => keys::switch(&format!("{key}/{tenant}")),
-    };
-    Ok(reader.get(&row_key)?.is_some())
 }
 
 /// Returns the values that are set for a tenant, or for the cluster.
@@ -115,7 +106,7 @@ pub fn quota_settings(reader: &dyn Reader, tenant: Option<&TenantName>) -> Resul
 
 /// Returns the quota settings of each existing tenant that overrides the cluster's settings.
 pub fn tenant_quota_settings(reader: &dyn Reader) -> Result<BTreeMap<String, QuotaSettings>, ReadError> {
-    let (from, to) = prefix(table(keys::QUOTAS));
+    let (from, to) = prefix(crate::keys::table(keys::QUOTAS));
     let mut all = BTreeMap::new();
     for (key, bytes) in reader.scan(&from, &to, usize::MAX)? {
         // The cluster's row has an empty name, which does not parse.

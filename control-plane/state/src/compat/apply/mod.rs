@@ -10,3 +10,4 @@ mod format_4_jwts;
 pub(crate) mod incomplete;
 pub(crate) mod recall;
 pub(crate) mod repair;
+pub(crate) mod settings;

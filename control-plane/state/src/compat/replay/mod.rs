@@ -13,7 +13,9 @@ use revoq_rows::{ReadError, Reader};
 
 use crate::authorities::SubordinateOperation;
 use crate::certificates::ExpiryCommand;
-use crate::cluster::{ControlSettingChange, EventSettingChange, MessageAccessChange, SwitchChange};
+use crate::cluster::{
+    ControlSettingChange, EventSettingChange, MessageAccessChange, SettingChange, SwitchChange,
+};
 use crate::command::Operation;
 use crate::{limits, recovery, tenants};
 pub(crate) use entry_text::{
@@ -139,6 +141,9 @@ fn from_record(entry: &AuditEntry, record: &[u8]) -> Option<Operation> {
         }
         Operation::RevokeSerial { serial, .. } => Operation::RevokeSerial { serial, comment },
         Operation::RevokeUnseenSerial { serial, .. } => Operation::RevokeUnseenSerial { serial, comment },
+        Operation::ChangeSetting(change) => {
+            Operation::ChangeSetting(SettingChange { before: None, ..change })
+        }
         Operation::SetSetting { key, value, .. } => Operation::SetSetting { key, value, before: None },
         Operation::SetQuota { tenant, key, value, .. } => {
             Operation::SetQuota { tenant, key, value, before: None }

@@ -53,8 +53,25 @@ pub(super) fn all() -> impl Iterator<Item = (u64, Operation)> {
             before: None,
         })],
         vec![Operation::set_setting("topic_token".into(), Some("a/{token}/#".into()), None)],
+        format_7(),
     ];
     (1..).zip(groups).flat_map(|(number, group)| (100 * number..).zip(group))
+}
+
+fn format_7() -> Vec<Operation> {
+    let set = |tenant, key: &str, value: &str| {
+        Operation::ChangeSetting(cluster::SettingChange {
+            tenant,
+            key: key.into(),
+            value: Some(value.into()),
+            before: None,
+        })
+    };
+    vec![
+        set(None, "quota_devices", "1000"),
+        set(Some(t()), "quota_byte_rate", "1MiB"),
+        set(None, "lease", "4s"),
+    ]
 }
 
 pub(super) fn name<T: std::str::FromStr<Err = NameError>>(text: &str) -> T {

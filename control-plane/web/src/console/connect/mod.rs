@@ -6,7 +6,7 @@ mod message;
 use maud::{Markup, html};
 use revoq_api::ApiError;
 use revoq_credentials::pem;
-use revoq_credentials::settings::TOPIC_TOKEN;
+use revoq_credentials::settings::table::TOPIC_TOKEN;
 use revoq_proto::v1;
 
 use super::signed_in::ConsoleSession;
@@ -111,7 +111,7 @@ fn token_in_topic(
             summary { "Send the token in the topic, as Kaa clients do" }
             @if current.is_some() {
                 p { "Port " (listener.port) " reads the token from topics that match " code { (pattern) } ":" }
-            } @else if browser.may_set(TOPIC_TOKEN) {
+            } @else if browser.may_set(TOPIC_TOKEN.key) {
                 // A new tab keeps the only copy of the token on the screen.
                 p .warning {
                     "First "
@@ -119,7 +119,7 @@ fn token_in_topic(
                     " that match " code { (pattern) } "."
                 }
             } @else {
-                p .warning { "First ask a cluster administrator to set " code { (TOPIC_TOKEN) " = " (pattern) } "." }
+                p .warning { "First ask a cluster administrator to set " code { (TOPIC_TOKEN.key) " = " (pattern) } "." }
             }
             (parts::command(&command::publish(listener, None, &TestMessage { client_id, topic })))
         }

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use clap::Args;
 use clap::builder::Resettable;
 use revoq_credentials::limits::BULK_ENTRIES_MAX;
-use revoq_credentials::settings::control::REVOCATION_THRESHOLD;
+use revoq_credentials::settings::table::REVOCATION_THRESHOLD;
 use revoq_credentials::{DeviceName, Fingerprint, x509};
 use revoq_proto::v1;
 use revoq_proto::v1::bulk_client::BulkClient;

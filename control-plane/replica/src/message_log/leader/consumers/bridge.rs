@@ -8,7 +8,7 @@ use std::time::Duration;
 use futures_util::FutureExt as _;
 use futures_util::future::Fuse;
 use revoq_bridge::{Link, LinkConfig, Page, PageRequest, ProgressTracker, Report};
-use revoq_credentials::settings::control::OUTBOUND_ALLOW;
+use revoq_credentials::settings::table::OUTBOUND_ALLOW;
 use revoq_integrations::bridges::{BridgeStatus, dial, pause_reason, subscription_id};
 use revoq_message_log::Position;
 use revoq_message_log::webhook::{WebhookProgress, WebhookSubscription};
@@ -69,7 +69,7 @@ impl Configured {
         let stored = query::bridge(&state, &known.tenant, &known.name)?;
         let Some(bridge) = stored.filter(|stored| stored.id == known.id) else { return Ok(None) };
         let is_paused = pause_reason(&state, &bridge)?.is_some();
-        Ok(Some(Configured { bridge, allowed: query::control_setting(&state, &OUTBOUND_ALLOW)?, is_paused }))
+        Ok(Some(Configured { bridge, allowed: query::setting(&state, &OUTBOUND_ALLOW, None)?, is_paused }))
     }
 }
 

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use revoq_credentials::settings::control::OUTBOUND_ALLOW;
+use revoq_credentials::settings::table::OUTBOUND_ALLOW;
 use revoq_integrations::outbound::{Authorization, HttpEndpoint, PostFailure, PostResponse};
 use revoq_integrations::webhooks::delivery::{Delivery, RequestOutcome, SentBatch};
 use revoq_integrations::webhooks::request::{SignedRequest, message_id};
@@ -139,7 +139,7 @@ impl WebhookSender {
         if pause_reason(&state, &webhook.tenant)?.is_some() {
             return Ok(Clearance::Paused);
         }
-        let allowed = self.allowed.replace(query::control_setting(&state, &OUTBOUND_ALLOW)?);
+        let allowed = self.allowed.replace(query::setting(&state, &OUTBOUND_ALLOW, None)?);
         if webhook == *self.webhook && (allowed.is_none() || allowed == self.allowed) {
             return Ok(Clearance::Send);
         }

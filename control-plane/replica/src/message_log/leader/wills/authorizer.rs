@@ -6,7 +6,7 @@ use std::collections::btree_map::Entry;
 use revoq_credentials::admission::will::{self, WillDenial};
 use revoq_credentials::login::jwt::{JwtIdentity, marked_expiry};
 use revoq_credentials::policy::Value;
-use revoq_credentials::settings::Switch;
+use revoq_credentials::settings::{ON, table};
 use revoq_credentials::{
     AdmissionVerdict, Certificate, CompiledPolicyRules, DeviceCredential, DeviceName, Fingerprint, Labels,
     Millis, Password, Principal, SecretCredential, Subject, TenantName, TenantPolicies, Token,
@@ -85,7 +85,7 @@ impl<'a> WillAuthorizer<'a> {
         let (Ok(tenant), Some(author)) = (will.tenant.parse::<TenantName>(), &will.author) else {
             return Ok(None);
         };
-        if !query::is_switch_on(self.state, Switch::PublisherIdentity, Some(&tenant))? {
+        if query::setting(self.state, &table::PUBLISHER_IDENTITY, Some(&tenant))? != ON {
             return Ok(None);
         }
         let all: Vec<_> = author.fingerprints.iter().map(|fingerprint| Fingerprint(fingerprint.0)).collect();
