@@ -1,11 +1,12 @@
 //! Device tokens: expiry, validation, and uniqueness among tokens and usernames.
 
 use anyhow::{Result, ensure};
+use revoq_credentials::Feature;
 use revoq_mqtt::{ReasonCode, Version};
-use revoq_tests::mqtt::login;
+use revoq_tests::mqtt::{RESPONSE_TIMEOUT, login};
 use revoq_tests::process::ProcessOutput;
 use revoq_tests::scram::set_password;
-use revoq_tests::wait::now_ms;
+use revoq_tests::wait::{now_ms, until};
 use revoq_tests::{ConnectRejection, FleetConfig, InProcessTestCluster, MqttTestClient, ProcessFleet};
 
 async fn log_in(
@@ -166,9 +167,31 @@ async fn suspending_by_device_cuts_all_its_tokens_and_no_other_credential() -> R
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_deleted_token_is_cut_although_the_same_batch_gives_it_to_another_device() -> Result<()> {
+    give_to_another_device(Vec::new(), 0).await.map(drop)
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_deleted_token_is_cut_although_a_snapshot_gives_it_to_another_device() -> Result<()> {
+    let limits =
+        vec![("REVOQ_CONTROL_LIMITS_CHANGES_KEPT", "2"), ("REVOQ_CONTROL_LIMITS_CHANGES_IN_MEMORY", "2")];
+    let fleet = give_to_another_device(limits, 5).await?;
+    until("the node has a second snapshot", RESPONSE_TIMEOUT, || async {
+        Ok((fleet.broker_process(0).log().matches("received a snapshot").count() > 1).then_some(()))
+    })
+    .await
+}
+
+/// Deletes a token and registers it again while the broker node is paused, and expects its session to be cut.
+async fn give_to_another_device(
+    replica_environment: Vec<(&'static str, &'static str)>,
+    later_changes: u32,
+) -> Result<ProcessFleet> {
     // Without the message log, whose purge of the session would end the connection too.
     let settings = vec![("client_certificate", "optional"), ("stale_grace", "1h"), ("sessions", "node")];
-    let fleet = ProcessFleet::start(FleetConfig { settings, ..FleetConfig::sized(1, 1) }).await?;
+    let fleet =
+        ProcessFleet::start(FleetConfig { settings, replica_environment, ..FleetConfig::sized(1, 1) })
+            .await?;
+    fleet.wait_feature(Feature::LATEST.name()).await?;
     let text = "a-token-that-changes-hands";
     fleet.create_token("previous", text).await?;
     let connect = login(Version::V5, text, None)?;
@@ -181,6 +204,16 @@ async fn a_deleted_token_is_cut_although_the_same_batch_gives_it_to_another_devi
     fleet.leader().await?;
     fleet.revoqctl_ok(&["device", "delete", "previous", "--yes"]).await?;
     fleet.create_token("next", text).await?;
+    for number in 0..later_changes {
+        fleet.create_token("later", &format!("a-later-token-number-{number}")).await?;
+    }
     fleet.broker_process(0).resume().await?;
-    session.disconnected(ReasonCode::AdministrativeAction).await
+    session.disconnected(ReasonCode::AdministrativeAction).await?;
+    until("the new owner is accepted", RESPONSE_TIMEOUT, || async {
+        let connect = login(Version::V5, text, None)?;
+        let accepted = MqttTestClient::connect_with(fleet.broker(0), fleet.tls(None)?, connect).await;
+        Ok(accepted.ok().and_then(Result::ok))
+    })
+    .await?;
+    Ok(fleet)
 }

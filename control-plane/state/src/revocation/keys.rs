@@ -21,6 +21,7 @@
 //! | `dn` | fingerprint | [`Denial`](revoq_credentials::Denial): the denied set |
 //! | `dx` | notAfter, fingerprint | – |
 //! | `dp` | notAfter, fingerprint | a [`Denial`](revoq_credentials::Denial) that was pruned from the denied set |
+//! | `da` | fingerprint | that fingerprint, and the revision that registered it again after its deletion |
 //! | `dh` | | the pruning horizon |
 //! | `sd` | tenant | –; tenants that follow the CRL distribution points in their certificates |
 
@@ -137,6 +138,12 @@ pub(crate) const DENIED: [u8; 2] = *b"dn";
 
 pub(crate) fn denied(fingerprint: &Fingerprint) -> Vec<u8> {
     RowKeyBuilder::of(&DENIED).bytes(&fingerprint.0).end()
+}
+
+pub(crate) const REGISTERED_AGAIN: [u8; 2] = *b"da";
+
+pub(crate) fn registered_again(fingerprint: &Fingerprint) -> Vec<u8> {
+    RowKeyBuilder::of(&REGISTERED_AGAIN).bytes(&fingerprint.0).end()
 }
 
 /// Denials by the expiry time of their credentials; the fingerprint follows.

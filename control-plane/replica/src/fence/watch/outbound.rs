@@ -162,7 +162,11 @@ impl OutboundWatchStream {
             () = self.watcher.closed.cancelled() => return Ok(()),
         };
         let permit = permit.map_err(|_| Status::unavailable("this replica is shutting down"))?;
-        let snapshot = self.context.stored.snapshot().map_err(Status::from)?;
+        let mut snapshot = self.context.stored.snapshot().map_err(Status::from)?;
+        // A new node has no sessions, and one from another epoch drops all that rely on a lookup.
+        if matches!(why, ResyncReason::Compacted | ResyncReason::Oversized) {
+            snapshot.find_missed_deletions(self.cursor).map_err(Status::from)?;
+        }
         self.context.counts.snapshot(why);
         self.wants_snapshot = None;
         self.watcher.send_snapshot(SnapshotInProgress { snapshot, _permit: permit });
@@ -198,6 +202,9 @@ impl OutboundWatchStream {
     fn next_chunk(&mut self) -> Result<Option<Message>, Status> {
         let mut held = self.watcher.sending();
         let Some(sending) = held.as_mut() else { return Ok(None) };
+        if let Some(events) = sending.snapshot.next_missed_deletions(self.cursor) {
+            return Ok(Some(Message::Events(events)));
+        }
         let stored = Arc::clone(&self.context.stored);
         let chunk = sending.snapshot.next_chunk(&mut |sealed| stored.open(sealed)).map_err(Status::from)?;
         // The last chunk releases the permit, however long the broker takes to read it.

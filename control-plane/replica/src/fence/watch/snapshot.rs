@@ -2,10 +2,10 @@
 use std::collections::VecDeque;
 
 use prost::Message as _;
-use revoq_credentials::SealedTicketKeys;
-use revoq_proto::convert::change_for_broker;
+use revoq_credentials::{Change, Denial, Event, Fingerprint, Millis, Revision, SealedTicketKeys, State};
+use revoq_proto::convert::{change_for_broker, event_for_broker};
 use revoq_proto::v1;
-use revoq_proto::v1::control_message::SnapshotChunk;
+use revoq_proto::v1::control_message::{Events, SnapshotChunk};
 use revoq_rows::Reader;
 use revoq_state::query::{self, SnapshotCursor};
 
@@ -23,6 +23,8 @@ pub struct ViewSnapshotReader {
     changes_max: usize,
     /// Changes that were read but not yet sent.
     ready: VecDeque<v1::Change>,
+    /// The deletions that must precede the snapshot, and were not sent yet.
+    missed_deletions: Vec<Fingerprint>,
     /// Where the next part begins.
     cursor: Option<SnapshotCursor>,
     /// The whole state has been read.
@@ -43,6 +45,7 @@ impl ViewSnapshotReader {
             revision,
             changes_max,
             ready: VecDeque::new(),
+            missed_deletions: Vec::new(),
             cursor: None,
             exhausted: false,
             begun: false,
@@ -52,6 +55,38 @@ impl ViewSnapshotReader {
 
     pub fn revision(&self) -> u64 {
         self.revision
+    }
+
+    /// Finds the deletions after the broker's `revision` that the snapshot hides, because the credential has returned.
+    pub(crate) fn find_missed_deletions(&mut self, revision: u64) -> Result<(), crate::Error> {
+        self.missed_deletions = query::registered_again(self.reader.as_ref(), Revision(revision))?;
+        Ok(())
+    }
+
+    /// Returns some of those deletions as a further part of the event at the broker's `revision`. They cut the sessions of
+    /// the previous owners, and the snapshot then lifts them.
+    pub(crate) fn next_missed_deletions(&mut self, revision: u64) -> Option<Events> {
+        if self.missed_deletions.is_empty() {
+            return None;
+        }
+        let part =
+            self.missed_deletions.split_off(self.missed_deletions.len().saturating_sub(self.changes_max));
+        let deletion = |fingerprint| {
+            Change::Denied(Denial {
+                fingerprint,
+                state: State::Deleted,
+                reason: None,
+                not_after: Millis(u64::MAX),
+            })
+        };
+        let event = Event {
+            revision: Revision(revision),
+            time: Millis(0),
+            actor: String::new(),
+            action: "delete".to_owned(),
+            changes: part.into_iter().map(deletion).collect(),
+        };
+        Some(Events { events: vec![event_for_broker(&event, &mut |_| None).encode_to_vec().into()] })
     }
 
     /// Returns the next chunk, or `None` after the last. `open` decrypts ticket keys.

@@ -1,6 +1,6 @@
 //! Derives the denied set from credential states, and prunes it.
 
-use revoq_credentials::{Change, Denial, Fingerprint, Millis, Status};
+use revoq_credentials::{Change, Denial, Feature, Fingerprint, Millis, State, Status};
 use revoq_rows::{ReadError, Reader, decode_row};
 
 use super::transitions;
@@ -42,6 +42,7 @@ pub(crate) fn set(
     if old == new {
         return Ok(false);
     }
+    record_registered_again(transaction, old, new)?;
     if let Some(old) = old {
         transaction.delete(revocation::keys::denied_expiry(old.not_after, &fingerprint));
         transaction.count(|counts| counts.denied -= 1)?;
@@ -59,6 +60,27 @@ pub(crate) fn set(
         }
     }
     Ok(true)
+}
+
+/// Maintains the rows of [`revocation::query::registered_again`].
+fn record_registered_again(
+    transaction: &mut CommandTransaction<'_>,
+    old: Option<Denial>,
+    new: Option<Denial>,
+) -> Result<(), ReadError> {
+    let is_deletion = |denial: &Denial| denial.state == State::Deleted;
+    let Some(deletion) = new.filter(is_deletion).or(old.filter(is_deletion)) else { return Ok(()) };
+    if !transaction.uses(Feature::Format7)? {
+        return Ok(());
+    }
+    let key = revocation::keys::registered_again(&deletion.fingerprint);
+    let is_pruned = deletion.not_after < transaction.time.minus(DENIED_AFTER_EXPIRY_MS);
+    if new != Some(deletion) && !is_pruned {
+        transaction.put(key, &(deletion.fingerprint, transaction.revision));
+    } else if transaction.exists(&key)? {
+        transaction.delete(key);
+    }
+    Ok(())
 }
 
 /// Removes the denials of at most `limit` credentials that expired long ago, and the rows of the deleted

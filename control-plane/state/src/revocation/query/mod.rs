@@ -2,7 +2,7 @@
 
 pub mod crls;
 
-use revoq_credentials::{Denial, DeviceCredential, Fingerprint, Millis, State, TenantName};
+use revoq_credentials::{Denial, DeviceCredential, Fingerprint, Millis, Revision, State, TenantName};
 use revoq_rows::{ReadError, Reader};
 
 use super::keys;
@@ -10,7 +10,7 @@ use crate::certificates::query::row_by_fingerprint;
 use crate::keys::{table, tenant_of};
 use crate::limits;
 use crate::logins::query::{jwt, password_by_fingerprint, token};
-use crate::read::row;
+use crate::read::{row, rows};
 use crate::tenants::query::tenant;
 
 /// The credential of any kind with this fingerprint.
@@ -33,6 +33,17 @@ pub(crate) fn credential_by_fingerprint(
 /// The denial of a credential, caused by its own state or its device's.
 pub fn denied(reader: &dyn Reader, fingerprint: &Fingerprint) -> Result<Option<Denial>, ReadError> {
     row(reader, &keys::denied(fingerprint))
+}
+
+/// The credentials that were deleted, and then registered again after `revision`. A snapshot shows no trace of their
+/// deletion, although they may have another owner.
+pub fn registered_again(reader: &dyn Reader, revision: Revision) -> Result<Vec<Fingerprint>, ReadError> {
+    let all: Vec<(Fingerprint, Revision)> = rows(reader, table(keys::REGISTERED_AGAIN), usize::MAX)?;
+    Ok(all
+        .into_iter()
+        .filter(|(_, registered)| *registered > revision)
+        .map(|(fingerprint, _)| fingerprint)
+        .collect())
 }
 
 /// A page of the denials that were pruned, which continues `after` the last of the previous page.
