@@ -11,7 +11,8 @@ use super::sources::{read, tracked};
 
 /// The modules that each module of `revoq-broker` may use. Every module is listed after its dependencies.
 const EDGES: &[(&str, &[&str])] = &[
-    ("cache", &[]),
+    ("pool", &[]),
+    ("cache", &["pool"]),
     ("clock", &[]),
     ("error", &[]),
     ("scram", &[]),
@@ -23,13 +24,13 @@ const EDGES: &[(&str, &[&str])] = &[
     ("mailbox", &[]),
     ("history", &["config"]),
     ("registry", &["gate", "history", "mailbox"]),
-    ("lookup", &["batcher", "cache", "config", "overload"]),
+    ("lookup", &["batcher", "cache", "config", "overload", "pool"]),
     ("passwords", &["cache", "clock", "lookup", "overload"]),
-    ("access", &["cache", "clock", "config", "gate", "history", "lookup", "passwords", "registry"]),
+    ("access", &["cache", "clock", "config", "gate", "history", "lookup", "passwords", "pool", "registry"]),
     ("metrics", &["gate"]),
     ("transport", &["cache", "clock", "config", "error", "history", "metrics", "overload", "registry"]),
     ("receive_progress", &[]),
-    ("mesh", &["clock", "config", "error", "metrics", "receive_progress"]),
+    ("mesh", &["clock", "config", "error", "metrics", "pool", "receive_progress"]),
     ("router", &["clock", "config", "gate", "mailbox", "mesh", "metrics", "registry"]),
     (
         "log_client",
@@ -40,6 +41,7 @@ const EDGES: &[(&str, &[&str])] = &[
             "mesh",
             "metrics",
             "overload",
+            "pool",
             "receive_progress",
             "registry",
             "router",
@@ -47,7 +49,7 @@ const EDGES: &[(&str, &[&str])] = &[
     ),
     (
         "sessions",
-        &["access", "clock", "gate", "log_client", "lookup", "mesh", "metrics", "registry", "router"],
+        &["access", "clock", "gate", "log_client", "lookup", "mesh", "metrics", "pool", "registry", "router"],
     ),
     (
         "connection",
@@ -61,6 +63,7 @@ const EDGES: &[(&str, &[&str])] = &[
             "metrics",
             "overload",
             "passwords",
+            "pool",
             "registry",
             "scram",
             "sessions",
@@ -102,6 +105,7 @@ const EDGES: &[(&str, &[&str])] = &[
             "metrics",
             "overload",
             "passwords",
+            "pool",
             "registry",
             "router",
             "sessions",

@@ -35,6 +35,7 @@ mod metrics;
 mod node;
 mod overload;
 mod passwords;
+mod pool;
 mod receive_progress;
 mod registry;
 mod router;

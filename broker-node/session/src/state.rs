@@ -92,6 +92,19 @@ impl SessionState {
         self.acks = AckQueue::resume(received);
     }
 
+    /// Keeps the oldest queued messages for as long as `fits` accepts their total size in bytes. Returns the number
+    /// of messages that it dropped.
+    pub fn truncate_queue(&mut self, fits: impl Fn(usize) -> bool) -> usize {
+        let queue = std::mem::take(&mut self.queue);
+        let before = queue.len();
+        let mut bytes = 0;
+        self.queue.extend(queue.into_deliveries().take_while(|delivery| {
+            bytes += delivery.message().size();
+            fits(bytes)
+        }));
+        before - self.queue.len()
+    }
+
     /// Queues a message for the offline client. Returns false if the message is dropped, because it is QoS 0
     /// or the queue is full. Older messages are not evicted. Stored messages must stay in their log instead,
     /// because the log would not learn that a message expired in this queue.

@@ -104,6 +104,16 @@ pub enum FirstOrDuplicate {
 }
 
 impl CommandQueue {
+    /// The room in a queue, in the unit of [`CommandQueue::weight`].
+    pub const WEIGHT_MAX: usize = BYTES_MAX;
+
+    /// The room that a command of this size takes. Commands within [`CommandQueue::WEIGHT_MAX`] exceed neither the
+    /// limit on their number nor that on their size.
+    #[must_use]
+    pub fn weight(bytes: usize) -> usize {
+        bytes.max(BYTES_MAX / COMMANDS_MAX)
+    }
+
     /// Enqueues a command and returns its sequence number. Returns `None` if too many commands are
     /// unanswered; retry after a response.
     pub fn command(&mut self, command: &LogCommand<'_>) -> Option<u64> {

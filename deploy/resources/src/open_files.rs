@@ -68,6 +68,12 @@ pub fn admits(peer: Peer, socket: impl AsFd) -> bool {
     is_admitted
 }
 
+/// Returns the number of descriptors that the process's own files and the MQTT clients may use together.
+#[must_use]
+pub fn clients_max() -> u64 {
+    descriptor_bound(Peer::Client, limit(), RESERVED.load(Ordering::Relaxed))
+}
+
 /// Returns the current limit on open files.
 #[must_use]
 pub fn limit() -> u64 {

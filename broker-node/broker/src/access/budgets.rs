@@ -3,13 +3,14 @@
 use std::sync::Arc;
 
 use revoq_credentials::policy::ClientLimits;
+use revoq_overload::Share;
 use revoq_proto::diagnostics::ClientKey;
 use revoq_session::PublishBudget;
 
 use crate::cache::SharedCache;
 
 /// The maximum number of devices whose `limit messages` and `limit bytes` budgets a broker node remembers. Beyond
-/// that, the device that connected least recently gets a full budget with its next connection.
+/// that, a device that has not connected recently gets a full budget with its next connection.
 const BUDGETS_MAX: usize = 131_072; // limit: client-input
 
 pub(crate) struct DeviceBudgets(SharedCache<Arc<PublishBudget>, ClientKey>);
@@ -24,6 +25,7 @@ impl DeviceBudgets {
     /// Without a `device`, the budget is not remembered, because anyone can make up client IDs.
     pub(crate) fn find(
         &self,
+        share: Share,
         device: Option<ClientKey>,
         limits: &ClientLimits,
     ) -> Option<Arc<PublishBudget>> {
@@ -33,7 +35,7 @@ impl DeviceBudgets {
         }
         let full = || Arc::new(PublishBudget::new(rates));
         let Some(key) = device else { return Some(full()) };
-        Some(self.0.update(key, |budget| {
+        Some(self.0.update_for(share, key, |budget| {
             if budget.rates() != rates {
                 *budget = full();
             }
@@ -60,8 +62,10 @@ mod tests {
     fn a_device_keeps_its_budget_until_its_rates_change_or_the_cache_is_full() {
         let (budgets, slow) = (DeviceBudgets::new(), limits("limit bytes 1kB/s"));
         let key = |number: usize| Some(ClientKey((number as u128).to_le_bytes()));
-        let find = |device, limits: &ClientLimits| budgets.find(device, limits).expect("it has a rate");
-        assert!(budgets.find(key(0), &limits("limit connections 1")).is_none());
+        let find = |device, limits: &ClientLimits| {
+            budgets.find(Share::of("a"), device, limits).expect("it has a rate")
+        };
+        assert!(budgets.find(Share::of("a"), key(0), &limits("limit connections 1")).is_none());
         assert!(!Arc::ptr_eq(&find(None, &slow), &find(None, &slow)));
         assert_eq!(budgets.len(), 0);
         let first = find(key(0), &slow);

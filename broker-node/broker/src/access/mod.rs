@@ -23,6 +23,7 @@ use crate::gate::{DisconnectCause, DisconnectCounters};
 use crate::history::{ClientHistory, RefusalLog};
 use crate::lookup::{CredentialLookupClient, LookupError};
 use crate::passwords::PasswordVerifier;
+use crate::pool::Tenancy;
 use crate::registry::{ConnectionRegistry, ConnectionSweepResult};
 use budgets::DeviceBudgets;
 pub(crate) use command::{DRAINED, NodeCommand, NodeCommandChannel};
@@ -37,6 +38,8 @@ const MESH_FULL: &str = "the limit mesh_nodes_max of 255 broker nodes is reached
 pub(crate) struct AccessControl {
     /// Only the watch driver replaces the view, and always before it sweeps the registry.
     pub(crate) view: Arc<ArcSwap<View>>,
+    /// Follows the view.
+    pub(crate) tenancy: Tenancy,
     /// How long the view may still be used.
     pub(crate) freshness: LeaseFreshness,
     pub(crate) registry: Arc<ConnectionRegistry>,
@@ -68,10 +71,12 @@ impl AccessControl {
         usage: CredentialUsageTracker,
         passwords: PasswordVerifier,
         history: Arc<ClientHistory>,
+        tenancy: Tenancy,
         cuts: DisconnectCounters,
     ) -> AccessControl {
         AccessControl {
             view: Arc::new(ArcSwap::from_pointee(View::new())),
+            tenancy,
             freshness: LeaseFreshness::default(),
             registry: ConnectionRegistry::new(),
             lookups,
@@ -145,6 +150,7 @@ impl AccessControl {
         }
         let before = self.view.load_full();
         let has_new_policies = !view.shares_policies(&before) || !view.shares_settings(&before);
+        self.tenancy.set_tenants(view.tenant_count());
         self.view.store(Arc::new(view));
         if has_new_policies {
             // Nothing else is needed here: each client's rights and stamp are recomputed on its next action.

@@ -1,14 +1,17 @@
 //! Tracks which credentials have authenticated, for batched and deduplicated reports to the control plane.
 
-use std::collections::HashSet;
+use std::collections::HashMap;
+use std::collections::hash_map::Entry;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
 use prometheus_client::metrics::counter::Counter;
 use revoq_credentials::{Fingerprint, Principal};
+use revoq_overload::Share;
 use tokio::sync::Notify;
 
 use crate::cache::SharedCache;
+use crate::pool::{PoolPermit, Tenancy, TenantPool};
 
 /// A credential is reported at most once in this interval, in milliseconds, so `last_used` is approximate.
 const REPORT_INTERVAL_MS: u64 = 3_600_000;
@@ -21,7 +24,8 @@ const PENDING_MAX: usize = 400_000; // limit: lookups
 /// Collects the usage reports that the watch driver sends.
 pub(crate) struct CredentialUsageTracker {
     reported: SharedCache<u64>,
-    pending: Mutex<HashSet<Fingerprint>>,
+    pending: Mutex<HashMap<Fingerprint, PoolPermit>>,
+    uncommitted: TenantPool,
     recorded: Notify,
     /// Counts the reports that were deferred to the next connect.
     refused: Counter,
@@ -29,10 +33,11 @@ pub(crate) struct CredentialUsageTracker {
 
 impl CredentialUsageTracker {
     /// Creates the tracker. `refused` counts the reports that it has no room for.
-    pub(crate) fn new(refused: Counter) -> CredentialUsageTracker {
+    pub(crate) fn new(tenancy: Tenancy, refused: Counter) -> CredentialUsageTracker {
         CredentialUsageTracker {
             reported: SharedCache::new(REPORTED_MAX),
             pending: Mutex::default(),
+            uncommitted: TenantPool::new(PENDING_MAX, tenancy),
             recorded: Notify::new(),
             refused,
         }
@@ -41,7 +46,9 @@ impl CredentialUsageTracker {
     /// Records that a client authenticated at `now`, in boot time.
     pub(crate) fn record(&self, principal: &Principal, now: u64) {
         for fingerprint in principal.presented_fingerprints() {
-            if !self.record_one(fingerprint, now) && (self.refused.inc() + 1).is_power_of_two() {
+            if !self.record_one(Share::of(&principal.tenant), fingerprint, now)
+                && (self.refused.inc() + 1).is_power_of_two()
+            {
                 let deferred = self.refused.get();
                 tracing::warn!(
                     deferred,
@@ -51,19 +58,19 @@ impl CredentialUsageTracker {
         }
     }
 
-    /// Returns false if too many reports are pending.
-    fn record_one(&self, fingerprint: Fingerprint, now: u64) -> bool {
+    /// Returns false if too many of the tenant's reports are pending.
+    fn record_one(&self, share: Share, fingerprint: Fingerprint, now: u64) -> bool {
         if self.reported.find(&fingerprint).is_some_and(|at| now < at.saturating_add(REPORT_INTERVAL_MS)) {
             return true;
         }
         let mut pending = self.pending.lock();
-        let room = pending.len() < PENDING_MAX || pending.contains(&fingerprint);
-        if room {
-            pending.insert(fingerprint);
-            self.reported.insert(fingerprint, now);
-            self.recorded.notify_one();
+        if let Entry::Vacant(entry) = pending.entry(fingerprint) {
+            let Some(permit) = self.uncommitted.try_acquire(share, 1) else { return false };
+            entry.insert(permit);
         }
-        room
+        self.reported.insert_for(share, fingerprint, now);
+        self.recorded.notify_one();
+        true
     }
 
     pub(crate) async fn until_pending(&self) {
@@ -75,7 +82,7 @@ impl CredentialUsageTracker {
     /// Takes up to `max` credentials to report, if any are pending.
     pub(crate) fn take(&self, max: usize) -> Option<UsageReport<'_>> {
         let mut pending = self.pending.lock();
-        let used: Vec<_> = pending.extract_if(|_| true).take(max).collect();
+        let used: Vec<_> = pending.extract_if(|_, _| true).take(max).collect();
         if pending.is_empty() {
             pending.shrink_to_fit();
         }
@@ -92,12 +99,12 @@ impl CredentialUsageTracker {
 /// A report in flight. Unless it is confirmed, its credentials become pending again.
 pub(crate) struct UsageReport<'a> {
     tracker: &'a CredentialUsageTracker,
-    used: Vec<Fingerprint>,
+    used: Vec<(Fingerprint, PoolPermit)>,
 }
 
 impl UsageReport<'_> {
     pub(crate) fn encode(&self) -> Vec<Bytes> {
-        self.used.iter().map(|fingerprint| Bytes::copy_from_slice(&fingerprint.0)).collect()
+        self.used.iter().map(|(fingerprint, _)| Bytes::copy_from_slice(&fingerprint.0)).collect()
     }
 
     pub(crate) fn confirm(mut self) {
@@ -107,7 +114,7 @@ impl UsageReport<'_> {
 
 impl Drop for UsageReport<'_> {
     fn drop(&mut self) {
-        self.tracker.pending.lock().extend(&self.used);
+        self.tracker.pending.lock().extend(self.used.drain(..));
     }
 }
 
@@ -117,46 +124,55 @@ mod tests {
 
     fn confirmed(usage: &CredentialUsageTracker, max: usize) -> Vec<Fingerprint> {
         let Some(report) = usage.take(max) else { return Vec::new() };
-        let used = report.used.clone();
+        let used = report.used.iter().map(|(fingerprint, _)| *fingerprint).collect();
         report.confirm();
         used
     }
 
     #[test]
     fn a_certificate_is_reported_once_per_interval() {
-        let (usage, one) = (CredentialUsageTracker::new(Counter::default()), Fingerprint([1; 32]));
-        usage.record_one(one, 0);
-        usage.record_one(one, 1);
+        let (usage, one) =
+            (CredentialUsageTracker::new(Tenancy::default(), Counter::default()), Fingerprint([1; 32]));
+        usage.record_one(Share::of("a"), one, 0);
+        usage.record_one(Share::of("a"), one, 1);
         assert_eq!(confirmed(&usage, 10), [one]);
-        usage.record_one(one, 2);
+        usage.record_one(Share::of("a"), one, 2);
         assert!(confirmed(&usage, 10).is_empty());
-        usage.record_one(one, REPORT_INTERVAL_MS);
+        usage.record_one(Share::of("a"), one, REPORT_INTERVAL_MS);
         assert_eq!(confirmed(&usage, 10), [one]);
         usage.forget(&one);
-        usage.record_one(one, REPORT_INTERVAL_MS + 1);
+        usage.record_one(Share::of("a"), one, REPORT_INTERVAL_MS + 1);
         assert_eq!(confirmed(&usage, 10), [one]);
     }
 
     #[test]
     fn a_report_is_deferred_when_too_many_are_pending() {
-        let usage = CredentialUsageTracker::new(Counter::default());
+        let usage = CredentialUsageTracker::new(Tenancy::default(), Counter::default());
         let numbered = |number: usize| Fingerprint::of(&number.to_be_bytes());
-        assert!((0..PENDING_MAX).all(|number| usage.record_one(numbered(number), 0)));
-        assert!(!usage.record_one(numbered(PENDING_MAX), 0));
+        assert!((0..PENDING_MAX).all(|number| usage.record_one(Share::of("a"), numbered(number), 0)));
+        assert!(!usage.record_one(Share::of("a"), numbered(PENDING_MAX), 0));
         confirmed(&usage, 1);
-        assert!(usage.record_one(numbered(PENDING_MAX), 1), "the next use is reported");
+        assert!(usage.record_one(Share::of("a"), numbered(PENDING_MAX), 1), "the next use is reported");
     }
 
     #[test]
     fn a_batch_is_bounded_and_can_be_requeued() {
-        let usage = CredentialUsageTracker::new(Counter::default());
+        let usage = CredentialUsageTracker::new(Tenancy::default(), Counter::default());
         for number in 0..10 {
-            usage.record_one(Fingerprint([number; 32]), 0);
+            usage.record_one(Share::of("a"), Fingerprint([number; 32]), 0);
         }
         let batch = usage.take(4).expect("a report");
         assert_eq!(batch.used.len(), 4);
         assert_eq!(confirmed(&usage, 10).len(), 6);
         drop(batch);
         assert_eq!(confirmed(&usage, 10).len(), 4);
+    }
+
+    #[test]
+    fn the_pending_reports_of_a_tenant_leave_room_for_another() {
+        let usage = CredentialUsageTracker::new(Tenancy::shared(), Counter::default());
+        let _pending = usage.uncommitted.try_acquire(Share::of("a"), PENDING_MAX / 10 * 9);
+        let recorded = ["a", "b"].map(|tenant| usage.record_one(Share::of(tenant), Fingerprint([1; 32]), 0));
+        assert_eq!(recorded, [false, true]);
     }
 }

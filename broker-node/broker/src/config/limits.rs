@@ -164,8 +164,8 @@ pub(super) const LIMITS: &[ConfigKey] = &[
         outbound_bytes_max,
         bytes,
         "Maximum bytes of memory for the queued, prefetched and in-flight messages of all connected \
-         clients. As it fills, clients read their backlogs in turn. At the limit, those that hold the most \
-         are disconnected (0x97), whatever the QoS [default: 1073741824]"
+         clients. As it fills, clients read their backlogs in turn. At the limit, the slowest clients of the \
+         tenant that holds the most are disconnected (0x97), whatever the QoS [default: 1073741824]"
     ),
     limit!(
         queued_bytes_max,

@@ -17,6 +17,7 @@ use rustls::CertificateError;
 use tokio::time::Instant;
 
 use super::login::{self, AuthMethod, VerifiedLogin};
+use super::shares::TenantSlot;
 use super::topic_token::TopicTokenRule;
 use super::waiting::WaitingClient;
 use super::{MqttServer, jwt, masked_id};
@@ -57,6 +58,14 @@ impl ConnectRejection {
         ConnectRejection { has_remedy: true, ..ConnectRejection::new(ReasonCode::NotAuthorized, text) }
     }
 
+    /// Creates the rejection of a tenant that holds its share of a limit. Another node may have room.
+    pub(super) fn share_used(limit: &str) -> ConnectRejection {
+        let text = format!(
+            "the tenant has used its share of {limit} on this node; raise the limit, or add broker nodes"
+        );
+        ConnectRejection { reason: ReasonCode::ServerBusy, ..ConnectRejection::with_remedy(text) }
+    }
+
     /// Returns the text without any advice for the operator.
     pub(super) fn into_client_text(mut self) -> String {
         if let Some(end) = self.text.find(';').filter(|_| self.has_remedy) {
@@ -87,6 +96,7 @@ impl From<ConnectRejection> for AdmissionDecision {
 /// An accepted client.
 pub(super) struct AdmittedClient {
     pub(super) registered: RegistrationGuard,
+    pub(super) slot: TenantSlot,
     pub(super) subscriptions: ClientSubscriptions,
     /// The policy change count at which the client's rights were evaluated.
     pub(super) policy_version: u64,
@@ -142,6 +152,7 @@ pub(super) async fn admit(
     // registry.
     let revision = check_against_view(server, &registered)?;
     let entry = registered.entry();
+    let slot = server.shares.take_slot(Share::of(&entry.tenant), entry.transport, &server.metrics)?;
     let principal = entry.principal();
     let rights =
         Box::pin(access.rights(&principal, &entry.client_id, now.boot).map_err(login::lookup_failure));
@@ -161,7 +172,7 @@ pub(super) async fn admit(
     let is_logged = subscriptions.has_queue();
     let accept =
         AcceptOptions { client_id: assigned, session, topic_maps, is_logged, ..AcceptOptions::default() };
-    Ok(AdmittedClient { registered, subscriptions, policy_version, accept })
+    Ok(AdmittedClient { registered, slot, subscriptions, policy_version, accept })
 }
 
 fn check_policies(

@@ -1,8 +1,10 @@
-//! Enforces `outbound_bytes_max` by disconnecting the clients with the largest queues. Clients that keep up
-//! are not affected.
+//! Enforces `outbound_bytes_max` by disconnecting the clients with the largest queues, in the tenant that holds
+//! the most. Clients that keep up are not affected.
 
-use std::cmp::Reverse;
+use std::collections::{BinaryHeap, HashMap};
 use std::sync::atomic::Ordering;
+
+use revoq_overload::Share;
 
 use super::{MqttConnection, MqttServer};
 use crate::clock;
@@ -55,23 +57,18 @@ impl MqttServer {
         if self.shed_at.fetch_update(Ordering::Relaxed, Ordering::Relaxed, claim).is_err() {
             return;
         }
-        let mut queues = Vec::new();
-        self.access.registry.each(|entry| match entry.queue_memory.load(Ordering::Relaxed) {
-            0 => {}
-            bytes => queues.push((bytes, entry.clone())),
-        });
-        // Connections that are already closing come first, because their memory is about to be freed.
-        queues.sort_by_cached_key(|(bytes, entry)| (entry.gate.is_open(), Reverse(*bytes)));
         let backlog = &self.session_config.backlog;
         let target = backlog.bytes_max() - backlog.bytes_max() / HEADROOM_DIVISOR;
-        let (mut excess, mut disconnected) = (backlog.bytes().saturating_sub(target), 0);
-        for (bytes, entry) in queues {
-            if excess == 0 {
-                break;
-            }
-            excess = excess.saturating_sub(bytes);
-            disconnected += u64::from(entry.cut(DisconnectCause::TooSlow));
-        }
+        let mut excess = backlog.bytes().saturating_sub(target);
+        let mut tenants = HashMap::<_, Vec<_>>::new();
+        self.access.registry.each(|entry| match entry.queue_memory.load(Ordering::Relaxed) {
+            0 => {}
+            // The memory of a connection that is closing is about to be freed.
+            bytes if !entry.gate.is_open() => excess = excess.saturating_sub(bytes),
+            bytes => tenants.entry(Share::of(&entry.tenant)).or_default().push((bytes, entry.clone())),
+        });
+        let victims = select_victims(tenants.into_values().collect(), excess);
+        let disconnected = victims.iter().filter(|entry| entry.cut(DisconnectCause::TooSlow)).count() as u64;
         if disconnected > 0 {
             self.metrics.cuts.of(DisconnectCause::TooSlow).inc_by(disconnected);
             self.metrics.limits.outbound.inc_by(disconnected);
@@ -80,5 +77,38 @@ impl MqttServer {
                 "outbound_bytes_max is exceeded: disconnected the clients with the largest queues"
             );
         }
+    }
+}
+
+/// Selects clients that hold `excess` bytes, from each tenant's clients and the bytes that they hold. Each is the
+/// largest of the tenant that holds the most at that point.
+fn select_victims<T>(mut tenants: Vec<Vec<(usize, T)>>, mut excess: usize) -> Vec<T> {
+    let mut totals = BinaryHeap::new();
+    for (index, clients) in tenants.iter_mut().enumerate() {
+        clients.sort_unstable_by_key(|(bytes, _)| *bytes);
+        totals.push((clients.iter().map(|(bytes, _)| bytes).sum::<usize>(), index));
+    }
+    let mut victims = Vec::new();
+    while excess > 0
+        && let Some((total, index)) = totals.pop()
+    {
+        if let Some((bytes, client)) = tenants[index].pop() {
+            excess = excess.saturating_sub(bytes);
+            totals.push((total - bytes, index));
+            victims.push(client);
+        }
+    }
+    victims
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_tenant_that_holds_the_most_loses_its_largest_clients() {
+        let tenants = || vec![vec![(3, "a3"), (5, "a5"), (1, "a1"), (4, "a4")], vec![(7, "b7")]];
+        assert_eq!(select_victims(tenants(), 9), ["a5", "a4"]);
+        assert_eq!(select_victims(tenants(), 100), ["a5", "a4", "b7", "a3", "a1"]);
     }
 }

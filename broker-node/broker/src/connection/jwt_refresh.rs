@@ -35,7 +35,7 @@ impl JwtRefresh {
             let verified = jwt::verify_data(&server, &tenant, &token, &mut None).await?;
             if let Some(log) = log {
                 // The sender is dropped when there is room.
-                let _ = log.until_room().await;
+                let _ = log.until_room(tenant.as_str()).await;
             }
             Ok(verified)
         }))

@@ -19,6 +19,7 @@ mod renewal;
 mod responses;
 mod rights;
 mod run;
+mod shares;
 mod streams;
 #[cfg(test)]
 mod tests;
@@ -61,6 +62,8 @@ use login::AuthMethod;
 use pacing::WritePacer;
 pub(crate) use renewal::RenewalClient;
 use responses::DeferredResponse;
+pub(crate) use shares::ConnectionShares;
+use shares::TenantSlot;
 use topic_token::TopicTokenRule;
 use waiting::WaitingClient;
 
@@ -72,6 +75,7 @@ const PROBE_AFTER: Duration = Duration::from_secs(300); // limit: connections
 /// The state shared by all client connections of a node.
 pub(crate) struct MqttServer {
     pub(crate) limiter: Arc<ConnectionLimiter>,
+    pub(crate) shares: ConnectionShares,
     pub(crate) handshaker: ClientHandshakeContext,
     pub(crate) access: Arc<AccessControl>,
     pub(crate) renewals: RenewalClient,
@@ -150,6 +154,8 @@ struct MqttConnection {
     timer: Option<ConnectionTimer>,
     /// Present once the client is accepted.
     accepted: Option<AcceptedClient>,
+    /// Present from when the client is accepted until the socket is closed.
+    slot: Option<TenantSlot>,
     /// Present until CONNECT is received.
     peer_info: Option<Arc<PeerInfo>>,
     /// Whether the listener serves one tenant, so that usernames are literal.
@@ -279,6 +285,7 @@ impl MqttConnection {
             final_input_left: 0,
             timer: None,
             accepted: None,
+            slot: None,
             is_bound_to_tenant: peer_info.listener.tenant.is_some(),
             peer_info: Some(peer_info),
             authentication: None,
@@ -358,7 +365,7 @@ impl MqttConnection {
         ))
         .await
         {
-            Ok(AdmittedClient { registered, subscriptions, policy_version, accept }) => {
+            Ok(AdmittedClient { registered, slot, subscriptions, policy_version, accept }) => {
                 // A delayed will stays, because the claim has cancelled that of the previous connection.
                 let is_will_void = request.will_delay_s == 0 && client.would_fire_will();
                 server.limiter.shedder.record_verdict(network(peer_info.address.ip()), false);
@@ -367,6 +374,7 @@ impl MqttConnection {
                 let stamp = publisher_stamp(&server.access.view.load(), &entry.principal(), &entry.client_id);
                 self.trace_opening(peer_info, &entry.identity());
                 server.record_start(entry);
+                self.slot = Some(slot);
                 self.accepted = Some(AcceptedClient {
                     registered,
                     subscriptions,

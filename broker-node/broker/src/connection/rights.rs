@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use futures_util::FutureExt;
 use revoq_credentials::{CompiledPolicyRules, Principal};
+use revoq_overload::Share;
 use revoq_session::{Delivery, Session};
 
 use super::{AcceptedClient, MqttConnection, MqttServer};
@@ -49,8 +50,8 @@ impl MqttServer {
     /// The node's own rates still apply to each connection. The next census enforces a lowered limit on connections.
     fn apply_limits(&self, entry: &ConnectionEntry, rights: &ClientRights, session: &mut Session) {
         let own = rights.limits.as_deref().cloned().unwrap_or_default();
-        session
-            .set_publish_budget(self.access.budgets.find(entry.device.is_some().then_some(entry.key), &own));
+        let device = entry.device.is_some().then_some(entry.key);
+        session.set_publish_budget(self.access.budgets.find(Share::of(&entry.tenant), device, &own));
         entry.activity.lock().connections_max = own.connections.unwrap_or(0);
         self.access.history.mark_changed(entry.key);
     }

@@ -14,8 +14,9 @@ use revoq_message_log::{
     ClaimCommand, Client, ConnectionOrigin, DeliveryCursor, Fingerprint, LogCommand, Outcome, Pacing,
     Position, ReplaceCredentialsCommand, Session, Will, WillAuthorization,
 };
+use revoq_overload::Share;
 use revoq_session::SessionState;
-use tokio::sync::{SemaphorePermit, oneshot};
+use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::end_report::{EndReport, WillCheck};
@@ -28,6 +29,7 @@ use super::{
 };
 use crate::clock;
 use crate::gate::DisconnectCause;
+use crate::pool::PoolPermit;
 use crate::registry::ConnectionEntry;
 
 /// The maximum size of a node's unanswered claims of client IDs, each 2 KiB plus its will. Further
@@ -35,7 +37,7 @@ use crate::registry::ConnectionEntry;
 ///
 /// The leader holds a claim until this node has confirmed the client's will, so claims may fill only half of
 /// the command queue. A full queue would never drain.
-pub(super) const PENDING_BYTES_MAX: u32 = 4 * 1024 * 1024; // limit: client-input
+pub(super) const PENDING_BYTES_MAX: usize = 4 * 1024 * 1024; // limit: client-input
 /// The size charged for a claim apart from its client id and will. It limits the number of claims likewise.
 const CLAIM_BYTES: usize = 2048;
 /// A device typically follows its CONNECT with a subscription and a status message.
@@ -220,19 +222,14 @@ impl LogClient {
     }
 
     /// Waits until a claim fits within [`PENDING_BYTES_MAX`].
-    async fn reserve_claim(
-        &self,
-        entry: &ConnectionEntry,
-        request: &ClaimRequest,
-    ) -> Option<SemaphorePermit<'_>> {
+    async fn reserve_claim(&self, entry: &ConnectionEntry, request: &ClaimRequest) -> PoolPermit {
         let will = request.will.as_ref().map_or(0, |(will, _)| will.size());
         let bytes = CLAIM_BYTES + entry.client_id.as_bytes().len() + will;
-        let bytes = u32::try_from(bytes).unwrap_or(u32::MAX).min(PENDING_BYTES_MAX);
-        if self.claim_bytes.available_permits() < bytes as usize {
+        let share = Share::of(&entry.tenant);
+        if self.claim_bytes.is_exhausted_for(share, bytes) {
             self.metrics.limits.pending_claims.inc();
         }
-        // The semaphore is never closed.
-        self.claim_bytes.acquire_many(bytes).await.ok()
+        self.claim_bytes.acquire(share, bytes).await
     }
 
     /// Reclaims client ids on a new stream. `valid_claims` lists the claims up to `until` that the log still
@@ -406,7 +403,7 @@ impl SessionClaim {
         &self.log_client
     }
 
-    pub(super) fn tenant(&self) -> &str {
+    pub(crate) fn tenant(&self) -> &str {
         self.entry.tenant.as_str()
     }
 

@@ -1,15 +1,16 @@
 //! A connection's turn to read a page from the log while the node is short of memory.
 
-use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
 use futures_util::FutureExt;
+use revoq_overload::Share;
 use revoq_session::Session;
 use tokio::time::{Instant, Interval, interval_at};
 use tokio_util::task::AbortOnDropHandle;
 
-use super::read_ahead::{PageReservation, ReadAheadBudget, STALL_TIMEOUT};
+use super::SessionClaim;
+use super::read_ahead::{PageReservation, STALL_TIMEOUT};
 
 /// The end of a shortage wakes no connection, so each checks for it at this interval.
 const RECHECK_INTERVAL: Duration = Duration::from_millis(250);
@@ -51,10 +52,11 @@ impl MemoryTurn {
     pub(crate) fn poll(
         &mut self,
         cx: &mut Context<'_>,
-        budget: &Arc<ReadAheadBudget>,
+        claim: &SessionClaim,
         session: &Session,
         wanted: Option<usize>,
     ) -> bool {
+        let budget = &claim.log_client().read_ahead;
         loop {
             self.0 = match self.0.as_deref_mut() {
                 None if wanted.is_some() => Some(TurnPhase::draining(None)),
@@ -71,7 +73,8 @@ impl MemoryTurn {
                         return false;
                     }
                     wanted.map(|size| {
-                        let task = tokio::spawn(budget.clone().reserve(size, held));
+                        let task =
+                            tokio::spawn(budget.clone().reserve(Share::of(claim.tenant()), size, held));
                         Box::new(TurnPhase::Waiting(AbortOnDropHandle::new(task)))
                     })
                 }

@@ -31,6 +31,7 @@ mod queues;
 mod read_ahead;
 mod reads;
 mod session_commands;
+mod shares;
 mod sparse;
 mod state;
 mod webhooks;
@@ -46,9 +47,10 @@ use parking_lot::Mutex;
 use revoq_credentials::{SessionStorageMode, View};
 use revoq_lease::LeaseFreshness;
 use revoq_message_log::{LogCommand, Outcome, Position};
+use revoq_overload::Share;
 use revoq_proto::client::ControlChannel;
 use revoq_session::QueuedMemoryTracker;
-use tokio::sync::{Notify, Semaphore, oneshot, watch};
+use tokio::sync::{Notify, oneshot, watch};
 use tokio::time::Instant;
 use tokio_util::task::TaskTracker;
 
@@ -57,6 +59,7 @@ use crate::gate::DisconnectCause;
 use crate::mesh::Mesh;
 use crate::metrics::Metrics;
 use crate::overload::LoadShedder;
+use crate::pool::TenantPool;
 use crate::receive_progress::ReceiveProgress;
 use crate::router::NodeMessageRouter;
 use batches::BatchedReads;
@@ -72,7 +75,7 @@ pub(crate) use pending_publish::{
 };
 pub(crate) use queue_reader::QueueReader;
 use queues::QueueReaderIndex;
-pub(crate) use read_ahead::ReadAheadBudget;
+use read_ahead::ReadAheadBudget;
 pub(crate) use reads::RestoredSubscription;
 use state::{CommandWaiter, EncodedCommand, LogClientState, LogGeneration, LogResponseAction};
 
@@ -105,20 +108,20 @@ pub(crate) struct LogClient {
     /// Lock order: `queues` before `state`.
     queues: Mutex<QueueReaderIndex>,
     state: Mutex<LogClientState>,
-    /// Whether so many commands are outstanding that clients should wait. Mirrors `state`, for lock-free
-    /// reads.
-    is_full: AtomicBool,
+    /// Whether so many commands are outstanding that some clients may have to wait. Mirrors `state`, for
+    /// lock-free reads.
+    is_crowded: AtomicBool,
     /// Notified when the log is first needed.
     needed: Notify,
     batches: BatchedReads,
     /// Limits the concurrent reads that are not batched.
-    reads: Semaphore,
+    reads: TenantPool,
     /// The number of pages of retained messages that have been read.
     retained_pages: AtomicU64,
     /// The arrival of the pages that are too large for a batch.
     retained_bytes: ReceiveProgress,
-    /// The free part of [`claims::PENDING_BYTES_MAX`].
-    claim_bytes: Semaphore,
+    /// See [`claims::PENDING_BYTES_MAX`].
+    claim_bytes: TenantPool,
     bursts: BurstBudget,
     pub(crate) read_ahead: Arc<ReadAheadBudget>,
     last_sparse_message: sparse::LastMessage,
@@ -195,15 +198,15 @@ impl LogClient {
             replicas: channel,
             wants_tunnels: watch::Sender::new(false),
             queues: Mutex::default(),
-            state: Mutex::default(),
-            is_full: AtomicBool::new(false),
+            state: Mutex::new(LogClientState::new(mesh.tenancy().clone())),
+            is_crowded: AtomicBool::new(false),
             needed: Notify::new(),
-            reads: Semaphore::new(READS_MAX),
+            reads: TenantPool::new(READS_MAX, mesh.tenancy().clone()),
             retained_pages: AtomicU64::new(0),
             retained_bytes: ReceiveProgress::default(),
             bursts: BurstBudget::new(metrics.limits.queue_buffer.clone()),
-            read_ahead: Arc::new(ReadAheadBudget::new(outbound)),
-            claim_bytes: Semaphore::new(claims::PENDING_BYTES_MAX as usize),
+            read_ahead: Arc::new(ReadAheadBudget::new(outbound, mesh.tenancy().clone())),
+            claim_bytes: TenantPool::new(claims::PENDING_BYTES_MAX, mesh.tenancy().clone()),
             last_sparse_message: sparse::LastMessage::default(),
             outage: Mutex::default(),
             webhooks: webhooks::WebhookFilters::default(),
@@ -274,7 +277,7 @@ impl LogClient {
             return current;
         }
         state.submit(command, waiter);
-        self.is_full.store(!state.has_room(), Ordering::Relaxed);
+        self.is_crowded.store(state.is_crowded(), Ordering::Relaxed);
         current
     }
 
@@ -282,7 +285,7 @@ impl LogClient {
     fn handle_response(&self, number: u64, result: LogCommandResult) {
         let mut state = self.state.lock();
         let waiter = state.handle_response(number, &result);
-        self.is_full.store(!state.has_room(), Ordering::Relaxed);
+        self.is_crowded.store(state.is_crowded(), Ordering::Relaxed);
         drop(state);
         self.complete(waiter, result);
     }
@@ -299,7 +302,7 @@ impl LogClient {
         self.reset_last_seen();
         let mut state = self.state.lock();
         let (claimants, waiters) = state.reset();
-        self.is_full.store(false, Ordering::Relaxed);
+        self.is_crowded.store(false, Ordering::Relaxed);
         drop(state);
         let clients = claimants.iter().filter(|entry| entry.cut(DisconnectCause::LogReplaced)).count() as u64;
         self.metrics.cuts.of(DisconnectCause::LogReplaced).inc_by(clients);
@@ -332,10 +335,11 @@ impl LogClient {
         self.state.lock().committed
     }
 
-    /// Whether clients may continue to publish messages that the log must store.
+    /// Whether a tenant's clients may continue to publish messages that the log must store.
     #[inline]
-    pub(crate) fn has_room(&self) -> bool {
-        !self.is_full.load(Ordering::Relaxed)
+    pub(crate) fn has_room(&self, tenant: &str) -> bool {
+        !self.is_crowded.load(Ordering::Relaxed)
+            || (self.mesh.tenancy().is_shared() && self.state.lock().has_room(Share::of(tenant)))
     }
 
     /// The memory of the commands that wait behind those in flight, in bytes.
@@ -343,13 +347,14 @@ impl LogClient {
         self.state.lock().overflow_bytes()
     }
 
-    /// Resolves when there may be room again.
-    pub(crate) fn until_room(self: &Arc<LogClient>) -> oneshot::Receiver<()> {
+    /// Resolves when there may be room for a tenant again.
+    pub(crate) fn until_room(self: &Arc<LogClient>, tenant: &str) -> oneshot::Receiver<()> {
+        let share = Share::of(tenant);
         let mut state = self.state.lock();
-        if let Some(acknowledged) = state.begin_stall_check() {
+        if let Some(acknowledged) = state.begin_stall_check(share) {
             tokio::spawn(self.clone().check_stall(acknowledged));
         }
-        state.until_room()
+        state.until_room(share)
     }
 
     /// Buffers more commands if the log has stalled, so that the packets behind them take effect in order.
@@ -357,7 +362,7 @@ impl LogClient {
         tokio::time::sleep(STALL_TIMEOUT).await;
         let mut state = self.state.lock();
         state.finish_stall_check(acknowledged, self.router.limits.queued_bytes_max / STALL_BUDGET_DIVISOR);
-        self.is_full.store(!state.has_room(), Ordering::Relaxed);
+        self.is_crowded.store(state.is_crowded(), Ordering::Relaxed);
     }
 
     /// Whether the interest table is valid and complete.
@@ -373,5 +378,18 @@ impl LogClient {
         while !(self.deferred.is_empty() && self.state.lock().is_idle()) && Instant::now() < end {
             tokio::time::sleep(POLL_INTERVAL).await;
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::node::tests::shared_node;
+    use crate::pool::tests::assert_shared;
+
+    #[tokio::test]
+    async fn the_claims_and_reads_of_a_tenant_leave_room_for_another() {
+        let node = shared_node();
+        assert_shared(&node.log_client.claim_bytes, 128 * 1024);
+        assert_shared(&node.log_client.reads, 1);
     }
 }

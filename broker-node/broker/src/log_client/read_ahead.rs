@@ -1,12 +1,15 @@
 //! Shares `outbound_bytes_max` among the sessions that read their queues. Messages without room stay in the log.
 
+use std::collections::HashMap;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
+use parking_lot::Mutex;
+use revoq_overload::Share;
 use revoq_session::{HeldMemory, QueuedMemoryTracker};
-use tokio::sync::Mutex;
 use tokio::time::Instant;
+
+use crate::pool::{Holdings, Tenancy};
 
 /// The bytes that every session may buffer. The last message may exceed any limit.
 const BYTES_MIN: usize = 4096;
@@ -21,6 +24,7 @@ const RESERVE_DIVISOR: usize = 16;
 /// The node's memory for messages that are read from the log.
 pub(crate) struct ReadAheadBudget {
     tracker: QueuedMemoryTracker,
+    tenancy: Tenancy,
     classes: [SizeClass; CLASS_BYTES_MAX.len() + 1],
 }
 
@@ -28,16 +32,18 @@ pub(crate) struct ReadAheadBudget {
 /// for each other, whoever holds the rest.
 #[derive(Default)]
 struct SizeClass {
-    /// The time since which the reserve has been exhausted. Locked by the session that has waited longest.
-    exhausted_since: Mutex<Option<Instant>>,
+    /// For each tenant, the time since which its share of the reserve has been exhausted. It is locked by the
+    /// tenant's session that has waited longest.
+    exhausted_since: Mutex<HashMap<Share, Arc<tokio::sync::Mutex<Option<Instant>>>>>,
     /// The part of the reserve that is in use, in bytes.
-    borrowed: AtomicUsize,
+    borrowed: Mutex<Holdings>,
 }
 
 /// Memory for one page. Without it, all waiting sessions would read at once.
 pub(crate) struct PageReservation {
     budget: Arc<ReadAheadBudget>,
     class: usize,
+    share: Share,
     /// The bytes that count towards the limit in place of the page, until it arrives.
     charged: usize,
     /// The bytes that are taken from the reserve, until the client has received the page.
@@ -45,8 +51,8 @@ pub(crate) struct PageReservation {
 }
 
 impl ReadAheadBudget {
-    pub(crate) fn new(tracker: QueuedMemoryTracker) -> ReadAheadBudget {
-        ReadAheadBudget { tracker, classes: Default::default() }
+    pub(crate) fn new(tracker: QueuedMemoryTracker, tenancy: Tenancy) -> ReadAheadBudget {
+        ReadAheadBudget { tracker, tenancy, classes: Default::default() }
     }
 
     pub(super) fn open_account(&self) -> HeldMemory {
@@ -72,17 +78,16 @@ impl ReadAheadBudget {
     }
 
     /// Waits in turn until a session that holds `held` bytes may read `size` more.
-    pub(super) async fn reserve(self: Arc<Self>, size: usize, held: usize) -> PageReservation {
+    pub(super) async fn reserve(self: Arc<Self>, share: Share, size: usize, held: usize) -> PageReservation {
         let index = CLASS_BYTES_MAX.partition_point(|max| *max < size + held);
         let class = &self.classes[index];
         // The write buffer takes a copy.
         let bytes = 2 * size + BYTES_MIN;
-        let mut exhausted_since = class.exhausted_since.lock().await;
+        let turn = class.exhausted_since.lock().entry(share).or_default().clone();
+        let mut exhausted_since = turn.lock().await;
         let (charged, borrowed) = loop {
             let is_short = self.is_short();
-            if !is_short
-                || class.borrowed.load(Ordering::Relaxed) <= self.tracker.bytes_max() / RESERVE_DIVISOR
-            {
+            if !is_short || self.may_borrow(class, share, bytes) {
                 *exhausted_since = None;
                 break if is_short { (0, bytes) } else { (bytes, 0) };
             }
@@ -92,8 +97,15 @@ impl ReadAheadBudget {
             tokio::time::sleep(POLL_INTERVAL).await;
         };
         self.tracker.resize(0, charged);
-        class.borrowed.fetch_add(borrowed, Ordering::Relaxed);
-        PageReservation { budget: self.clone(), class: index, charged, borrowed }
+        class.borrowed.lock().add(share, borrowed);
+        PageReservation { budget: self.clone(), class: index, share, charged, borrowed }
+    }
+
+    /// A page may exceed the reserve, unless it is a further page of one of several tenants.
+    fn may_borrow(&self, class: &SizeClass, share: Share, bytes: usize) -> bool {
+        let borrowed = class.borrowed.lock();
+        let amount = if self.tenancy.is_shared() && borrowed.of(share) > 0 { bytes } else { 0 };
+        borrowed.admits(&self.tenancy, self.tracker.bytes_max() / RESERVE_DIVISOR, share, amount)
     }
 }
 
@@ -107,7 +119,7 @@ impl PageReservation {
 impl Drop for PageReservation {
     fn drop(&mut self) {
         self.finish_read();
-        self.budget.classes[self.class].borrowed.fetch_sub(self.borrowed, Ordering::Relaxed);
+        self.budget.classes[self.class].borrowed.lock().remove(self.share, self.borrowed);
     }
 }
 
@@ -119,11 +131,11 @@ mod tests {
 
     #[tokio::test]
     async fn a_small_read_waits_only_for_other_small_reads() {
-        let budget = Arc::new(ReadAheadBudget::new(QueuedMemoryTracker::new(1_000_000)));
+        let budget = Arc::new(ReadAheadBudget::new(QueuedMemoryTracker::new(1_000_000), Tenancy::default()));
         budget.tracker.resize(0, 800_000);
-        let reserve = |size, held| budget.clone().reserve(size, held).now_or_never();
+        let reserve = |size, held| budget.clone().reserve(Share::of("a"), size, held).now_or_never();
         let _stalled = reserve(30_000, 0).expect("the reserve is unused");
-        let mut waiting = budget.clone().reserve(30_000, 0).boxed();
+        let mut waiting = budget.clone().reserve(Share::of("a"), 30_000, 0).boxed();
         assert!((&mut waiting).now_or_never().is_none());
         assert!(reserve(1_000, 30_000).is_none(), "held memory counts towards the class");
         let mut small: Vec<_> = std::iter::from_fn(|| reserve(1_000, 0)).collect();
@@ -135,11 +147,22 @@ mod tests {
     #[test]
     fn ten_thousand_stalled_sessions_leave_a_busy_one_its_read_ahead() {
         const MIB: usize = 1 << 20;
-        let budget = ReadAheadBudget::new(QueuedMemoryTracker::new(1024 * MIB));
+        let budget = ReadAheadBudget::new(QueuedMemoryTracker::new(1024 * MIB), Tenancy::default());
         for _ in 0..10_000 {
             budget.tracker.resize(0, budget.allowance(0).min(MIB));
         }
         assert!(budget.tracker.bytes() <= 256 * MIB + 10_000 * BYTES_MIN);
         assert_eq!([0, 20 * MIB].map(|consumed| budget.allowance(consumed)), [BYTES_MIN, 20 * MIB]);
+    }
+
+    #[tokio::test]
+    async fn a_tenant_with_stalled_sessions_does_not_delay_the_reads_of_another() {
+        let budget = Arc::new(ReadAheadBudget::new(QueuedMemoryTracker::new(1_000_000), Tenancy::shared()));
+        budget.tracker.resize(0, 800_000);
+        let reserve = |tenant| budget.clone().reserve(Share::of(tenant), 1_000, 0).boxed();
+        let _stalled: Vec<_> = std::iter::from_fn(|| reserve("a").now_or_never()).collect();
+        let mut waiting = reserve("a");
+        assert!((&mut waiting).now_or_never().is_none());
+        assert!(reserve("b").now_or_never().is_some());
     }
 }

@@ -12,6 +12,7 @@ use revoq_message::{Delivery, InFlightExchange, InFlightStage, SessionSnapshot, 
 use revoq_message_log::{Client, Position};
 use revoq_mqtt::{PacketId, QoS, Topic, TopicFilter};
 use revoq_ordering::{FilterPage, SnapshotPage, SnapshotProgress, SnapshotRead};
+use revoq_overload::Share;
 use revoq_proto::client::Persistence;
 use revoq_proto::v1;
 use revoq_session::SessionState;
@@ -176,7 +177,7 @@ impl LogClient {
             let request = request.clone();
             unless_stalled(channel, |channel| async move { client(channel).resume(request).await })
         };
-        let _permit = self.reads.acquire().await;
+        let _permit = self.reads.acquire(Share::of(&request.tenant), 1).await;
         Ok(self.replicas.call(READ_RETRY_POLICY, call).await?.into_inner())
     }
 
@@ -216,7 +217,7 @@ impl LogClient {
                     client(channel.adding_to(&self.retained_bytes)).retained(request).await
                 })
             };
-            let permit = self.reads.acquire().await;
+            let permit = self.reads.acquire(Share::of(&request.tenant), 1).await;
             let reply = Box::pin(self.replicas.call(READ_RETRY_POLICY, call)).await;
             drop(permit);
             match reply {

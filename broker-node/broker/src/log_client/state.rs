@@ -12,11 +12,14 @@ use revoq_message_log::{
     Pacing, Position,
 };
 use revoq_mqtt::TopicFilter;
+use revoq_overload::Share;
 use revoq_proto::v1::MessagesFrame;
 use tokio::sync::oneshot;
 
 use super::queue_reader::QueueReader;
+use super::shares::{self, CommandShares};
 use super::{LogClock, LogCommandResult};
+use crate::pool::Tenancy;
 use crate::registry::ConnectionEntry;
 
 /// The initial capacity for an encoded command apart from its message, in bytes.
@@ -36,6 +39,7 @@ pub(crate) struct LogClientState {
     incarnation: Option<[u8; 16]>,
     generation: LogGeneration,
     commands: CommandQueue,
+    shares: CommandShares,
     /// Commands that do not fit in `commands` yet.
     overflow: VecDeque<UnsentCommand>,
     overflow_bytes: usize,
@@ -75,6 +79,8 @@ pub(crate) struct LogGeneration(u32);
 /// A command that was encoded before the state is locked.
 pub(crate) struct EncodedCommand {
     bytes: Vec<u8>,
+    /// The tenant against whose share it counts.
+    share: Option<Share>,
     pub(crate) is_deferrable: bool,
     pacing: Option<Pacing>,
     /// The claim of the connection whose earlier commands it must follow.
@@ -90,6 +96,7 @@ impl EncodedCommand {
         command.encode(&mut bytes);
         EncodedCommand {
             bytes,
+            share: shares::tenant(command).map(Share::of),
             is_deferrable: command.is_deferrable(),
             pacing: None,
             follows: None,
@@ -142,7 +149,12 @@ pub(crate) enum LogResponseAction {
 }
 
 impl LogClientState {
-    pub(crate) fn submit(&mut self, command: EncodedCommand, waiter: Option<CommandWaiter>) {
+    pub(super) fn new(tenancy: Tenancy) -> LogClientState {
+        LogClientState { shares: CommandShares::new(tenancy), ..LogClientState::default() }
+    }
+
+    pub(crate) fn submit(&mut self, mut command: EncodedCommand, waiter: Option<CommandWaiter>) {
+        command.share.take_if(|_| !self.shares.is_shared());
         if let Some(claim) = command.follows {
             self.paced.take_connect(claim).into_iter().for_each(|earlier| self.append(earlier));
         }
@@ -155,6 +167,9 @@ impl LogClientState {
 
     fn append(&mut self, unsent: UnsentCommand) {
         self.overflow_bytes += unsent.0.memory();
+        if let Some(share) = unsent.0.share {
+            self.shares.add_waiting(share, unsent.0.memory());
+        }
         self.overflow.push_back(unsent);
     }
 
@@ -169,8 +184,9 @@ impl LogClientState {
         self.drain_overflow();
     }
 
-    pub(super) fn has_spare_room(&self) -> bool {
-        self.commands.has_spare_room()
+    /// Whether a tenant may submit a command that is dropped rather than take the room of others.
+    pub(super) fn has_spare_room(&self, share: Share) -> bool {
+        self.commands.has_spare_room() || (self.has_room_in_flight() && self.shares.has_spare_room(share))
     }
 
     pub(super) fn generation(&self) -> LogGeneration {
@@ -188,6 +204,7 @@ impl LogClientState {
         self.end_stream();
         (self.incarnation, self.commands) = (None, CommandQueue::default());
         (self.overflow_bytes, self.overflow_bytes_max) = (0, 0);
+        self.shares.clear();
         self.generation.0 += 1;
         self.committed = Position::START;
         self.known_queues = Position::START;
@@ -207,6 +224,7 @@ impl LogClientState {
         if self.commands.handle_response(number) == FirstOrDuplicate::Duplicate {
             return None;
         }
+        self.shares.remove_in_flight(number);
         self.committed = self.committed.max(result.position);
         if let Outcome::Subscribed { filter: Some(_), since, .. } = result.outcome {
             // The leader has held this response until all nodes had the interest as of that entry.
@@ -227,22 +245,31 @@ impl LogClientState {
     }
 
     fn drain_overflow(&mut self) {
-        let mut send = |commands: &mut CommandQueue, (command, waiter): UnsentCommand| {
-            let bytes = command.update.map_or(command.bytes, |update| update(self.clock).bytes);
-            let number = commands.enqueue(bytes, command.is_deferrable);
-            self.waiters.extend(waiter.map(|waiter| (number, waiter)));
-            number
-        };
+        let mut send =
+            |commands: &mut CommandQueue, shares: &mut CommandShares, (command, waiter): UnsentCommand| {
+                let bytes = command.update.map_or(command.bytes, |update| update(self.clock).bytes);
+                let size = bytes.len();
+                let number = commands.enqueue(bytes, command.is_deferrable);
+                if let Some(share) = command.share {
+                    shares.add_in_flight(share, number, size);
+                }
+                self.waiters.extend(waiter.map(|waiter| (number, waiter)));
+                number
+            };
         while self.commands.has_room()
             && let Some(unsent) = self.overflow.pop_front()
         {
             self.overflow_bytes -= unsent.0.memory();
-            send(&mut self.commands, unsent);
+            if let Some(share) = unsent.0.share {
+                self.shares.remove_waiting(share, unsent.0.memory());
+            }
+            send(&mut self.commands, &mut self.shares, unsent);
         }
         if self.commands.has_room() {
             self.overflow.shrink_to(OVERFLOW_IDLE_CAPACITY);
             // Without overflow, no paced command overtakes an earlier one of its own connection.
-            self.paced.send_due(&mut self.commands, send);
+            self.paced
+                .send_due(&mut self.commands, |commands, unsent| send(commands, &mut self.shares, unsent));
             self.until_room.clear();
         }
         self.wake_if_due_sooner();
@@ -253,9 +280,24 @@ impl LogClientState {
         self.commands.is_idle()
     }
 
-    pub(crate) fn has_room(&self) -> bool {
-        (self.overflow.is_empty() && self.commands.has_room())
-            || self.overflow_bytes < self.overflow_bytes_max
+    /// Whether a tenant's clients may submit more commands.
+    pub(crate) fn has_room(&self, share: Share) -> bool {
+        (self.has_room_in_flight() && self.shares.may_send(share))
+            || (self.overflow_bytes < self.overflow_bytes_max
+                && self.shares.may_wait(share, self.overflow_bytes_max))
+    }
+
+    /// Whether [`LogClientState::has_room`] may be false for any tenant.
+    pub(super) fn is_crowded(&self) -> bool {
+        if self.shares.is_shared() {
+            !self.has_room_in_flight() || self.shares.is_crowded()
+        } else {
+            !self.has_room_in_flight() && self.overflow_bytes >= self.overflow_bytes_max
+        }
+    }
+
+    fn has_room_in_flight(&self) -> bool {
+        self.overflow.is_empty() && self.commands.has_room()
     }
 
     pub(super) fn overflow_bytes(&self) -> usize {
@@ -264,8 +306,8 @@ impl LogClientState {
 
     /// Starts a check for a stall, if one is needed. The caller waits, and then passes the result to
     /// [`finish_stall_check`](Self::finish_stall_check).
-    pub(super) fn begin_stall_check(&mut self) -> Option<u64> {
-        let is_needed = !self.has_room() && !self.is_checking_stall && self.overflow_bytes_max == 0;
+    pub(super) fn begin_stall_check(&mut self, share: Share) -> Option<u64> {
+        let is_needed = !self.has_room(share) && !self.is_checking_stall && self.overflow_bytes_max == 0;
         self.is_checking_stall |= is_needed;
         is_needed.then(|| self.last_acknowledged())
     }
@@ -279,9 +321,9 @@ impl LogClientState {
         self.until_room.clear();
     }
 
-    pub(crate) fn until_room(&mut self) -> oneshot::Receiver<()> {
+    pub(crate) fn until_room(&mut self, share: Share) -> oneshot::Receiver<()> {
         let (sender, receiver) = oneshot::channel();
-        if !self.has_room() {
+        if !self.has_room(share) {
             if self.overflow_bytes_max > 0 && self.until_room.len() == self.until_room.capacity() {
                 // A stall can outlast many connections.
                 self.until_room.retain(|waiting| !waiting.is_closed());
@@ -471,16 +513,17 @@ mod tests {
     #[test]
     fn only_a_stalled_log_gets_a_longer_queue_which_is_bounded_in_bytes() {
         let mut state = LogClientState::default();
+        let share = Share::of("a");
         let fill = |state: &mut LogClientState| {
-            while state.has_room() {
+            while state.has_room(share) {
                 state.submit(any_command(), None);
             }
             state.overflow.len()
         };
         assert_eq!(fill(&mut state), 0);
         for (responds, expected) in [(true, 0), (false, 100)] {
-            let check = state.begin_stall_check().expect("there is no room");
-            assert_eq!(state.begin_stall_check(), None);
+            let check = state.begin_stall_check(share).expect("there is no room");
+            assert_eq!(state.begin_stall_check(share), None);
             if responds {
                 state.handle_response(1, &DONE);
             }
@@ -488,10 +531,10 @@ mod tests {
             assert_eq!(fill(&mut state), expected);
         }
         for number in 2..=102 {
-            assert!(!state.has_room());
+            assert!(!state.has_room(share));
             state.handle_response(number, &DONE);
         }
-        assert!(state.has_room() && state.overflow_bytes == 0);
+        assert!(state.has_room(share) && state.overflow_bytes == 0);
     }
 
     #[test]
@@ -506,5 +549,41 @@ mod tests {
         state.handle_response(1, &DONE);
         assert!(state.waker.is_none());
         assert!(state.poll_frame(&cx, stream, Duration::from_secs(1)).is_ready());
+    }
+
+    /// Submits messages of this size until their tenant has no room, and returns their number.
+    fn flood(state: &mut LogClientState, tenant: &str, bytes: usize) -> usize {
+        let message = vec![0; bytes];
+        let publish = LogCommand::PublishShared(revoq_message_log::SharedPublishCommand {
+            tenant,
+            message: &message,
+            groups: Vec::new(),
+            routed_groups: None,
+        });
+        let mut submitted = 0;
+        while !state.is_crowded() || state.has_room(Share::of(tenant)) {
+            state.submit(EncodedCommand::new(&publish), None);
+            submitted += 1;
+        }
+        submitted
+    }
+
+    #[test]
+    fn a_tenant_that_floods_the_log_leaves_room_for_another() {
+        let (flooding, other) = (Share::of("a"), Share::of("b"));
+        assert_eq!(flood(&mut LogClientState::default(), "a", 1), 4096);
+        for (bytes, expected) in [(1, 3686), (1_000_000, 7)] {
+            let mut state = LogClientState::new(Tenancy::shared());
+            assert_eq!(flood(&mut state, "a", bytes), expected);
+            assert!(state.has_room(other) && state.has_spare_room(other) && !state.has_spare_room(flooding));
+            let check = state.begin_stall_check(flooding).expect("there is no room");
+            state.finish_stall_check(check, 10_000_000);
+            let mut submitted = expected + flood(&mut state, "a", bytes);
+            assert!(!state.overflow.is_empty());
+            assert!(state.has_room(other), "the buffer for a stall is shared too");
+            submitted += flood(&mut state, "b", 1);
+            (1..=submitted as u64).for_each(|number| drop(state.handle_response(number, &DONE)));
+            assert!(state.is_idle() && !state.is_crowded() && state.has_spare_room(flooding));
+        }
     }
 }

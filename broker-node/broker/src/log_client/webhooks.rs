@@ -8,6 +8,7 @@ use parking_lot::Mutex;
 use revoq_message::Message;
 use revoq_message_log::{LogCommand, PublishCommand};
 use revoq_mqtt::{QoS, Topic, TopicFilter, matches};
+use revoq_overload::Share;
 
 use super::LogClient;
 
@@ -68,7 +69,7 @@ impl LogClient {
         if message.qos() != QoS::AtMostOnce || !self.webhooks.wants(tenant, message.topic()) {
             return false;
         }
-        if !self.state.lock().has_spare_room() {
+        if !self.state.lock().has_spare_room(Share::of(tenant)) {
             self.metrics.limits.webhook_qos_0.inc();
             return true;
         }

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use revoq_credentials::{Fingerprint, LabelChange, Labels, Principal};
+use revoq_overload::Share;
 use revoq_proto::convert::labels;
 use revoq_proto::v1;
 
@@ -85,7 +86,14 @@ impl CredentialLookupClient {
             let generation = self.details.generation(&fingerprint);
             let found = Arc::new(self.fetch_details(principal, fingerprint).await?);
             if found.revision.is_current() {
-                self.details.insert(fingerprint, found.clone(), now.saturating_add(CACHE_TTL_MS), generation);
+                let share = Share::of(&principal.tenant);
+                self.details.insert(
+                    fingerprint,
+                    share,
+                    found.clone(),
+                    now.saturating_add(CACHE_TTL_MS),
+                    generation,
+                );
                 return Ok(found);
             }
         }

@@ -85,16 +85,25 @@ impl CredentialLookupClient {
         let cached = (found.clone(), changes);
         match *found {
             JwtLookupResult::Accepted(_) => {
-                self.jwts.insert(key, cached, now.saturating_add(CACHE_TTL_MS), generation);
+                self.jwts.insert(
+                    key,
+                    Share::of(tenant),
+                    cached,
+                    now.saturating_add(CACHE_TTL_MS),
+                    generation,
+                );
             }
-            JwtLookupResult::Rejected { .. } => self.jwts.insert_negative(key, cached, now, generation),
+            JwtLookupResult::Rejected { .. } => {
+                self.jwts.insert_negative(key, Share::of(tenant), cached, now, generation);
+            }
         }
         Ok(found)
     }
 
     /// Verifies a JWT after its issuer's keys were fetched. Returns `None` if that fails or takes too long.
     async fn refresh_keys(&self, request: v1::JwtLoginRequest) -> Result<Option<Found>, LookupError> {
-        let Ok(Ok(permit)) = timeout(CALL_TIMEOUT, self.key_refreshes.clone().acquire_owned()).await else {
+        let turn = self.key_refreshes.acquire(Share::of(&request.tenant), 1);
+        let Ok(permit) = timeout(CALL_TIMEOUT, turn).await else {
             self.refused.inc();
             return Err(LookupError::Busy);
         };

@@ -22,12 +22,12 @@ use revoq_proto::v1;
 use revoq_proto::v1::credential_query::Query;
 use revoq_proto::v1::lookup_result::Found;
 use revoq_proto::v1::lookups_client::LookupsClient;
-use tokio::sync::Semaphore;
 use tonic::Code;
 
 use crate::cache::SharedCache;
 use crate::config::Limits;
 use crate::overload::LoadShedder;
+use crate::pool::{Tenancy, TenantPool};
 use calls::LookupQueue;
 pub(crate) use details::ClientDetails;
 pub(crate) use jwts::JwtLookupResult;
@@ -97,7 +97,7 @@ pub(crate) struct CredentialLookupClient {
     users: LookupCache<CachedUsername>,
     details: LookupCache<Arc<ClientDetails>>,
     jwts: LookupCache<jwts::CachedJwt>,
-    key_refreshes: Arc<Semaphore>,
+    key_refreshes: TenantPool,
     label_changes: LabelChanges,
     /// Incremented by each event.
     changes: AtomicU64,
@@ -121,6 +121,7 @@ impl CredentialLookupClient {
         channel: ControlChannel,
         limits: &Limits,
         shedder: &Arc<LoadShedder>,
+        tenancy: Tenancy,
         refused: Counter,
     ) -> CredentialLookupClient {
         CredentialLookupClient {
@@ -136,7 +137,7 @@ impl CredentialLookupClient {
             users: LookupCache::new(limits.lookups_cached_max),
             details: LookupCache::new(limits.lookups_cached_max),
             jwts: LookupCache::new(limits.lookups_cached_max),
-            key_refreshes: Arc::new(Semaphore::new(jwts::KEY_REFRESHES_MAX)),
+            key_refreshes: TenantPool::new(jwts::KEY_REFRESHES_MAX, tenancy),
             label_changes: LabelChanges::new(),
             changes: AtomicU64::new(0),
         }
@@ -199,9 +200,10 @@ impl CredentialLookupClient {
         };
         let found = queue.request(request, share, decode).await?;
         if let CertificateLookupResult::Registered(principal) = &found {
-            self.cache.insert(fingerprint, found.clone(), now.saturating_add(ttl_ms(principal)), accepted);
+            let until = now.saturating_add(ttl_ms(principal));
+            self.cache.insert(fingerprint, Share::of(&principal.tenant), found.clone(), until, accepted);
         } else {
-            self.rejections.insert_negative(fingerprint, found.clone(), now, rejected);
+            self.rejections.insert_negative(fingerprint, share, found.clone(), now, rejected);
         }
         Ok(found)
     }
@@ -285,23 +287,23 @@ impl<T: Clone> LookupCache<T> {
     }
 
     /// Caches a result. `generation` is the fingerprint's generation at the start of the lookup.
-    fn insert(&self, fingerprint: Fingerprint, found: T, until: u64, generation: u64) {
-        self.store(fingerprint, (found, until, None), generation);
+    fn insert(&self, fingerprint: Fingerprint, share: Share, found: T, until: u64, generation: u64) {
+        self.store(fingerprint, share, (found, until, None), generation);
     }
 
     /// Caches a negative result, for twice as long as the one that has just expired. A device that retries
     /// forever therefore costs one lookup per [`CACHE_TTL_MS`].
-    fn insert_negative(&self, fingerprint: Fingerprint, found: T, now: u64, generation: u64) {
+    fn insert_negative(&self, fingerprint: Fingerprint, share: Share, found: T, now: u64, generation: u64) {
         let ttl = match self.entries.find(&fingerprint) {
             Some((_, until, Some(ttl))) if now < until => ttl,
             Some((_, until, Some(ttl))) if now - until < CACHE_TTL_MS => (2 * ttl).min(CACHE_TTL_MS),
             _ => NEGATIVE_TTL_MS,
         };
-        self.store(fingerprint, (found, now.saturating_add(ttl), Some(ttl)), generation);
+        self.store(fingerprint, share, (found, now.saturating_add(ttl), Some(ttl)), generation);
     }
 
-    fn store(&self, fingerprint: Fingerprint, entry: (T, u64, Option<u64>), generation: u64) {
-        self.entries.insert(fingerprint, entry);
+    fn store(&self, fingerprint: Fingerprint, share: Share, entry: (T, u64, Option<u64>), generation: u64) {
+        self.entries.insert_for(share, fingerprint, entry);
         // Check after inserting: if this races with `invalidate`, whichever runs last removes the entry.
         if self.generation(&fingerprint) != generation {
             self.entries.remove(&fingerprint);
@@ -456,26 +458,26 @@ mod tests {
     #[test]
     fn results_are_cached_until_they_expire() {
         let cached = LookupCache::new(100);
-        cached.insert(ONE, CertificateLookupResult::Unknown, 7, 0);
+        cached.insert(ONE, Share::of("a"), CertificateLookupResult::Unknown, 7, 0);
         assert_eq!(cached.find(&ONE, 6), Some(CertificateLookupResult::Unknown));
         assert_eq!(cached.find(&ONE, 7), None);
-        cached.insert(ONE, CertificateLookupResult::Denied(State::Revoked), 9, 0);
+        cached.insert(ONE, Share::of("a"), CertificateLookupResult::Denied(State::Revoked), 9, 0);
         assert_eq!(cached.find(&ONE, 8), Some(CertificateLookupResult::Denied(State::Revoked)));
     }
 
     #[test]
     fn an_event_invalidates_cached_and_in_flight_lookups() {
         let cached = LookupCache::new(100);
-        cached.insert(ONE, CertificateLookupResult::Unknown, 9, cached.generation(&ONE));
+        cached.insert(ONE, Share::of("a"), CertificateLookupResult::Unknown, 9, cached.generation(&ONE));
         cached.invalidate(&ONE);
         assert_eq!(cached.find(&ONE, 1), None);
         let generation = cached.generation(&ONE);
         cached.invalidate(&ONE);
-        cached.insert(ONE, CertificateLookupResult::Unknown, 9, generation);
+        cached.insert(ONE, Share::of("a"), CertificateLookupResult::Unknown, 9, generation);
         assert_eq!(cached.find(&ONE, 1), None);
         let generation = cached.generation(&ONE);
         cached.invalidate_all();
-        cached.insert(ONE, CertificateLookupResult::Unknown, 9, generation);
+        cached.insert(ONE, Share::of("a"), CertificateLookupResult::Unknown, 9, generation);
         assert_eq!(cached.find(&ONE, 1), None);
     }
 
@@ -489,6 +491,7 @@ mod tests {
             if cached.find(&ONE, second * 1_000).is_none() {
                 cached.insert_negative(
                     ONE,
+                    Share::of("a"),
                     CertificateLookupResult::Unknown,
                     second * 1_000,
                     cached.generation(&ONE),
@@ -497,5 +500,10 @@ mod tests {
             }
         }
         assert_eq!(lookups, [0, 5, 15, 35, 75, 155, 315, 615, 915, 990, 995]);
+    }
+
+    #[tokio::test]
+    async fn the_jwts_that_wait_for_a_slow_issuer_leave_room_for_another_tenant() {
+        crate::pool::tests::assert_shared(&crate::node::tests::shared_node().access.lookups.key_refreshes, 1);
     }
 }

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use aws_lc_rs::digest::{SHA256, digest};
 use revoq_credentials::limits::{ITERATIONS_DEFAULT, SALT_BYTES_DEFAULT};
 use revoq_credentials::{DeviceName, Fingerprint, Password, TenantName, Username, Verifier};
+use revoq_overload::Share;
 use revoq_proto::v1;
 
 use super::{CACHE_TTL_MS, CredentialLookupClient, Found, LookupError, Query};
@@ -58,7 +59,13 @@ impl CredentialLookupClient {
         }
         let generation = self.passwords.generation(&key);
         let found = Arc::new(self.fetch_password(tenant, username).await?);
-        self.passwords.insert(key, found.clone(), now.saturating_add(CACHE_TTL_MS), generation);
+        self.passwords.insert(
+            key,
+            Share::of(tenant),
+            found.clone(),
+            now.saturating_add(CACHE_TTL_MS),
+            generation,
+        );
         Ok(found)
     }
 
@@ -71,7 +78,13 @@ impl CredentialLookupClient {
         found: PasswordLookupResult,
     ) {
         let key = Password::look_up_key(tenant, username);
-        self.passwords.insert(key, Arc::new(found), u64::MAX, self.passwords.generation(&key));
+        self.passwords.insert(
+            key,
+            Share::of(tenant),
+            Arc::new(found),
+            u64::MAX,
+            self.passwords.generation(&key),
+        );
     }
 
     async fn fetch_password(

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use revoq_credentials::{DeviceName, Fingerprint, Millis, Password, TenantName, Username};
+use revoq_overload::Share;
 use revoq_proto::convert::values::optional_time;
 use revoq_proto::v1;
 
@@ -76,11 +77,16 @@ impl CredentialLookupClient {
         let user = Arc::new(self.fetch_user(default_tenant, username).await?);
         let cached = CachedUsername { user: user.clone(), changes: self.changes_of(&user) };
         let is_overtaken = self.changes.load(Ordering::SeqCst) != changes;
+        let share = Share::of(match &*user {
+            UsernameLookupResult::Password(password) => Some(&password.tenant),
+            UsernameLookupResult::Token(token) => Some(&token.tenant),
+            UsernameLookupResult::Unknown => None,
+        });
         match *user {
             // An event during the lookup may have concerned this username, without having its key.
             UsernameLookupResult::Token(_) | UsernameLookupResult::Unknown if is_overtaken => {}
-            UsernameLookupResult::Unknown => self.users.insert_negative(key, cached, now, generation),
-            _ => self.users.insert(key, cached, now.saturating_add(CACHE_TTL_MS), generation),
+            UsernameLookupResult::Unknown => self.users.insert_negative(key, share, cached, now, generation),
+            _ => self.users.insert(key, share, cached, now.saturating_add(CACHE_TTL_MS), generation),
         }
         Ok(user)
     }

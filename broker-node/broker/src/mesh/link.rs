@@ -19,7 +19,7 @@ use revoq_proto::v1::mesh_frame::Hello;
 use revoq_routing::{FilterKey, FilterShape, InterestNotice};
 use tokio::sync::oneshot;
 
-use super::outbox::{DiscardedMeshItems, ForwardedMessage, MeshOutbox, OfferId, OutboxFull};
+use super::outbox::{DiscardedMeshItems, ForwardedMessage, MeshOutbox, OfferId, OutboxFull, OutboxLimit};
 use crate::clock::ClusterEpoch;
 
 /// A peer that has acknowledged nothing for this long is considered stalled.
@@ -75,9 +75,9 @@ pub(super) struct InterestAnnouncement {
 }
 
 impl MeshLinkSendState {
-    /// Creates a link that queues at most `bytes_max` bytes.
-    pub(super) fn new(bytes_max: usize) -> MeshLinkSendState {
-        MeshLinkSendState { outbox: MeshOutbox::new(bytes_max), ..MeshLinkSendState::default() }
+    /// Creates a link that is down.
+    pub(super) fn new(limit: OutboxLimit) -> MeshLinkSendState {
+        MeshLinkSendState { outbox: MeshOutbox::new(limit), ..MeshLinkSendState::default() }
     }
 
     /// Starts a stream with our `hello`, replacing any previous stream.
@@ -135,7 +135,9 @@ impl MeshLinkSendState {
     ) -> Result<Option<oneshot::Receiver<()>>, OutboxFull> {
         self.outbox.publish(publish, epoch)?;
         self.wake();
-        if !self.outbox.is_backlogged() || !self.is_open() || now().since(self.progressed) >= STALL_TIMEOUT_MS
+        if !self.outbox.is_backlogged_by(&publish.tenant)
+            || !self.is_open()
+            || now().since(self.progressed) >= STALL_TIMEOUT_MS
         {
             return Ok(None);
         }
@@ -289,7 +291,7 @@ mod tests {
 
     #[test]
     fn an_acknowledgement_is_sent_only_if_no_frame_carried_it() {
-        let mut link = MeshLinkSendState::new(1024);
+        let mut link = MeshLinkSendState::new(OutboxLimit::of_one_tenant(1024));
         link.begin(1, Hello::default(), 0);
         link.open(1, 0, InterestAnnouncement { parts: [Bytes::new()].into(), sum: 0 });
         assert_eq!(acknowledgements(&mut link), [0, 0]);

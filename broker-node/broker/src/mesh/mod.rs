@@ -51,6 +51,7 @@ use tonic::Status;
 
 use crate::clock::{self, ClusterEpoch};
 use crate::metrics::Metrics;
+use crate::pool::Tenancy;
 pub(crate) use capacity::must_wait;
 pub(crate) use gateway::{MeshGateway, MeshGatewayDependencies};
 use link::InterestAnnouncement;
@@ -60,7 +61,7 @@ use member_qos::GroupMarker;
 pub(crate) use member_qos::SubscriptionInterest;
 pub(crate) use offers::OfferedMessage;
 use offers::OutstandingOffers;
-pub(crate) use outbox::{ForwardedMessage, SharedSubscriptionOffer};
+pub(crate) use outbox::{ForwardedMessage, OutboxLimit, SharedSubscriptionOffer};
 use outbox::{MeshItem, OFFERS_MAX, OfferId};
 pub(crate) use owners::{GroupOwners, GroupStoreResponse, NewOwner, SharedSubscriptionStore};
 pub(crate) use peer::MeshPeer;
@@ -97,8 +98,7 @@ pub(crate) trait MeshInboundHandler: Send + Sync {
 pub(crate) struct Mesh {
     node: NodeId,
     strategy: SharedSubscriptionStrategy,
-    /// The maximum number of bytes queued for one peer.
-    queue_bytes_max: usize,
+    outbox_limit: OutboxLimit,
     /// Locked while peers are notified of a change, so that a link that is opening misses nothing.
     own: Mutex<OwnInterest>,
     others: RwLock<PeerInterest>,
@@ -144,7 +144,7 @@ impl Mesh {
     pub(crate) fn new(
         node: NodeId,
         strategy: SharedSubscriptionStrategy,
-        queue_bytes_max: usize,
+        outbox_limit: OutboxLimit,
         epoch: ClusterEpoch,
         metrics: Arc<Metrics>,
     ) -> Mesh {
@@ -152,18 +152,24 @@ impl Mesh {
         Mesh {
             node,
             strategy,
-            queue_bytes_max,
+            offers: Mutex::new(OutstandingOffers::new(outbox_limit.tenancy.clone())),
+            outbox_limit,
             own: Mutex::new(OwnInterest::new(keys)),
             others: RwLock::new(PeerInterest::new(keys, ANNOUNCED_MAX)),
             is_log_announcing: AtomicBool::new(false),
             peers: ArcSwap::default(),
-            offers: Mutex::default(),
             retained: AtomicU64::new(0),
             epoch,
             created: tokio::time::Instant::now(),
             group_store: OnceLock::new(),
             metrics,
         }
+    }
+
+    /// Whether the cluster has several tenants.
+    #[inline]
+    pub(crate) fn tenancy(&self) -> &Tenancy {
+        &self.outbox_limit.tenancy
     }
 
     /// Returns the peer whose certificate has this fingerprint.
@@ -505,7 +511,7 @@ impl Mesh {
                 tracing::error!(name = %one.name, "cannot link to a broker node: the limit is 254 peers");
                 break;
             };
-            let peer = Arc::new(MeshPeer::new(one.clone(), slot, self.queue_bytes_max));
+            let peer = Arc::new(MeshPeer::new(one.clone(), slot, self.outbox_limit.clone()));
             all[usize::from(slot)] = Some(peer.clone());
             new.push(peer);
         }

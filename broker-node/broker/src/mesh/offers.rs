@@ -9,10 +9,12 @@ use std::sync::Arc;
 use revoq_credentials::TenantName;
 use revoq_message::Message;
 use revoq_mqtt::QoS;
+use revoq_overload::Share;
 use revoq_routing::{PeerInterest, SharedGroup, stable_hash};
 
 use super::member_qos::GroupMarker;
 use super::outbox::{OfferId, SharedSubscriptionOffer};
+use crate::pool::{Holdings, Tenancy};
 
 /// The maximum number of unacknowledged messages of shared subscriptions, across all peers. Further ones are
 /// still sent, but are lost if the peer fails.
@@ -57,6 +59,8 @@ pub(super) struct OutstandingOffers {
     /// The ids of the offers in `open` that are [downgraded](OpenOffer::downgraded). No set is empty.
     downgraded: BTreeMap<PeerMembers, HashSet<u64>>,
     last: u64,
+    counts: Holdings,
+    tenancy: Tenancy,
 }
 
 #[derive(Debug)]
@@ -74,6 +78,10 @@ impl OpenOffer {
 }
 
 impl OutstandingOffers {
+    pub(super) fn new(tenancy: Tenancy) -> OutstandingOffers {
+        OutstandingOffers { tenancy, ..OutstandingOffers::default() }
+    }
+
     /// Records an offer to the last node in `offered.tried`. For `downgraded`, see [`OpenOffer::downgraded`].
     pub(super) fn add(
         &mut self,
@@ -85,7 +93,11 @@ impl OutstandingOffers {
             publisher: offered.publisher,
             id: OfferId::default(),
         };
-        if offered.message.qos() > QoS::AtMostOnce && self.open.len() < OUTSTANDING_MAX {
+        let share = Share::of(&offered.tenant);
+        if offered.message.qos() > QoS::AtMostOnce
+            && self.counts.admits(&self.tenancy, OUTSTANDING_MAX, share, 1)
+        {
+            self.counts.add(share, 1);
             self.last += 1;
             self.open.insert(self.last, OpenOffer { offered, downgraded });
             if let Some(members) = downgraded {
@@ -145,6 +157,7 @@ impl OutstandingOffers {
 
     fn remove(&mut self, id: u64) -> Option<OpenOffer> {
         let offer = self.open.remove(&id)?;
+        self.counts.remove(Share::of(&offer.offered.tenant), 1);
         if let Some(members) = offer.downgraded
             && let Some(ids) = self.downgraded.get_mut(&members)
         {
@@ -154,5 +167,24 @@ impl OutstandingOffers {
             }
         }
         Some(offer)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_tenant_with_many_unacknowledged_offers_leaves_room_for_another() {
+        let mut offers = OutstandingOffers::new(Tenancy::shared());
+        let message = super::super::tests::message("t", QoS::AtLeastOnce, Vec::new());
+        let [flood, other] = ["a", "b"].map(|tenant| {
+            OfferedMessage::refused_locally(tenant.parse().expect("a name"), message.clone(), 1)
+        });
+        while offers.add(flood.clone(), None).id != OfferId::default() {}
+        assert_eq!(offers.open.len(), OUTSTANDING_MAX / 10 * 9);
+        assert_ne!(offers.add(other, None).id, OfferId::default());
+        offers.take_repeatable();
+        assert_eq!(offers.counts.used(), 0);
     }
 }

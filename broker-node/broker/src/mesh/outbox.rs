@@ -8,10 +8,12 @@ use revoq_credentials::TenantName;
 use revoq_message::Message;
 use revoq_message_log::Position;
 use revoq_mqtt::QoS;
+use revoq_overload::Share;
 use revoq_routing::InterestNotice;
 
 use super::wire::MeshItemEncoder;
 use crate::clock::ClusterEpoch;
+use crate::pool::{Holdings, Tenancy};
 
 /// The maximum number of items queued for one peer. QoS 0 messages may use only half. Further messages are
 /// lost, and counted in `mesh_lost_messages_total`.
@@ -72,6 +74,21 @@ pub(super) struct DiscardedMeshItems {
     pub(super) unsent: HashSet<OfferId>,
 }
 
+/// The limit of each outbox.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct OutboxLimit {
+    /// The maximum number of queued bytes. QoS 0 messages may use only half.
+    pub(crate) bytes_max: usize,
+    pub(crate) tenancy: Tenancy,
+}
+
+#[cfg(test)]
+impl OutboxLimit {
+    pub(super) fn of_one_tenant(bytes_max: usize) -> OutboxLimit {
+        OutboxLimit { bytes_max, tenancy: Tenancy::default() }
+    }
+}
+
 /// The queue is full.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct OutboxFull;
@@ -83,8 +100,9 @@ pub(super) struct OutboxFull;
 /// arrived in.
 #[derive(Debug, Default)]
 pub(super) struct MeshOutbox {
-    /// The maximum number of queued bytes. QoS 0 messages may use only half.
-    bytes_max: usize,
+    limit: OutboxLimit,
+    /// The [weight](MeshOutbox::weight) of each tenant's messages. Nothing is counted in a cluster with one tenant.
+    weights: Holdings,
     batches: VecDeque<FrameBatch>,
     /// The number of batches at the front that were sent on the current stream.
     sent: usize,
@@ -118,6 +136,8 @@ struct FrameBatchSummary {
     items: usize,
     /// The number of messages for non-shared subscriptions, by QoS.
     messages: [usize; 3],
+    /// The weight of each run of messages from one tenant.
+    weights: Vec<(Share, usize)>,
     /// The offers that expect a response.
     offers: Vec<OfferId>,
     /// Whether the batch holds subscription notices. They never share a batch with other items.
@@ -125,11 +145,11 @@ struct FrameBatchSummary {
 }
 
 impl MeshOutbox {
-    pub(super) fn new(bytes_max: usize) -> MeshOutbox {
-        MeshOutbox { bytes_max, ..MeshOutbox::default() }
+    pub(super) fn new(limit: OutboxLimit) -> MeshOutbox {
+        MeshOutbox { limit, ..MeshOutbox::default() }
     }
 
-    /// Enqueues a message, if there is room for its QoS.
+    /// Enqueues a message, if there is room for its tenant and QoS.
     pub(super) fn publish(
         &mut self,
         publish: &ForwardedMessage,
@@ -137,17 +157,42 @@ impl MeshOutbox {
     ) -> Result<(), OutboxFull> {
         let qos = publish.message.qos();
         let size = publish.message.size() + size_of_val(&publish.offers[..]);
-        let share = if qos == QoS::AtMostOnce { 2 } else { 1 };
-        if self.items > 0 && (self.bytes + size > self.bytes_max / share || self.items >= ITEMS_MAX / share) {
+        let share = self.limit.tenancy.is_shared().then(|| Share::of(&publish.tenant));
+        if self.items > 0 && !self.has_room(share, qos, size) {
             return Err(OutboxFull);
         }
+        let before = self.bytes;
         self.add(false, size, |writer| writer.put_message(publish, epoch));
+        let weight = self.weight(self.bytes - before);
         let content = &mut self.open.content;
+        if let Some(share) = share {
+            self.weights.add(share, weight);
+            match content.weights.last_mut() {
+                Some((last, run)) if *last == share => *run += weight,
+                _ => content.weights.push((share, weight)),
+            }
+        }
         content.messages[qos as usize] += usize::from(publish.is_for_non_shared);
         content
             .offers
             .extend(publish.offers.iter().map(|offer| offer.id).filter(|id| *id != OfferId::default()));
         Ok(())
+    }
+
+    /// `share` is `None` in a cluster with one tenant.
+    fn has_room(&self, share: Option<Share>, qos: QoS, size: usize) -> bool {
+        let OutboxLimit { bytes_max, tenancy } = &self.limit;
+        let fits_in = |part: usize| self.bytes + size <= bytes_max / part && self.items < ITEMS_MAX / part;
+        let Some(share) = share else { return fits_in(if qos == QoS::AtMostOnce { 2 } else { 1 }) };
+        let weight = self.weight(size);
+        // At QoS 0, the tenant's messages count twice.
+        let amount = if qos == QoS::AtMostOnce { self.weights.of(share) + 2 * weight } else { weight };
+        fits_in(1) && self.weights.admits(tenancy, *bytes_max, share, amount)
+    }
+
+    /// The room that a message takes. Messages that weigh at most `bytes_max` are also within [`ITEMS_MAX`].
+    fn weight(&self, bytes: usize) -> usize {
+        bytes.max(self.limit.bytes_max.div_ceil(ITEMS_MAX))
     }
 
     /// Enqueues a subscription notice and returns its number, which the peer will acknowledge. Notices must
@@ -215,6 +260,9 @@ impl MeshOutbox {
         while let Some(batch) = self.batches.pop_front_if(|batch| batch.was_sent && batch.last <= number) {
             self.items -= batch.content.items;
             self.bytes -= batch.bytes.len();
+            for (share, weight) in batch.content.weights {
+                self.weights.remove(share, weight);
+            }
             self.sent = self.sent.saturating_sub(1);
         }
     }
@@ -256,11 +304,20 @@ impl MeshOutbox {
     fn count(&mut self) {
         self.items = self.batches.iter().map(|batch| batch.content.items).sum();
         self.bytes = self.batches.iter().map(|batch| batch.bytes.len()).sum();
+        self.weights = Holdings::default();
+        for (share, weight) in self.batches.iter().flat_map(|batch| &batch.content.weights) {
+            self.weights.add(*share, *weight);
+        }
     }
 
     /// Whether the backlog is long enough to apply backpressure to publishers.
     pub(super) fn is_backlogged(&self) -> bool {
-        self.bytes > self.bytes_max / 4 || self.items > ITEMS_MAX / 4
+        self.bytes > self.limit.bytes_max / 4 || self.items > ITEMS_MAX / 4
+    }
+
+    /// Whether this tenant's publishers get backpressure. Those of a tenant with a small part of the backlog do not.
+    pub(super) fn is_backlogged_by(&self, tenant: &TenantName) -> bool {
+        self.is_backlogged() && !self.weights.is_below_average(Share::of(tenant))
     }
 
     /// Returns the number of queued items and their size in bytes.
@@ -307,7 +364,8 @@ mod tests {
     fn a_new_stream_resends_unacknowledged_messages_but_not_notices() {
         let key = FilterKey::new(1, &"a/b".parse().expect("a filter"));
         let notice = InterestNotice::Filter { key, was: QosClasses::NOTHING, wants: QosClasses::EVERYTHING };
-        let (mut outbox, one) = (MeshOutbox::new(1_000), |n: u8| Some(Bytes::from(vec![n])));
+        let (mut outbox, one) =
+            (MeshOutbox::new(OutboxLimit::of_one_tenant(1_000)), |n: u8| Some(Bytes::from(vec![n])));
         for n in 1..=2 {
             outbox
                 .publish(&publish(vec![n], QoS::AtLeastOnce), &ClusterEpoch::default())
@@ -328,7 +386,7 @@ mod tests {
     #[test]
     fn qos_0_may_use_half_of_the_queue_and_discarded_messages_are_counted() {
         let bytes_max = 1024 * 1024;
-        let mut outbox = MeshOutbox::new(bytes_max);
+        let mut outbox = MeshOutbox::new(OutboxLimit::of_one_tenant(bytes_max));
         for qos in [QoS::AtMostOnce, QoS::AtLeastOnce] {
             let large = publish(vec![0; bytes_max / 8 - 1_000], qos);
             assert_eq!(
@@ -337,5 +395,30 @@ mod tests {
             );
         }
         assert_eq!((outbox.discard(true).messages, outbox.backlog()), ([4, 4, 0], (0, 0)));
+    }
+
+    #[test]
+    fn a_tenant_that_fills_the_queue_neither_displaces_nor_slows_another() {
+        let epoch = ClusterEpoch::default();
+        for (bytes_max, size) in [(1024 * 1024, 1_000), (64 * 1024 * 1024, 1)] {
+            let mut outbox = MeshOutbox::new(OutboxLimit { bytes_max, tenancy: Tenancy::shared() });
+            let flood = [QoS::AtMostOnce, QoS::AtLeastOnce].map(|qos| publish(vec![0; size], qos));
+            let [at_most_once, at_least_once] = flood.each_ref().map(|message| {
+                while outbox.publish(message, &epoch).is_ok() {}
+                (outbox.weights.used() * 100 + bytes_max / 2) / bytes_max
+            });
+            assert_eq!([at_most_once, at_least_once], [45, 90]);
+            for message in flood.clone() {
+                let other = ForwardedMessage { tenant: "other".parse().expect("a name"), ..message };
+                assert_eq!(outbox.publish(&other, &epoch), Ok(()));
+                assert!(!outbox.is_backlogged_by(&other.tenant));
+            }
+            assert!(outbox.is_backlogged_by(&flood[0].tenant));
+            outbox.take();
+            outbox.discard(false);
+            while outbox.take().is_some() {}
+            outbox.acknowledge(outbox.last());
+            assert_eq!(outbox.weights.used(), 0);
+        }
     }
 }

@@ -8,6 +8,7 @@ use revoq_proto::v1::mesh_frame::Hello;
 use tokio_util::sync::CancellationToken;
 
 use super::link::MeshLinkSendState;
+use super::outbox::OutboxLimit;
 
 /// The version of the item encoding. See [`super::stream`].
 const VERSION: u32 = 1;
@@ -44,12 +45,12 @@ pub(super) struct MeshLinkReceiveState {
 }
 
 impl MeshPeer {
-    pub(super) fn new(listed: PeerRecord, slot: u8, queue_bytes_max: usize) -> MeshPeer {
+    pub(super) fn new(listed: PeerRecord, slot: u8, limit: OutboxLimit) -> MeshPeer {
         MeshPeer {
             listed,
             slot,
             own: rand::random(),
-            sending: Mutex::new(MeshLinkSendState::new(queue_bytes_max)),
+            sending: Mutex::new(MeshLinkSendState::new(limit)),
             receiving: Mutex::default(),
             gone: CancellationToken::new(),
             processes: AtomicU64::new(0),

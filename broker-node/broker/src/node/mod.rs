@@ -17,15 +17,16 @@ use tokio_util::task::TaskTracker;
 use crate::access::{AccessControl, CredentialUsageTracker, DRAINED};
 use crate::clock::{self, ClusterEpoch, duration_millis};
 use crate::config::{Config, Limits};
-use crate::connection::{MqttServer, RenewalClient};
+use crate::connection::{ConnectionShares, MqttServer, RenewalClient};
 use crate::history::ClientHistory;
 use crate::listeners::{ListenerStarter, quic};
 use crate::log_client::{self, LogClient};
 use crate::lookup::CredentialLookupClient;
-use crate::mesh::Mesh;
+use crate::mesh::{Mesh, OutboxLimit};
 use crate::metrics::Metrics;
 use crate::overload::LoadShedder;
 use crate::passwords::PasswordVerifier;
+use crate::pool::Tenancy;
 use crate::router::NodeMessageRouter;
 use crate::sessions::{self, SessionManager};
 use crate::transport::tls::{
@@ -73,8 +74,10 @@ impl NodeComponents {
         let session_config = Arc::new(session_config(&limits));
         let shedder = LoadShedder::new(limits.lookups_max, metrics.shed.counters.clone());
         let access = Arc::new(access_control(&limits, &channel, &shedder, &metrics));
-        let (epoch, queue_bytes_max) = (ClusterEpoch::default(), limits.mesh_queue_bytes_max);
-        let mesh = Arc::new(Mesh::new(id, shared_strategy, queue_bytes_max, epoch.clone(), metrics.clone()));
+        let tenancy = &access.tenancy;
+        let epoch = ClusterEpoch::default();
+        let outboxes = OutboxLimit { bytes_max: limits.mesh_queue_bytes_max, tenancy: tenancy.clone() };
+        let mesh = Arc::new(Mesh::new(id, shared_strategy, outboxes, epoch.clone(), metrics.clone()));
         let router = NodeMessageRouter::new(
             &limits,
             session_config.clone(),
@@ -84,7 +87,7 @@ impl NodeComponents {
             metrics.clone(),
         );
         let router = Arc::new(router);
-        let offline = sessions::MemorySessionStore::new(limits.sessions_away_max);
+        let offline = sessions::MemorySessionStore::new(limits.sessions_away_max, tenancy.clone());
         let log_client = Arc::new(LogClient::new(log_client::LogClientDependencies {
             channel: channel.clone(),
             node: id.0,
@@ -106,6 +109,7 @@ impl NodeComponents {
         let trust = Arc::new(ClientTrustStore::new(algorithms, limits.identities_cached_max));
         let server = MqttServer {
             limiter: ConnectionLimiter::new(&limits, shedder, access.refusals.clone(), metrics.clone()),
+            shares: ConnectionShares::new(limits.connections_max, tenancy),
             handshaker: handshaker(&limits, &trust, &access, &metrics),
             renewals: RenewalClient::new(channel, metrics.limits.renewals.clone()),
             access: access.clone(),
@@ -231,14 +235,15 @@ fn access_control(
     shedder: &Arc<LoadShedder>,
     metrics: &Metrics,
 ) -> AccessControl {
-    let lookups =
-        CredentialLookupClient::new(channel.clone(), limits, shedder, metrics.limits.lookups.clone());
-    let usage = CredentialUsageTracker::new(metrics.limits.usage.clone());
+    let tenancy = Tenancy::default();
+    let refused = metrics.limits.lookups.clone();
+    let lookups = CredentialLookupClient::new(channel.clone(), limits, shedder, tenancy.clone(), refused);
+    let usage = CredentialUsageTracker::new(tenancy.clone(), metrics.limits.usage.clone());
     let cpus = std::thread::available_parallelism().map_or(1, usize::from);
     let passwords =
         PasswordVerifier::new(limits.lookups_cached_max, cpus, limits.hashing_bytes_max, shedder.clone());
     let history = Arc::new(ClientHistory::new(limits.connections_max, metrics.limits.history.clone()));
-    AccessControl::new(lookups, usage, passwords, history, metrics.cuts.clone())
+    AccessControl::new(lookups, usage, passwords, history, tenancy, metrics.cuts.clone())
 }
 
 /// Builds the session configuration, filling in the limits that are set for the whole node.
@@ -280,6 +285,13 @@ pub(crate) mod tests {
         let channel =
             ControlChannel::new(&[address], &Tls::anonymous(&self_signed_ca().der), Options::default());
         served_by(channel.expect("an address"), limits, shared_strategy, certificate)
+    }
+
+    /// Creates an isolated node that knows of two tenants.
+    pub(crate) fn shared_node() -> Arc<NodeComponents> {
+        let node = isolated_node(Limits::default(), SharedSubscriptionStrategy::default(), Arc::default());
+        node.access.tenancy.set_tenants(2);
+        node
     }
 
     /// Creates a node without a view that uses `channel` as its control plane.

@@ -72,6 +72,7 @@ struct VerificationQueue {
 }
 
 struct VerificationRequest {
+    share: Share,
     fingerprint: Fingerprint,
     verifier: Verifier,
     password: Bytes,
@@ -132,15 +133,16 @@ impl PasswordVerifier {
             );
         }
         let (reply, response) = oneshot::channel();
+        let share = Share::of(&stored.tenant);
         let request = VerificationRequest {
+            share,
             fingerprint,
             verifier: verifier.clone(),
             password: password.clone(),
             client,
             reply,
         };
-        let place =
-            self.shared.queue.lock().requests.push(clock::now().boot, Share::of(&stored.tenant), request);
+        let place = self.shared.queue.lock().requests.push(clock::now().boot, share, request);
         let _waiting =
             (QueuedPassword { verifier: self, place }, is_quick(verifier).then(|| self.shedder.count_hash()));
         self.shared.arrived.notify_one();
@@ -232,7 +234,11 @@ impl PasswordVerifierState {
                 let is_correct = is_correct(verifier, password, &self.budget);
                 if is_correct {
                     let significant = self.tag(&significant_part(verifier, password));
-                    self.proven.insert(*fingerprint, ProvenPassword { exact, significant });
+                    self.proven.insert_for(
+                        request.share,
+                        *fingerprint,
+                        ProvenPassword { exact, significant },
+                    );
                 }
                 is_correct
             })
@@ -391,6 +397,7 @@ mod tests {
         let verify = |password: &'static str, network| {
             let (password, reply) = (Bytes::from(password), oneshot::channel().0);
             let request = VerificationRequest {
+                share: Share::of("a"),
                 fingerprint: PUMP,
                 verifier: verifier(),
                 password,

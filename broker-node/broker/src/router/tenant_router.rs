@@ -43,6 +43,8 @@ pub(crate) struct TenantRouter {
     pub(crate) retained: RetainedStore,
     pub(crate) stats: TenantStats,
     pub(super) response_topics: ResponseTopics,
+    /// This tenant's part of [`DeliveryContext::queued`].
+    queued: AtomicUsize,
     /// Shared by all tenants.
     context: Arc<DeliveryContext>,
 }
@@ -149,7 +151,7 @@ impl TenantRouter {
         let (table, shared) = (SubscriptionTable::new(keys), SharedSubscriptions::new(strategy, keys));
         let inner = RwLock::new(RoutingTables { table, shared, targets: Slab::new() });
         let (stats, response_topics) = Default::default();
-        TenantRouter { name, inner, retained, stats, response_topics, context }
+        TenantRouter { name, inner, retained, stats, response_topics, queued: AtomicUsize::new(0), context }
     }
 
     /// Allocates a slot for a connection on its first subscription.
@@ -180,14 +182,18 @@ impl TenantRouter {
     /// messages.
     pub(crate) fn set_offline(&self, target: usize, entry: &ConnectionEntry, mut state: Box<SessionState>) {
         let now = clock::tick(clock::now());
-        let DeliveryContext { queued, session_config, metrics, .. } = &*self.context;
+        let DeliveryContext { session_config, metrics, mesh, .. } = &*self.context;
         let mut inner = self.inner.write();
         for delivery in entry.mailbox.close() {
             if !state.handle_delivery(now, &delivery, session_config) {
                 metrics.dropped.inc();
             }
         }
-        queued.fetch_add(state.queued().1, Ordering::Relaxed);
+        // A tenant could otherwise exceed its share by filling the queues of clients that then disconnect.
+        if mesh.tenancy().is_shared() && !self.may_queue(state.queued().1) {
+            metrics.limits.queued.inc_by(state.truncate_queue(|bytes| self.may_queue(bytes)) as u64);
+        }
+        self.resize_queued(0, state.queued().1);
         if let Some(slot) = inner.targets.get_mut(target) {
             *slot = DeliveryTarget::Offline(Mutex::new(state));
         }
@@ -232,8 +238,24 @@ impl TenantRouter {
 
     fn take_offline_state(&self, state: Mutex<Box<SessionState>>) -> Box<SessionState> {
         let state = state.into_inner();
-        self.context.queued.fetch_sub(state.queued().1, Ordering::Relaxed);
+        self.resize_queued(state.queued().1, 0);
         state
+    }
+
+    /// Whether this tenant may queue `bytes` more for its offline clients. A cluster's only tenant may exceed the
+    /// limit by one message.
+    fn may_queue(&self, bytes: usize) -> bool {
+        let DeliveryContext { queued, queued_bytes_max, mesh, .. } = &*self.context;
+        let amount = if mesh.tenancy().is_shared() { bytes } else { 1 };
+        let held = self.queued.load(Ordering::Relaxed);
+        mesh.tenancy().admits(*queued_bytes_max, queued.load(Ordering::Relaxed), held, amount)
+    }
+
+    /// Counts an offline client's queue, whose size in bytes has changed.
+    fn resize_queued(&self, before: usize, after: usize) {
+        for count in [&self.queued, &*self.context.queued] {
+            count.fetch_add(after.wrapping_sub(before), Ordering::Relaxed);
+        }
     }
 
     /// Returns whether the filter is new for this target, and the version of the node's retained messages
@@ -617,15 +639,13 @@ impl TenantRouter {
         if delivery.qos() == QoS::AtMostOnce {
             return false;
         }
-        let DeliveryContext { queued, queued_bytes_max, session_config, metrics, .. } = &*self.context;
+        let DeliveryContext { session_config, metrics, .. } = &*self.context;
         let before = state.queued().1;
-        let has_room = queued.load(Ordering::Relaxed) < *queued_bytes_max;
+        let has_room = self.may_queue(delivery.message().size());
         let now = clock::tick(clock::now());
         let is_queued = has_room && state.handle_delivery(now, delivery, session_config);
         // The queue may have shrunk, if expired messages were removed.
-        let after = state.queued().1;
-        queued.fetch_add(after.saturating_sub(before), Ordering::Relaxed);
-        queued.fetch_sub(before.saturating_sub(after), Ordering::Relaxed);
+        self.resize_queued(before, state.queued().1);
         if !is_queued {
             metrics.limits.queued.inc();
         }

@@ -136,7 +136,8 @@ impl ClientSubscriptions {
 
     /// While memory is short, keeps only the retained pages that can be delivered, and reads the others in turn.
     fn poll_turn(&mut self, cx: &mut Context<'_>, session: &Session) {
-        let Some(budget) = self.storage.read_budget() else { return };
+        let Some(claim) = self.storage.claim() else { return };
+        let budget = &claim.log_client().read_ahead;
         let has_received_queue = |until| self.storage.has_delivered(until);
         if budget.is_short() {
             self.snapshots.defer_blocked(has_received_queue);
@@ -146,7 +147,7 @@ impl ClientSubscriptions {
             self.turn.finish_read();
         }
         let deferred = self.snapshots.next_deferred(has_received_queue);
-        if self.turn.poll(cx, budget, session, deferred.map(|(_, bytes)| bytes))
+        if self.turn.poll(cx, claim, session, deferred.map(|(_, bytes)| bytes))
             && let Some((request, _)) = deferred
         {
             self.snapshots.admit(request);

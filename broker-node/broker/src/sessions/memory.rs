@@ -3,12 +3,13 @@
 use std::collections::{BTreeSet, HashMap, HashSet};
 use std::hash::{BuildHasher, RandomState};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
 use revoq_credentials::{DeviceName, Fingerprint, Principal, SessionStorageMode, TenantName};
 use revoq_mqtt::ClientId;
+use revoq_overload::Share;
 use tokio::sync::{Notify, oneshot};
 use tokio::time::{Instant, timeout, timeout_at};
 
@@ -18,6 +19,7 @@ use super::offline::{
 use crate::clock;
 use crate::gate::DisconnectCause;
 use crate::log_client::ClaimError;
+use crate::pool::{Tenancy, TenantPool};
 use crate::registry::ConnectionEntry;
 
 const PARTITIONS: usize = 64;
@@ -40,8 +42,7 @@ pub(crate) struct MemorySessionStore {
     hasher: RandomState,
     partitions: [Mutex<SessionPartition>; PARTITIONS],
     by_fingerprint: [FingerprintIndex; PARTITIONS],
-    offline: AtomicUsize,
-    offline_max: usize,
+    offline: TenantPool,
     /// The earliest deadline in boot clock milliseconds, or `u64::MAX` if there is none.
     /// [`MemorySessionStore::due`] is woken when an earlier one is added.
     next_due: AtomicU64,
@@ -75,13 +76,12 @@ enum ClaimAttempt {
 
 impl MemorySessionStore {
     /// Creates a store for at most `offline_max` offline sessions.
-    pub(crate) fn new(offline_max: usize) -> MemorySessionStore {
+    pub(crate) fn new(offline_max: usize, tenancy: Tenancy) -> MemorySessionStore {
         MemorySessionStore {
             hasher: RandomState::new(),
             partitions: std::array::from_fn(|_| Mutex::default()),
             by_fingerprint: std::array::from_fn(|_| Mutex::default()),
-            offline: AtomicUsize::new(0),
-            offline_max,
+            offline: TenantPool::new(offline_max, tenancy),
             next_due: AtomicU64::new(u64::MAX),
             earlier: Notify::new(),
         }
@@ -193,9 +193,8 @@ impl MemorySessionStore {
         Some(*offline)
     }
 
-    /// Removes a session from the offline count and the credential index.
+    /// Removes a session from the credential index.
     fn unindex(&self, offline: &OfflineSession, key: &SessionKey) {
-        self.offline.fetch_sub(1, Ordering::Relaxed);
         for fingerprint in offline.principal.fingerprints() {
             let mut partition = self.fingerprint_partition(&fingerprint).lock();
             let Some(keys) = partition.get_mut(&fingerprint) else { continue };
@@ -266,22 +265,23 @@ impl MemorySessionStore {
     fn fingerprint_partition(&self, fingerprint: &Fingerprint) -> &FingerprintIndex {
         &self.by_fingerprint[usize::from(fingerprint.0[0]) % PARTITIONS]
     }
+
     /// Stores the session of a client that has gone offline. If another connection holds the client id, or
-    /// there are too many sessions, the session is returned in the error and must end.
+    /// its tenant has too many sessions, the session is returned in the error and must end.
     pub(super) fn insert_offline(
         &self,
         entry: &Arc<ConnectionEntry>,
-        offline: Box<OfflineSession>,
+        mut offline: Box<OfflineSession>,
     ) -> Result<(), SessionNotStored> {
         let key = key(entry);
         let mut partition = self.partition(&key).lock();
         let Some(holder) = partition.holders.get_mut(&key).filter(|holder| holder.is(entry)) else {
             return Err(SessionNotStored { offline, is_full: false });
         };
+        offline.slot = self.offline.try_acquire(Share::of(&entry.tenant), 1);
         // The limit does not apply if the client is already reconnecting: the session will not stay offline
         // long.
-        if self.offline.fetch_add(1, Ordering::Relaxed) >= self.offline_max && !holder.is_awaited() {
-            self.offline.fetch_sub(1, Ordering::Relaxed);
+        if offline.slot.is_none() && !holder.is_awaited() {
             partition.holders.remove(&key);
             return Err(SessionNotStored { offline, is_full: true });
         }
@@ -345,7 +345,7 @@ impl MemorySessionStore {
     /// Returns the number of client ids held by connections, and the number of offline sessions.
     pub(super) fn len(&self) -> (usize, usize) {
         let holders: usize = self.partitions.iter().map(|partition| partition.lock().holders.len()).sum();
-        let offline = self.offline.load(Ordering::Relaxed);
+        let offline = self.partitions.iter().map(|partition| partition.lock().due.len()).sum();
         (holders.saturating_sub(offline), offline)
     }
 }

@@ -195,7 +195,8 @@ impl SessionManager {
         };
         subscriptions.set_offline(entry, state);
         let (principal, client_id) = (Principal::clone(&entry.principal()), entry.client_id.clone());
-        let offline = Box::new(OfflineSession { principal, client_id, subscriptions, will, expires });
+        let offline =
+            Box::new(OfflineSession { principal, client_id, subscriptions, will, expires, slot: None });
         if let Err(not_stored) = self.store.insert_offline(entry, offline) {
             if not_stored.is_full {
                 self.metrics.limits.sessions.inc();

@@ -9,6 +9,7 @@ use revoq_session::Message;
 use super::wills::{FiredWill, WillDispatcher};
 
 use super::ClientSubscriptions;
+use crate::pool::PoolPermit;
 
 /// The session of an offline client. It keeps its slot in the router and continues to queue messages.
 pub(crate) struct OfflineSession {
@@ -18,6 +19,8 @@ pub(crate) struct OfflineSession {
     pub(crate) will: Option<DelayedWill>,
     /// The expiry time in boot clock milliseconds. `u64::MAX` means never.
     pub(crate) expires: u64,
+    /// Counts the session towards `sessions_away_max`.
+    pub(super) slot: Option<PoolPermit>,
 }
 
 /// A will that is published unless the client reconnects first (section 3.1.3.2.2).

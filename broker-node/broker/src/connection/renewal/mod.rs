@@ -4,33 +4,28 @@
 pub(super) mod est;
 mod mqtt;
 
-use std::collections::HashMap;
 use std::net::SocketAddr;
-use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use parking_lot::Mutex;
 use prometheus_client::metrics::counter::Counter;
 use revoq_credentials::limits::CSR_BYTES_MAX;
 use revoq_credentials::{Principal, TenantName};
 use revoq_mqtt::ClientId;
+use revoq_overload::Share;
 use revoq_proto::client::{ControlChannel, Persistence};
 use revoq_proto::v1;
 use revoq_proto::v1::enrol_request::Proof;
 use revoq_proto::v1::enrolment_client::EnrolmentClient;
-use tokio::sync::Semaphore;
 use tonic::{Code, Response, Status};
 
 use super::MqttServer;
+use crate::pool::{Tenancy, TenantPool};
 pub(super) use mqtt::REQUEST_TOPIC;
 
 /// The maximum number of certificate requests that a node has in flight to the control plane. An MQTT
-/// connection can have one.
+/// connection can have one. Clients without a certificate count as one more tenant.
 const IN_FLIGHT_MAX: usize = 16; // limit: renewal
-/// The maximum number of requests in flight for one tenant. Clients without a certificate count as one more
-/// tenant.
-const IN_FLIGHT_PER_TENANT_MAX: usize = 8; // limit: renewal
 /// How long a request may wait for its turn. It is then `unavailable` (HTTP 503), which counts as `renewals`.
 const QUEUE_TIMEOUT: Duration = Duration::from_secs(10); // limit: renewal
 /// Requests are idempotent, so they are retried through an election.
@@ -119,26 +114,24 @@ fn certificates(response: Result<Response<v1::EnrolmentCertificates>, Status>) -
 
 /// Limits the requests in flight, so that they delay neither revocations nor the renewals of other tenants.
 struct RenewalQueue {
-    node: Semaphore,
-    tenants: Mutex<HashMap<Option<TenantName>, Arc<Semaphore>>>,
+    in_flight: TenantPool,
     refused: Counter,
 }
 
 impl RenewalQueue {
     fn new(refused: Counter) -> RenewalQueue {
-        RenewalQueue { node: Semaphore::new(IN_FLIGHT_MAX), tenants: Mutex::default(), refused }
+        // Even a cluster's only tenant shares the pool, with the clients that have no certificate.
+        RenewalQueue { in_flight: TenantPool::new(IN_FLIGHT_MAX, Tenancy::shared()), refused }
     }
 
-    /// Runs `request` in its turn. `tenant` must be authenticated, because its entry is never removed.
+    /// Runs `request` in its turn. `tenant` must be authenticated.
     async fn run<T>(
         &self,
         tenant: Option<&TenantName>,
         request: impl Future<Output = T>,
     ) -> Result<T, RenewalError> {
-        let new = || Arc::new(Semaphore::new(IN_FLIGHT_PER_TENANT_MAX));
-        let share = self.tenants.lock().entry(tenant.cloned()).or_insert_with(new).clone();
-        let turn = async { (share.acquire().await, self.node.acquire().await) };
-        let Ok(_permits) = tokio::time::timeout(QUEUE_TIMEOUT, turn).await else {
+        let turn = self.in_flight.acquire(Share::of(tenant), 1);
+        let Ok(_permit) = tokio::time::timeout(QUEUE_TIMEOUT, turn).await else {
             self.refused.inc();
             return Err(RenewalError::Unavailable("too many requests are in progress"));
         };
@@ -189,8 +182,8 @@ mod tests {
     async fn renewals_are_limited_per_tenant_and_per_node() {
         let [one, other] = ["one", "other"].map(|name| name.parse::<TenantName>().expect("a name"));
         let (queue, mut in_flight) = (RenewalQueue::new(Counter::default()), Vec::new());
-        for tenant in [None, Some(&one)] {
-            for _ in 0..IN_FLIGHT_PER_TENANT_MAX {
+        for (tenant, requests) in [(Some(&one), 14), (None, 1), (Some(&other), 1)] {
+            for _ in 0..requests {
                 queue.run(tenant, ready(())).await.expect("the tenant has room");
                 let mut request = Box::pin(queue.run(tenant, pending::<()>()));
                 assert!((&mut request).now_or_never().is_none());
@@ -198,7 +191,7 @@ mod tests {
             }
             queue.run(tenant, ready(())).await.expect_err("the tenant is at its limit");
         }
-        queue.run(Some(&other), ready(())).await.expect_err("the node is at its limit");
-        assert_eq!(queue.refused.get(), 3);
+        queue.run(Some(&TenantName::default()), ready(())).await.expect_err("the node is at its limit");
+        assert_eq!(queue.refused.get(), 4);
     }
 }

@@ -170,7 +170,7 @@ async fn a_will_is_authorized_when_its_report_is_sent() {
     broker.until("the log's time", |_| log.is_current()).await;
     access.freshness.grant(clock::now(), 5_000);
     replica.block_commits(true);
-    while log.has_room() {
+    while log.has_room("default") {
         log.submit_no_wait(&LogCommand::ConfirmWill(Position::START));
     }
     drop(devices);
@@ -544,7 +544,7 @@ async fn fill_log(replica: &InMemoryReplica, broker: &TestBroker) {
     for client in &mut clients {
         client.publish_retained("filler", &vec![0; 1_000_000]).await;
     }
-    broker.until("backpressure from the log", |node| !node.log_client.has_room()).await;
+    broker.until("backpressure from the log", |node| !node.log_client.has_room("default")).await;
 }
 
 /// Sends more than the node reads from a client while the log has no room.
@@ -609,7 +609,7 @@ async fn unanswered_claims_leave_room_for_other_commands() {
         clients.push(client);
     }
     broker.until("waiting claims", |node| node.metrics.limits.pending_claims.get() >= 17).await;
-    assert!(broker.node.log_client.has_room());
+    assert!(broker.node.log_client.has_room("default"));
     replica.block_commits(false);
     for client in &mut clients {
         assert_eq!(client.receive().await.expect("CONNACK").1[1], 0);

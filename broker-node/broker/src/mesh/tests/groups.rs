@@ -21,7 +21,7 @@ fn with_members_on(listed: &[PeerRecord]) -> (Mesh, Vec<Arc<MeshPeer>>) {
     let mesh = Mesh::new(
         NodeId(1),
         SharedSubscriptionStrategy::RoundRobin,
-        QUEUE_BYTES_MAX,
+        OutboxLimit::of_one_tenant(QUEUE_BYTES_MAX),
         ClusterEpoch::default(),
         Arc::new(Metrics::new()),
     );

@@ -55,7 +55,7 @@ impl TestNode {
         let mesh = Mesh::new(
             NodeId(own),
             SharedSubscriptionStrategy::RoundRobin,
-            QUEUE_BYTES_MAX,
+            OutboxLimit::of_one_tenant(QUEUE_BYTES_MAX),
             ClusterEpoch::default(),
             Arc::new(Metrics::new()),
         );

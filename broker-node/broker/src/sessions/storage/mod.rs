@@ -16,7 +16,7 @@ use revoq_session::{
 };
 
 use crate::clock;
-use crate::log_client::{PendingPublish, PublishStage, ReadAheadBudget, SessionClaim, StorageResponse};
+use crate::log_client::{PendingPublish, PublishStage, SessionClaim, StorageResponse};
 use crate::router::{PublisherIdentity, Retention, TenantRouter};
 pub(super) use replicated::ReplicatedStorage;
 
@@ -67,11 +67,6 @@ pub(crate) trait SessionStorage: Send {
     /// Whether storage accepts more messages. If not, the next `poll` waits for room.
     fn has_room(&self) -> bool {
         true
-    }
-
-    /// The memory for pages, if reading them needs any.
-    fn read_budget(&self) -> Option<&Arc<ReadAheadBudget>> {
-        None
     }
 
     /// Waits for room, and for the next page of the queue. Returns whether either has arrived.

@@ -16,9 +16,7 @@ use revoq_session::{
 use tokio::sync::oneshot;
 
 use super::{ExchangeUpdate, LocalStorage, SessionStorage, StoredSubscription};
-use crate::log_client::{
-    LogCommandResult, MemoryTurn, PendingPublish, ReadAheadBudget, SessionClaim, StorageResponse,
-};
+use crate::log_client::{LogCommandResult, MemoryTurn, PendingPublish, SessionClaim, StorageResponse};
 use crate::router::{PublisherIdentity, SYS, TenantRouter};
 
 /// The longest time until delivery progress is reported to the log, in milliseconds. Unreported messages are
@@ -153,18 +151,14 @@ impl SessionStorage for ReplicatedStorage {
     }
 
     fn has_room(&self) -> bool {
-        let has_room = self.claim.log_client().has_room();
+        let has_room = self.claim.log_client().has_room(self.claim.tenant());
         self.needs_room.set(self.needs_room.get() || !has_room);
         has_room
     }
 
-    fn read_budget(&self) -> Option<&Arc<ReadAheadBudget>> {
-        Some(&self.claim.log_client().read_ahead)
-    }
-
     fn poll(&mut self, cx: &mut Context<'_>, session: &Session) -> bool {
         if self.needs_room.take() && self.room.is_none() {
-            self.room = Some(self.claim.log_client().until_room());
+            self.room = Some(self.claim.log_client().until_room(self.claim.tenant()));
         }
         if self.page.is_none()
             && let Some(reader) = self.claim.queue_reader()
@@ -174,7 +168,7 @@ impl SessionStorage for ReplicatedStorage {
                 if !reader.is_admitted() {
                     self.turn.finish_read();
                 }
-                if self.turn.poll(cx, &self.claim.log_client().read_ahead, session, reader.wanted_bytes()) {
+                if self.turn.poll(cx, &self.claim, session, reader.wanted_bytes()) {
                     reader.admit();
                 }
                 let next = next.filter(|_| reader.wanted_bytes().is_none());

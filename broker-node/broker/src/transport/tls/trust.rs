@@ -182,9 +182,13 @@ impl ClientTrustStore {
         });
         let issuer = Share::of((parsed.issuer != parsed.subject).then_some(&parsed.issuer));
         let unknown = CertificateIdentity::Unknown { fingerprint, not_after: parsed.not_after, issuer };
+        let share = match &issued {
+            Some(CertificateIdentity::Issued(principal)) => Share::of(&principal.tenant),
+            _ => issuer,
+        };
         let leaf =
             CachedLeafCertificate { identity: issued.unwrap_or(unknown), not_before: parsed.not_before };
-        self.known.insert(fingerprint, leaf.clone());
+        self.known.insert_for(share, fingerprint, leaf.clone());
         // Check after inserting, so that if this races with `update`, whichever runs last removes the stale
         // entry.
         if !Arc::ptr_eq(&anchors, &self.anchors.load()) {
