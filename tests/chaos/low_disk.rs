@@ -3,17 +3,26 @@
 use std::fs::File;
 
 use anyhow::{Context, Result, ensure};
+use aws_lc_rs::hmac;
+use base64::Engine as _;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use futures_util::future::join_all;
+use revoq_mqtt::Version;
 use revoq_proto::v1::selector::Selector;
 use revoq_proto::v1::{self, FenceState, Transition};
 use revoq_tests::external::ExternalAuthority;
-use revoq_tests::{DeviceWithCertificate, FleetConfig, ProcessFleet, until};
+use revoq_tests::faketime::FakeClock;
+use revoq_tests::mqtt::login;
+use revoq_tests::wait::now_ms;
+use revoq_tests::{DeviceWithCertificate, FleetConfig, MqttTestClient, ProcessFleet, until};
+use serde_json::json;
 use tonic::transport::Channel;
 use tonic::{Code, Status};
 
 use crate::support::TIMEOUT;
 
 const TENANT: &str = "greedy";
+const JWT_SECRET: &str = "a-secret-of-at-least-thirty-two-bytes";
 /// The reserve of the harness's small disk, in MiB.
 const RESERVE_MIB: u64 = 38;
 
@@ -28,10 +37,10 @@ fn leave_free(fleet: &ProcessFleet, mib: u64) -> Result<()> {
 }
 
 /// Creates a device with the most labels, which do not compress.
-async fn create_device(channel: Channel) -> Result<(), Status> {
+async fn create_device(channel: Channel, tenant: &str) -> Result<(), Status> {
     let random = || format!("{:030x}{:030x}", rand::random::<u128>() >> 8, rand::random::<u128>() >> 8);
     let labels = (0..64).map(|_| v1::Label { key: random(), value: random() }).collect();
-    let request = v1::CreateDeviceRequest { tenant: TENANT.into(), name: random(), labels };
+    let request = v1::CreateDeviceRequest { tenant: tenant.into(), name: random(), labels };
     v1::devices_client::DevicesClient::new(channel).create(request).await.map(drop)
 }
 
@@ -45,7 +54,7 @@ fn is_refused<T>(result: Result<T, Status>) -> Result<bool> {
 /// Waits until replica `n` refuses new devices, or accepts them.
 async fn wait_refuses(fleet: &ProcessFleet, n: usize, refuses: bool) -> Result<()> {
     until("the replica has measured the disks", TIMEOUT, || async {
-        let result = create_device(fleet.channel(n)?).await;
+        let result = create_device(fleet.channel(n)?, TENANT).await;
         Ok(is_refused(result).is_ok_and(|is_refused| is_refused == refuses).then_some(()))
     })
     .await
@@ -123,10 +132,17 @@ async fn a_tenant_that_fills_the_disk_does_not_stop_a_revocation_with_mounts() -
     let channel = fleet.channel(0)?;
     let mut is_full = false;
     while !is_full {
-        for result in join_all((0..8).map(|_| create_device(channel.clone()))).await {
+        for result in join_all((0..8).map(|_| create_device(channel.clone(), TENANT))).await {
             is_full |= is_refused(result)?;
         }
     }
+    // How much of the last second's writes is on the disk depends on the machine's speed.
+    until("only the tenant that grew is refused", TIMEOUT, || async {
+        leave_free(&fleet, 7 * RESERVE_MIB / 4)?;
+        let is_stopped = is_refused(create_device(channel.clone(), TENANT).await)?;
+        Ok((is_stopped && !is_refused(create_device(channel.clone(), "default").await)?).then_some(()))
+    })
+    .await?;
     // A compaction may free a little, which must not end the refusals.
     leave_free(&fleet, RESERVE_MIB)?;
     wait_warning(&fleet, 0, &["add data are refused", "device data are greedy"]).await?;
@@ -149,6 +165,82 @@ async fn a_tenant_that_fills_the_disk_does_not_stop_a_revocation_with_mounts() -
     fleet.change(0, Transition::Reactivate, repeated.selector()).await?;
     until("the newcomer is registered", TIMEOUT, || fleet.connect_leaf(0, &newcomer, "newcomer")).await?;
     Ok(())
+}
+
+async fn revoke_new_jwt(channel: Channel, tenant: &str) -> Result<(), Status> {
+    let jti = (0..30).map(|_| format!("{:032x}", rand::random::<u128>())).collect();
+    let request =
+        v1::RevokeJwtRequest { tenant: tenant.into(), name: "sso".into(), jti, ..Default::default() };
+    v1::jwts_client::JwtsClient::new(channel).revoke(request).await.map(drop)
+}
+
+/// Returns whether a device that is not registered can connect with a JWT.
+async fn accepts_new_jwt(fleet: &ProcessFleet) -> Result<bool> {
+    let now = now_ms()? / 1_000;
+    let claims = json!({"iss": "default", "aud": "mqtt", "sub": "pump", "iat": now, "exp": now + 600});
+    let signed =
+        [json!({"alg": "HS256"}), claims].map(|part| URL_SAFE_NO_PAD.encode(part.to_string())).join(".");
+    let signature = hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, JWT_SECRET.as_bytes()), signed.as_bytes());
+    let connect =
+        login(Version::V5, "jwt", Some(&format!("{signed}.{}", URL_SAFE_NO_PAD.encode(signature))))?;
+    Ok(MqttTestClient::connect_with(fleet.broker(0), fleet.tls(None)?, connect).await?.is_ok())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_tenant_that_revokes_ever_new_jwts_does_not_stop_another_with_mounts() -> Result<()> {
+    let fleet = ProcessFleet::start(FleetConfig { small_disk: Some(0), ..FleetConfig::sized(1, 1) }).await?;
+    let clock = FakeClock::new(&fleet, 0)?;
+    clock.restart(&fleet, 0).await?;
+    fleet.wait_ready().await?;
+    fleet.revoqctl_ok(&["tenant", "create", TENANT]).await?;
+    fleet.set("client_certificate", "off").await?;
+    std::fs::write(fleet.directory().join("secret"), JWT_SECRET)?;
+    for tenant in [TENANT, "default"] {
+        let trust = format!(
+            "jwt trust sso --tenant {tenant} --issuer {tenant} --audience mqtt --secret-file secret --create-devices --wait"
+        );
+        fleet.revoqctl_ok(&trust.split(' ').collect::<Vec<_>>()).await?;
+    }
+    leave_free(&fleet, RESERVE_MIB)?;
+    wait_refuses(&fleet, 0, true).await?;
+    ensure!(!accepts_new_jwt(&fleet).await?, "registered on first use");
+    let refused = fleet.revoqctl_ok(&["session", "refused"]).await?;
+    ensure!(refused.contains("low on disk space"), "{refused}");
+
+    let channel = fleet.channel(0)?;
+    let mut is_full = false;
+    while !is_full {
+        for result in join_all((0..8).map(|_| revoke_new_jwt(channel.clone(), TENANT))).await {
+            is_full |= is_refused(result)?;
+        }
+    }
+    until("only the tenant that grew is refused", TIMEOUT, || async {
+        leave_free(&fleet, RESERVE_MIB / 2 + 2)?;
+        let is_stopped = is_refused(revoke_new_jwt(channel.clone(), TENANT).await)?;
+        Ok((is_stopped && !is_refused(revoke_new_jwt(channel.clone(), "default").await)?).then_some(()))
+    })
+    .await?;
+
+    leave_free(&fleet, RESERVE_MIB / 3)?;
+    until("the disk is critical", TIMEOUT, || async {
+        Ok(is_refused(revoke_new_jwt(channel.clone(), "default").await)?.then_some(()))
+    })
+    .await?;
+    fleet.revoqctl_ok(&["jwt", "suspend", "sso", "--tenant", TENANT, "--wait"]).await?;
+    // Entries can be pruned once they are two minutes old.
+    clock.set(250)?;
+    until("the audit log is pruned", TIMEOUT, || async {
+        fleet.revoqctl_ok(&["cluster", "accept-clock"]).await?;
+        fleet.revoqctl_ok(&["audit", "prune", "archive", "--older-than", "2m"]).await?;
+        let listed = fleet.revoqctl_ok(&["audit", "list", "--all", "--output", "json"]).await?;
+        Ok((!listed.contains("tenant.create")).then_some(()))
+    })
+    .await?;
+
+    leave_free(&fleet, 4 * RESERVE_MIB)?;
+    wait_refuses(&fleet, 0, false).await?;
+    until("the device is registered", TIMEOUT, || async { Ok(accepts_new_jwt(&fleet).await?.then_some(())) })
+        .await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -39,6 +39,9 @@ pub enum AuditVerification {
     Broken(String),
 }
 
+/// A part of a limited resource, which is released when this is dropped.
+pub type HeldSlot = Box<dyn Send + Sync>;
+
 /// Authentication by secret, and the queries of the console. Methods with a caller authorize it.
 #[async_trait]
 pub trait WebBackend: DeviceQueries + OperatorQueries + SsoBackend + Send + Sync + 'static {
@@ -60,8 +63,11 @@ pub trait WebBackend: DeviceQueries + OperatorQueries + SsoBackend + Send + Sync
     /// Counts a call. `route` must come from the router, so that callers cannot create time series.
     fn count_call(&self, route: &str);
 
-    /// Counts a console page that was refused live updates.
-    fn count_refused_page(&self);
+    /// Admits a live fragment of a console page, unless the caller's share of them is used up.
+    fn admit_live_fragment(&self, caller: &AuthenticatedCaller) -> Option<HeldSlot>;
+
+    /// Waits until the caller may upload a large file.
+    async fn admit_upload(&self, caller: &AuthenticatedCaller) -> HeldSlot;
 
     /// Returns cluster time.
     fn now(&self) -> Millis;

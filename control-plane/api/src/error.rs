@@ -58,6 +58,8 @@ pub struct ErrorDetails {
     pub revision: Option<u64>,
     /// See [`ApiError::with_unchanged`].
     pub unchanged: Option<v1::TransitionResponse>,
+    /// See [`ApiError::without_room_for_key`].
+    pub lacks_room_for_key: bool,
 }
 
 impl ApiError {
@@ -108,6 +110,12 @@ impl ApiError {
     pub fn with_unchanged(mut self, response: &v1::TransitionResponse) -> ApiError {
         self.details.unchanged = Some(response.clone());
         if response.revision == 0 { self } else { self.with_revision(response.revision) }
+    }
+
+    /// Reports that the request was not executed, because its idempotency key cannot be stored.
+    pub fn without_room_for_key(mut self) -> ApiError {
+        self.details.lacks_room_for_key = true;
+        self
     }
 
     /// The kind of error.

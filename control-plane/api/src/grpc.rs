@@ -54,6 +54,7 @@ impl From<Status> for ApiError {
             outcome: bytes(REPEATED).and_then(|outcome| revoq_rows::decode(&outcome).ok()),
             revision: repeat::revision(&status),
             unchanged: repeat::unchanged(&status),
+            lacks_room_for_key: false,
         };
         error
     }
@@ -62,7 +63,7 @@ impl From<Status> for ApiError {
 impl From<ApiError> for Status {
     fn from(error: ApiError) -> Status {
         let mut status = Status::new(grpc_code(error.code()), error.message());
-        let ErrorDetails { reason, field, remedy, existing_state, outcome, revision, unchanged } =
+        let ErrorDetails { reason, field, remedy, existing_state, outcome, revision, unchanged, .. } =
             *error.details;
         for (key, value) in [
             (FIELD, field.map(String::into_bytes)),

@@ -26,7 +26,7 @@ mod tenant;
 mod uploads;
 pub mod view;
 
-pub use backend::{AuditVerification, BrowserSession, WebBackend};
+pub use backend::{AuditVerification, BrowserSession, HeldSlot, WebBackend};
 pub use caller::{AuthenticatedCaller, has_role, person_actor};
 pub use device_queries::DeviceQueries;
 pub use error::{ApiError, ErrorCode, ErrorDetails, shortened};

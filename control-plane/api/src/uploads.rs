@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-/// The number of uploads that a replica handles at once over gRPC, and over REST. Further ones get
-/// `UNAVAILABLE` over gRPC, and wait over REST.
+/// The number of uploads that a replica handles at once over gRPC, and over REST. A tenant's administrators get
+/// one. Further ones get `UNAVAILABLE` over gRPC, and wait over REST.
 pub const UPLOADS_MAX: usize = 2; // limit: crls
 
 /// The time limit for an upload, so that a stalled client cannot block the others indefinitely.

@@ -103,7 +103,7 @@ pub const DRAINED_MAX: usize = 1_000; // limit: cluster
 pub const DRAIN_DURATION_MS_MAX: u64 = 24 * 3_600_000;
 /// The maximum number of unexpired join tokens.
 pub const JOIN_TOKENS_MAX: u64 = 1_000; // limit: cluster
-/// The maximum number of administrators.
+/// The maximum number of administrators and API tokens. Expired ones make room for new ones.
 pub const ADMINISTRATORS_MAX: u64 = 1_000; // limit: cluster
 /// The maximum number of requests with an `Idempotency-Key` whose outcomes are stored for retries, for 24
 /// hours.

@@ -26,6 +26,18 @@ impl Pool {
         let limit = if self.is_shared && held > 0 { for_tenants(left_by_others) } else { left_by_others };
         held.saturating_add(amount) <= limit
     }
+
+    /// Like [`Pool::admits`], for a pool in which cluster administrators have `of_cluster`. `held` is `None` if they ask.
+    ///
+    /// They may take whatever fits, and tenants leave them a tenth of the rest. That tenth is rounded down, so that two
+    /// tenants fit in a pool of two.
+    #[must_use]
+    pub fn admits_beside_cluster(self, held: Option<u64>, of_cluster: u64, amount: u64) -> bool {
+        let Some(held) = held else { return self.used.saturating_add(amount) <= self.capacity };
+        let rest = self.capacity.saturating_sub(of_cluster);
+        Pool { capacity: rest - rest / 10, used: self.used.saturating_sub(of_cluster), ..self }
+            .admits(held, amount)
+    }
 }
 
 /// Nine tenths, rounded down. It is also the part that all tenants together get of a pool that cluster administrators need.

@@ -39,7 +39,9 @@ pub mod peers;
 pub mod plane;
 #[cfg(test)]
 mod recovery_test;
+pub mod slots;
 pub mod state;
 pub mod tasks;
+mod tenant_locks;
 
 pub use error::Error;

@@ -17,6 +17,7 @@ use crate::cluster::disk_reserve::CREDENTIAL_STORE;
 use crate::cluster::survey::shutdown::STOPPING;
 use crate::fence::lease::{LeaseGrantSink, LeaseKeeper};
 use crate::fence::relay::LeaseGrantQueue;
+use crate::peers::caller;
 use crate::plane::ControlPlane;
 
 /// The maximum batch of messages from another replica. Its brokers acknowledge an event almost
@@ -135,7 +136,7 @@ impl Peer for PeerService {
 
     async fn tap(&self, request: Request<v1::FollowRequest>) -> Result<Response<Self::TapStream>, Status> {
         let full = || Status::resource_exhausted("too many clients are following messages at this replica");
-        let (tap, copies) = self.plane.fencing.taps().open().ok_or_else(full)?;
+        let (tap, copies) = self.plane.fencing.taps().open(caller(&request).requested()).ok_or_else(full)?;
         self.plane.tasks.spawn(Arc::clone(&self.plane.brokers).tap_here(tap, request.into_inner()));
         Ok(Response::new(Box::pin(ReceiverStream::new(copies).map(Ok))))
     }

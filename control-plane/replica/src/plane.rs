@@ -14,7 +14,6 @@ use tonic::Status;
 use crate::archiver::{ArchiveSettings, Archiver};
 use crate::brokers::BrokerNodes;
 use crate::cluster::disk_reserve::VoterDisks;
-use crate::cluster::tenant_locks::TenantLocks;
 use crate::cluster::upgrade::UpgradeGate;
 use crate::cluster::{Cluster, keys, maintenance, membership, mesh, node_fencing, removal, stored_fences};
 use crate::counts::ReplicaCounters;
@@ -35,6 +34,7 @@ use crate::state::data::DataDirectory;
 use crate::state::feed::EventFeed;
 use crate::state::machine::{ChangeTracker, CredentialStateMachine};
 use crate::tasks::Tasks;
+use crate::tenant_locks::TenantLocks;
 
 /// The dependencies of a [`ControlPlane`].
 pub struct ControlPlaneDependencies {
@@ -125,7 +125,7 @@ impl ControlPlane {
             seal,
             secrets,
             upgrade: UpgradeGate::new(upgrade_hold),
-            disks: VoterDisks::default(),
+            disks: VoterDisks::new(Arc::clone(&marks.growth)),
             linking: TenantLocks::default(),
             is_stopping: false.into(),
         });

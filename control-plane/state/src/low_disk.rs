@@ -49,6 +49,11 @@ pub fn effect(reader: &dyn Reader, applied: Revision, command: &Command) -> Resu
     Ok(Effect::None(dry_run.result.map(|outcome| Outcome { revision: applied, ..outcome })))
 }
 
+/// The tenant whose share of the disks a command uses: the one that it changes, or else that of its administrator.
+pub fn charged_tenant(command: &Command) -> Option<TenantName> {
+    command.operation.target().tenant.or_else(|| command.actor.split_once('/')?.0.parse().ok())
+}
+
 /// Estimates the uncompressed bytes of each tenant's devices and credentials, largest first.
 pub fn tenant_sizes(reader: &dyn Reader) -> Result<Vec<(TenantName, u64)>, ReadError> {
     let mut sizes = Vec::new();

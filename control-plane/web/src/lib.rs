@@ -11,20 +11,18 @@ use axum::Router;
 use axum::extract::Request;
 use axum::http::{HeaderValue, header};
 use axum::response::Response;
-use revoq_api::{Api, UPLOADS_MAX};
-use tokio::sync::Semaphore;
+use revoq_api::Api;
 use tokio_util::sync::CancellationToken;
 use tower::{ServiceExt as _, service_fn};
 
-use console::{LiveStreamSlots, WebConsoleState};
+use console::WebConsoleState;
 use rest::RestState;
 
 /// Returns the routes of both. The console accepts the host names in `hosts` besides loopback ones, and ends
 /// its live updates at `shutdown`.
 pub fn router(api: Api, hosts: Arc<[String]>, shutdown: CancellationToken) -> Router {
-    let rest = rest::router(RestState { api: api.clone(), uploads: Arc::new(Semaphore::new(UPLOADS_MAX)) });
-    let console =
-        console::router(WebConsoleState { api, hosts, live_slots: LiveStreamSlots::default(), shutdown });
+    let rest = rest::router(RestState { api: api.clone() });
+    let console = console::router(WebConsoleState { api, hosts, shutdown });
     let choose = service_fn(move |request: Request| {
         let is_api = request.uri().path().starts_with("/api/");
         if is_api { rest.clone() } else { console.clone() }.oneshot(request)

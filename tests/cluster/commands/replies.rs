@@ -206,7 +206,7 @@ async fn a_thousand_requests_wait_at_once_and_share_their_audit_entries() -> Res
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn open_requests_are_limited_and_end_when_their_broker_node_stops() -> Result<()> {
-    const FITTING: usize = 127;
+    const FITTING: usize = 383;
     let mut lab = InProcessTestCluster::start(1, 1).await?;
     lab.set("lease", "1m").await?;
     lab.set("message_access", "allow").await?;

@@ -73,6 +73,18 @@ pub(super) async fn grpc(
     Ok(RawResponse { is_ok, sent: message.to_vec(), received })
 }
 
+/// Calls `Service/Method` without ever sending the request's message, and returns the error.
+pub(super) async fn stalled_upload(channel: Channel, name: &str) -> Result<Status> {
+    let mut client = tonic::client::Grpc::new(channel);
+    client.ready().await?;
+    let request = Request::new(futures_util::stream::pending::<Bytes>());
+    client
+        .client_streaming(request, format!("/revoq.v1.{name}").parse()?, BytesCodec)
+        .await
+        .err()
+        .context("no error")
+}
+
 struct BytesCodec;
 
 impl Codec for BytesCodec {
@@ -140,6 +152,16 @@ impl HttpClient {
 
     /// The reply includes the status line and headers. Only the first event of an event stream is read.
     pub(crate) async fn send(&self, method: &str, target: &str, body: &str) -> Result<RawResponse> {
+        Ok(self.open(method, target, body).await?.0)
+    }
+
+    /// Like [`HttpClient::send`], but also returns the connection, which keeps an event stream open.
+    pub(super) async fn open(
+        &self,
+        method: &str,
+        target: &str,
+        body: &str,
+    ) -> Result<(RawResponse, TcpStream)> {
         let HttpClient { address, headers } = self;
         // HTTP/1.0, so that the response is not chunked.
         let sent = format!(
@@ -158,7 +180,7 @@ impl HttpClient {
             }
         }
         let is_ok = matches!(received.get("HTTP/1.0 ".len()), Some(b'2' | b'3'));
-        Ok(RawResponse { is_ok, sent: sent.into_bytes(), received })
+        Ok((RawResponse { is_ok, sent: sent.into_bytes(), received }, stream))
     }
 }
 

@@ -1,11 +1,10 @@
 //! Bounds the memory of a service that accepts large requests.
 
-use std::sync::Arc;
 use std::task::{Context, Poll};
 
 use futures_util::future::BoxFuture;
-use revoq_api::{UPLOAD_TIMEOUT, UPLOADS_MAX};
-use tokio::sync::Semaphore;
+use revoq_api::{AuthenticatedCaller, UPLOAD_TIMEOUT, UPLOADS_MAX};
+use revoq_replica::slots::SharedSlots;
 use tokio::time::timeout;
 use tonic::Status;
 use tonic::body::Body;
@@ -18,12 +17,12 @@ use tower::Service;
 #[derive(Clone)]
 pub(super) struct UploadService<S> {
     inner: S,
-    permits: Arc<Semaphore>,
+    slots: SharedSlots,
 }
 
 impl<S> UploadService<S> {
     pub(super) fn new(inner: S) -> UploadService<S> {
-        UploadService { inner, permits: Arc::new(Semaphore::new(UPLOADS_MAX)) }
+        UploadService { inner, slots: SharedSlots::new(UPLOADS_MAX) }
     }
 }
 
@@ -45,9 +44,12 @@ where
     }
 
     fn call(&mut self, request: Request<Body>) -> Self::Future {
-        let (permit, response) = (Arc::clone(&self.permits).try_acquire_owned(), self.inner.call(request));
+        let holder =
+            request.extensions().get::<AuthenticatedCaller>().and_then(AuthenticatedCaller::bound_to);
+        let slot = self.slots.try_take(holder, 1);
+        let response = self.inner.call(request);
         Box::pin(async move {
-            let Ok(_permit) = permit else {
+            let Some(_slot) = slot else {
                 let busy = "this replica is busy with other uploads; try again, or try another replica";
                 return Ok(Status::unavailable(busy).into_http());
             };

@@ -20,14 +20,14 @@ pub struct BrokerNodes {
     pub tasks: Tasks,
     inquiries: inquiries::InquiryStreams,
     relays: topics::Relays,
-    open_requests: Arc<topics::OpenRequests>,
+    open_requests: topics::OpenRequests,
 }
 
 impl BrokerNodes {
     pub(crate) fn new(state: Arc<CredentialState>, fencing: Arc<Fencing>, tasks: Tasks) -> BrokerNodes {
         BrokerNodes {
             load: Arc::new(load::ShedLoad::new(state.clone())),
-            open_requests: Arc::new(topics::OpenRequests::new(state.counts.clone())),
+            open_requests: topics::OpenRequests::new(state.counts.clone()),
             state,
             fencing,
             tasks,

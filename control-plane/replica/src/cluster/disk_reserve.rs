@@ -3,7 +3,11 @@
 //! Every replica stores every command, and a commit needs a majority. So the disk that counts is the fullest one of
 //! the best majority: a single full disk is a failed replica, which the cluster tolerates. Each replica measures the
 //! voters' disks in the background, so a proposal waits for none of them.
+//!
+//! Tenants share the room above each level. Once the disk is nearly full, a tenant that has written more than its share
+//! of that room is treated as if the disk had reached the level, so the tenant that grows most is stopped first.
 
+use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,11 +15,12 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use parking_lot::Mutex;
 use revoq_consensus::{DiskUsage, Member, StateReader};
+use revoq_credentials::share::Pool;
 use revoq_credentials::{Outcome, Refusal, Revision};
 use revoq_proto::v1;
-use revoq_state::Command;
 use revoq_state::command::Growth;
-use revoq_state::low_disk::{Effect, effect};
+use revoq_state::low_disk::{Effect, charged_tenant, effect};
+use revoq_state::{Command, query};
 use tokio::time::timeout;
 use tonic::metadata::MetadataValue;
 use tonic::{Request, Response};
@@ -24,6 +29,7 @@ use super::Cluster;
 use crate::blocking::{run_blocking, run_periodic_read};
 use crate::counts::LimitKind;
 use crate::error::Error;
+use crate::state::growth::TenantGrowth;
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(1);
@@ -34,6 +40,13 @@ const FREE_BYTES: &str = "free-bytes";
 const SIZE_BYTES: &str = "size-bytes";
 /// Stands for the disk of a replica whose release does not report it.
 const UNREPORTED: DiskUsage = DiskUsage { total: u64::MAX, available: u64::MAX };
+/// The free space at which these levels begin.
+const LOW_HALF_RESERVES: u64 = 3;
+const CRITICAL_HALF_RESERVES: u64 = 1;
+/// How many bytes of room a written byte counts as. Until a compaction, a row is also in the Raft log, the write-ahead
+/// log and the journal, and the free space varies by a good part of a reserve. The estimate is high enough to stop one
+/// tenant before the message log stops.
+const WRITE_WEIGHT: u64 = 8;
 
 /// How full a disk is, in terms of its [reserve](DiskUsage::reserve).
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -52,32 +65,52 @@ pub enum DiskLevel {
 impl DiskLevel {
     pub fn of(disk: &DiskUsage) -> DiskLevel {
         match disk.available / (disk.reserve() / 2) {
-            0 => DiskLevel::Critical,
-            1..3 => DiskLevel::Low,
-            3..6 => DiskLevel::NearlyFull,
+            0..CRITICAL_HALF_RESERVES => DiskLevel::Critical,
+            CRITICAL_HALF_RESERVES..LOW_HALF_RESERVES => DiskLevel::Low,
+            LOW_HALF_RESERVES..6 => DiskLevel::NearlyFull,
             _ => DiskLevel::Healthy,
         }
     }
 
-    /// Returns the level of the best majority of `voters`, or of all that responded if they are fewer.
-    fn of_majority(disks: &BTreeMap<u64, DiskUsage>, voters: usize) -> DiskLevel {
-        let mut levels: Vec<_> = disks.values().map(DiskLevel::of).collect();
-        levels.sort();
-        levels.into_iter().take(voters / 2 + 1).max().unwrap_or_default()
+    /// Returns the level for a tenant that has written `grown` bytes since the disk became nearly full.
+    fn for_tenant(disk: &DiskUsage, grown: u64) -> DiskLevel {
+        let held = grown.saturating_mul(WRITE_WEIGHT);
+        let has_room_above = |half_reserves: u64| {
+            let room = disk.available.saturating_sub(half_reserves * (disk.reserve() / 2));
+            Pool { capacity: held.saturating_add(room), used: held, is_shared: true }.admits(held, 1)
+        };
+        match DiskLevel::of(disk) {
+            DiskLevel::Healthy => DiskLevel::Healthy,
+            _ if !has_room_above(CRITICAL_HALF_RESERVES) => DiskLevel::Critical,
+            _ if !has_room_above(LOW_HALF_RESERVES) => DiskLevel::Low,
+            level => level,
+        }
     }
 }
 
+/// Returns the fullest disk of the best majority of `voters`, or of all that responded if they are fewer.
+fn deciding_disk(disks: &BTreeMap<u64, DiskUsage>, voters: usize) -> Option<DiskUsage> {
+    let mut disks: Vec<_> = disks.values().copied().collect();
+    disks.sort_by_key(|disk| (DiskLevel::of(disk), Reverse(disk.available)));
+    disks.truncate(voters / 2 + 1);
+    disks.pop()
+}
+
 /// The latest measurements.
-#[derive(Default)]
 pub struct VoterDisks {
-    level: Mutex<DiskLevel>,
+    deciding: Mutex<Option<DiskUsage>>,
     by_node: Mutex<BTreeMap<u64, DiskUsage>>,
+    growth: Arc<TenantGrowth>,
 }
 
 impl VoterDisks {
-    /// Returns the level that decides which commands are proposed.
+    pub(crate) fn new(growth: Arc<TenantGrowth>) -> VoterDisks {
+        VoterDisks { deciding: Mutex::default(), by_node: Mutex::default(), growth }
+    }
+
+    /// Returns the level that decides which commands are proposed, unless a tenant has used its share.
     pub fn level(&self) -> DiskLevel {
-        *self.level.lock()
+        self.deciding.lock().as_ref().map(DiskLevel::of).unwrap_or_default()
     }
 
     /// Returns the disk of each voter that responded.
@@ -93,7 +126,7 @@ impl Cluster {
         &self,
         command: &Command,
     ) -> Result<Option<(Revision, Result<Outcome, Refusal>)>, Error> {
-        let level = self.disks.level();
+        let level = self.disk_level_for(command)?;
         if level < DiskLevel::Low {
             return Ok(None);
         }
@@ -116,6 +149,19 @@ impl Cluster {
         Ok(None)
     }
 
+    fn disk_level_for(&self, command: &Command) -> Result<DiskLevel, Error> {
+        let deciding = *self.disks.deciding.lock();
+        let Some(disk) = deciding.filter(|disk| DiskLevel::of(disk) > DiskLevel::Healthy) else {
+            return Ok(DiskLevel::Healthy);
+        };
+        Ok(match charged_tenant(command) {
+            Some(tenant) if query::counts(&self.state.stale_read()?)?.tenants > 1 => {
+                DiskLevel::for_tenant(&disk, self.disks.growth.of(&tenant))
+            }
+            _ => DiskLevel::of(&disk),
+        })
+    }
+
     /// Measures the voters' disks while the state changes or a disk is nearly full.
     pub(crate) async fn measure_disks(self: Arc<Self>) {
         let mut pacer = self.state.pacer(POLL_INTERVAL);
@@ -126,7 +172,8 @@ impl Cluster {
             let disks: BTreeMap<_, _> =
                 voters.iter().zip(disks).filter_map(|(member, disk)| Some((member.node, disk?))).collect();
             let is_idle = disks.values().all(|disk| DiskLevel::of(disk) == DiskLevel::Healthy);
-            *self.disks.level.lock() = DiskLevel::of_majority(&disks, voters.len());
+            *self.disks.deciding.lock() = deciding_disk(&disks, voters.len());
+            self.disks.growth.set_counting(self.disks.level() > DiskLevel::Healthy);
             *self.disks.by_node.lock() = disks;
             pacer.wait(is_idle).await;
         }
@@ -189,7 +236,26 @@ mod tests {
             (&[], 0, Healthy),
         ] {
             let disks = (0..).zip(free_mib.iter().map(disk)).collect();
-            assert_eq!(DiskLevel::of_majority(&disks, voters), expected, "{free_mib:?} of {voters}");
+            let level = deciding_disk(&disks, voters).as_ref().map(DiskLevel::of).unwrap_or_default();
+            assert_eq!(level, expected, "{free_mib:?} of {voters}");
         }
+    }
+
+    #[test]
+    fn a_growing_tenant_is_stopped_before_the_others() {
+        // The reserve is 100 MiB, and one tenant writes everything.
+        let level_after = |start: u64, grown: u64, own: u64| {
+            DiskLevel::for_tenant(
+                &DiskUsage { total: 1_000 << 20, available: (start - grown) << 20 },
+                own << 20,
+            )
+        };
+        let stop = |start, level| (0..start).find(|grown| level_after(start, *grown, *grown) >= level);
+        assert_eq!(
+            [stop(299, Low), stop(299, Critical), stop(100, Critical)],
+            [Some(79), Some(132), Some(27)]
+        );
+        assert_eq!([level_after(299, 132, 0), level_after(299, 132, 10)], [NearlyFull; 2]);
+        assert_eq!([level_after(100, 27, 0), level_after(100, 27, 10)], [Low; 2]);
     }
 }

@@ -19,7 +19,6 @@ pub(crate) mod removal;
 pub(crate) mod stored_fences;
 mod supersession;
 pub mod survey;
-pub(crate) mod tenant_locks;
 pub mod upgrade;
 mod upkeep;
 
@@ -37,6 +36,7 @@ use crate::error::Error;
 use crate::fence::Fencing;
 use crate::state::CredentialState;
 use crate::state::machine::decode_response;
+use crate::tenant_locks::TenantLocks;
 
 pub use revoq_credentials::audit::CONTROL_PLANE_ACTOR as ACTOR;
 
@@ -63,7 +63,7 @@ pub struct Cluster {
     pub upgrade: upgrade::UpgradeGate,
     pub disks: disk_reserve::VoterDisks,
     /// Held for one page of certificates, so that linking does not fill the log ahead of other tenants' changes.
-    pub(crate) linking: tenant_locks::TenantLocks,
+    pub(crate) linking: TenantLocks,
     /// Whether this replica was asked to stop. It may serve for a long time yet.
     pub(crate) is_stopping: AtomicBool,
 }

@@ -17,7 +17,7 @@ use revoq_proto::CRL_BYTES_MAX;
 use revoq_state::crl_import::{CrlImport, CrlImportReport};
 use revoq_state::revocation::crl::{CrlHeader, CrlSourceConfig, CrlStep, RevocationList};
 use revoq_state::{plan, query};
-use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
+use tokio::sync::oneshot;
 use tracing::{debug, info, warn};
 
 use crate::blocking::run_blocking;
@@ -25,11 +25,12 @@ use crate::cluster::crl_import::is_leader_change;
 use crate::cluster::{ACTOR, Cluster};
 use crate::counts::LimitKind;
 use crate::error::{Error, STOPPED};
+use crate::slots::{SharedSlots, Slot};
 use crate::tasks::Tasks;
 
 /// A CRL up to this size is small, and never waits for a large CRL or a slow server.
 const SMALL_BYTES_MAX: usize = 1 << 20; // limit: crls
-/// The number of large CRLs that a replica holds in memory at once. Others wait, and are requested a second
+/// The number of large CRLs that a replica holds in memory at once, one per tenant. Others wait, and are requested a second
 /// time when their turn comes.
 const LARGE_CRLS_MAX: usize = 2; // limit: crls
 /// The number of API requests that load CRLs at once on a replica. Others wait.
@@ -44,8 +45,8 @@ const LARGE_TIMEOUT: Duration = Duration::from_secs(300); // limit: crls
 pub struct CrlLoader {
     pub(super) cluster: Arc<Cluster>,
     tasks: Tasks,
-    large: Arc<Semaphore>,
-    requests: Arc<Semaphore>,
+    large: SharedSlots,
+    requests: SharedSlots,
 }
 
 /// The source into which CRLs are loaded.
@@ -79,12 +80,12 @@ pub struct CrlOutcome {
 /// A CRL file in memory.
 struct CrlFile {
     content: Bytes,
-    permit: Option<OwnedSemaphorePermit>,
+    permit: Option<Slot>,
 }
 
 impl CrlLoader {
     pub(crate) fn new(cluster: Arc<Cluster>, tasks: Tasks) -> CrlLoader {
-        let [large, requests] = [LARGE_CRLS_MAX, REQUESTS_MAX].map(Semaphore::new).map(Arc::new);
+        let [large, requests] = [LARGE_CRLS_MAX, REQUESTS_MAX].map(SharedSlots::new);
         CrlLoader { cluster, tasks, large, requests }
     }
 
@@ -92,9 +93,9 @@ impl CrlLoader {
     /// caller disconnects.
     #[boxed]
     pub async fn load_for_request(&self, job: CrlJob, file: Option<Bytes>) -> Result<CrlOutcome, Error> {
-        let request = self.acquire(&self.requests).await;
+        let request = self.acquire(&self.requests, &job.tenant).await;
         let is_large = file.as_ref().is_some_and(|content| content.len() > SMALL_BYTES_MAX);
-        let permit = if is_large { Some(self.acquire(&self.large).await) } else { None };
+        let permit = if is_large { Some(self.acquire(&self.large, &job.tenant).await) } else { None };
         let (loader, (done, outcome)) = (self.clone(), oneshot::channel());
         self.tasks.spawn(async move {
             _ = done.send(loader.load(job, file.map(|content| CrlFile { content, permit })).await);
@@ -148,7 +149,7 @@ impl CrlLoader {
     }
 
     async fn import_url(&self, job: &mut CrlJob, url: &str, outcome: &mut CrlOutcome) -> Result<(), Error> {
-        let imported = match self.download(self.http_client(job).await?, url).await {
+        let imported = match self.download(self.http_client(job).await?, url, &job.tenant).await {
             Ok(file) => self.import(job, file, outcome).await,
             Err(error) => Err(Error::Precondition(error.to_string())),
         };
@@ -169,12 +170,17 @@ impl CrlLoader {
     }
 
     /// A large CRL is requested again once there is memory for it, so that no server waits for that.
-    async fn download(&self, client: HttpClient, url: &str) -> Result<CrlFile, HttpError> {
+    async fn download(
+        &self,
+        client: HttpClient,
+        url: &str,
+        tenant: &TenantName,
+    ) -> Result<CrlFile, HttpError> {
         match client.get(url).await {
             Err(HttpError::TooLarge(_)) => {}
             small => return Ok(CrlFile { content: small?.into(), permit: None }),
         }
-        let permit = Some(self.acquire(&self.large).await);
+        let permit = Some(self.acquire(&self.large, tenant).await);
         let large =
             HttpClient { body_bytes_max: CRL_BYTES_MAX, timeout: LARGE_TIMEOUT, ..client }.get(url).await;
         if let Err(HttpError::TooLarge(_)) = large {
@@ -340,9 +346,8 @@ impl CrlLoader {
         self.propose_if_unchanged(job, CrlStep::RecordFailure { problem }).await.map(drop)
     }
 
-    async fn acquire(&self, permits: &Arc<Semaphore>) -> OwnedSemaphorePermit {
-        self.cluster.state.counts.crls.waits.inc_by(u64::from(permits.available_permits() == 0));
-        Arc::clone(permits).acquire_owned().await.expect("the semaphore is never closed")
+    async fn acquire(&self, slots: &SharedSlots, tenant: &TenantName) -> Slot {
+        slots.take(Some(tenant), || _ = self.cluster.state.counts.crls.waits.inc()).await
     }
 }
 

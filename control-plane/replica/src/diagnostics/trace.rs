@@ -1,11 +1,10 @@
 //! Driver: polls all broker nodes for the events of a trace.
 
 use std::collections::HashMap;
-use std::sync::{Arc, Weak};
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::{Stream, StreamExt as _, stream};
-use parking_lot::Mutex;
 use revoq_credentials::TenantName;
 use revoq_proto::v1;
 use revoq_proto::v1::inquiry::{Query, Trace};
@@ -15,6 +14,7 @@ use tokio_stream::wrappers::ReceiverStream;
 
 use crate::brokers::BrokerNodes;
 use crate::error::{Error, STOPPED};
+use crate::slots::{SharedSlots, Slot};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 const EVENTS_PER_UPDATE_MAX: usize = 256;
@@ -22,33 +22,23 @@ const EVENTS_PER_UPDATE_MAX: usize = 256;
 const UPDATES_MAX: usize = 4;
 /// The maximum number of traces per replica. Further ones are rejected.
 const TRACES_MAX: usize = 32; // limit: diagnostics
-/// The maximum number of one tenant's traces per replica.
-const TRACES_PER_TENANT_MAX: usize = 8; // limit: diagnostics
-
-/// Counts towards the limits on traces until it is dropped.
-pub type TraceSlot = Arc<Option<TenantName>>;
 
 /// The running traces of this replica.
-#[derive(Default)]
-pub struct TraceSlots(Mutex<Vec<Weak<Option<TenantName>>>>);
+pub struct TraceSlots(SharedSlots);
+
+impl Default for TraceSlots {
+    fn default() -> TraceSlots {
+        TraceSlots(SharedSlots::new(TRACES_MAX))
+    }
+}
 
 impl TraceSlots {
-    pub fn acquire(&self, tenant: Option<TenantName>) -> Result<TraceSlot, Error> {
-        let mut running = self.0.lock();
-        running.retain(|slot| slot.strong_count() > 0);
-        let own = running.iter().filter_map(Weak::upgrade).filter(|other| **other == tenant).count();
-        for (count, limit) in [(own, TRACES_PER_TENANT_MAX), (running.len(), TRACES_MAX)] {
-            if count >= limit {
-                return Err(Error::Limit {
-                    name: "the number of traces",
-                    limit: limit as u64,
-                    remedy: "stop another trace first",
-                });
-            }
-        }
-        let slot = Arc::new(tenant);
-        running.push(Arc::downgrade(&slot));
-        Ok(slot)
+    pub fn acquire(&self, holder: Option<&TenantName>) -> Result<Slot, Error> {
+        self.0.try_take(holder, 1).ok_or(Error::Limit {
+            name: "the number of traces",
+            limit: TRACES_MAX as u64,
+            remedy: "a tenant gets only its share, so stop another trace first",
+        })
     }
 }
 
@@ -58,7 +48,7 @@ pub type AccessCheck = Box<dyn Fn() -> Result<bool, Error> + Send + Sync>;
 /// Runs a trace for `duration`, or until the stream is dropped.
 pub fn start(
     brokers: &Arc<BrokerNodes>,
-    (trace, slot): (Trace, TraceSlot),
+    (trace, slot): (Trace, Slot),
     duration: Duration,
     check: AccessCheck,
 ) -> impl Stream<Item = Result<v1::TraceUpdate, Error>> + use<> {
@@ -117,18 +107,4 @@ async fn run(
         sleep(POLL_INTERVAL).await;
     }
     Ok(())
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn one_tenant_cannot_take_all_traces() {
-        let slots = TraceSlots::default();
-        let fill =
-            |tenant: &str| Vec::from_iter(std::iter::from_fn(|| slots.acquire(tenant.parse().ok()).ok()));
-        assert_eq!(["a", "b", "c", "d", "e"].map(fill).map(|held| held.len()), [8, 8, 8, 8, 0]);
-        assert_eq!(fill("e").len(), 8);
-    }
 }

@@ -142,8 +142,8 @@ pub enum Error {
     },
     /// The disks have no room for this change. Nothing changed.
     #[error(
-        "the replicas are low on disk space, and keep the rest for suspending, revoking and deleting; a cluster \
-         administrator must free space or enlarge the disks"
+        "the replicas are low on disk space, and have no room for this change; suspending, revoking and deleting \
+         what is registered still works, and a cluster administrator must free space or enlarge the disks"
     )]
     LowDisk,
     /// The state machine rejected the command.

@@ -32,6 +32,9 @@ impl From<Error> for ApiError {
             Error::Refused(Refusal::Precondition { subject, .. }) if subject == "the idempotency key" => {
                 plain.with_reason("idempotency_key_reused")
             }
+            Error::Refused(Refusal::Limit { name, .. }) if name == "requests_kept_max" => {
+                plain.without_room_for_key()
+            }
             Error::UnexpectedCount(_) => plain.with_reason("unexpected_count"),
             Error::Repeated(outcome) => plain.with_outcome(outcome),
             Error::NothingToDelete { revision, .. } => plain.with_revision(revision.0),

@@ -11,13 +11,13 @@ use revoq_pki::jwks::{KeySet, parse_published};
 use revoq_proto::v1;
 use revoq_state::logins::JwtStep;
 use revoq_state::query;
-use tokio::sync::SemaphorePermit;
 use tracing::{info, warn};
 
 use super::JwksFetcher;
 use crate::cluster::ACTOR;
 use crate::counts::LimitKind;
 use crate::error::Error;
+use crate::slots::Slot;
 
 /// The maximum size of a JWKS. With a larger one, the issuer is `failing`.
 const JWKS_BYTES_MAX: usize = 256 * 1_024; // limit: jwks
@@ -28,10 +28,8 @@ const RETRIES_MAX: usize = 2;
 
 impl JwksFetcher {
     /// Waits until an API request may fetch. It must hold the permit meanwhile.
-    pub async fn admit_request(&self) -> SemaphorePermit<'_> {
-        let must_wait = self.requests.available_permits() == 0;
-        self.cluster.state.counts.limit(LimitKind::JwksFetches, usize::from(must_wait));
-        self.requests.acquire().await.expect("the semaphore is never closed")
+    pub async fn admit_request(&self, tenant: &TenantName) -> Slot {
+        self.requests.take(Some(tenant), || self.cluster.state.counts.limit(LimitKind::JwksFetches, 1)).await
     }
 
     /// Fetches and parses a JWKS, and changes nothing. The error is a `Precondition` unless the cluster is at

@@ -13,9 +13,9 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 use revoq_credentials::State;
 use revoq_credentials::login::jwt::{JwtIssuer, JwtIssuerConfig, JwtKey};
-use tokio::sync::Semaphore;
 
 use crate::cluster::Cluster;
+use crate::slots::SharedSlots;
 use crate::tasks::Tasks;
 use schedule::FetchSchedule;
 
@@ -37,17 +37,12 @@ pub struct JwksFetcher {
     cluster: Arc<Cluster>,
     tasks: Tasks,
     schedule: Arc<Mutex<FetchSchedule>>,
-    requests: Arc<Semaphore>,
+    requests: SharedSlots,
 }
 
 impl JwksFetcher {
     pub(crate) fn new(cluster: Arc<Cluster>, tasks: Tasks) -> JwksFetcher {
-        JwksFetcher {
-            cluster,
-            tasks,
-            schedule: Arc::default(),
-            requests: Arc::new(Semaphore::new(REQUESTS_MAX)),
-        }
+        JwksFetcher { cluster, tasks, schedule: Arc::default(), requests: SharedSlots::new(REQUESTS_MAX) }
     }
 }
 

@@ -22,6 +22,7 @@ use tracing::{info, warn};
 
 use crate::clock::moment;
 use crate::state::feed::{EVENT_BYTES_MAX, EventFeed, FeedEvent};
+use crate::state::growth::TenantGrowth;
 
 /// Appended to the actor of a removal for which a broker node presented an exit proof. Node names contain no
 /// spaces. Replicas of release 0.2.0 treat such a removal as if the node had left by itself.
@@ -52,6 +53,7 @@ pub struct ChangeTracker {
     gone: Mutex<Vec<u64>>,
     /// Broker nodes that were removed with an exit proof, each with the revision of its removal.
     exited: Mutex<Vec<(u64, u64)>>,
+    pub(crate) growth: Arc<TenantGrowth>,
 }
 
 impl ChangeTracker {
@@ -179,6 +181,7 @@ impl Machine for CredentialStateMachine {
             Err(error) => return Ok(undecodable(&error)),
         };
         let done = apply(reader, Revision(index), &command)?;
+        self.marks.growth.record(&command, &done.writes);
         for feature in command.features() {
             self.put_in_use(feature);
         }

@@ -7,6 +7,7 @@ mod disk;
 pub mod feed;
 #[cfg(test)]
 pub(crate) mod fixture;
+pub(crate) mod growth;
 pub mod machine;
 mod pacer;
 

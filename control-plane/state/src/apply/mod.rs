@@ -79,8 +79,14 @@ fn attempt(reader: &dyn Reader, revision: Revision, command: &Command) -> Result
 fn perform(transaction: &mut CommandTransaction<'_>, command: &Command) -> Result<OperationResult, Error> {
     check(transaction, command)?;
     mark_features_in_use(transaction, command)?;
-    if command.idempotency.is_some() {
-        idempotency::make_room(transaction)?;
+    if let Some(once) = &command.idempotency {
+        idempotency::make_room(transaction, once)?;
+    }
+    if matches!(
+        command.operation,
+        Operation::AddAdministrator { .. } | Operation::AddAdministratorWithin { .. }
+    ) {
+        lifecycle::administrators::make_room(transaction)?;
     }
     let mut done = match &command.operation {
         Operation::Batch { operations, .. } => batch::apply(transaction, command, operations)?,

@@ -1,9 +1,9 @@
 //! Idempotent requests: the first attempt is applied, and retries return its outcome.
 
 use minicbor::{Decode, Encode};
-use revoq_credentials::{Millis, Outcome};
+use revoq_credentials::{Fingerprint, Millis, Outcome};
 
-/// Identifies a request that may be retried. Both fields are hashes, so the log reveals neither input.
+/// Identifies a request that may be retried. All fields are hashes, so the log reveals no input.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
 pub struct IdempotentRequest {
     /// The hash of the caller and its idempotency key.
@@ -12,6 +12,9 @@ pub struct IdempotentRequest {
     /// The hash of the whole request.
     #[cbor(n(1), with = "minicbor::bytes")]
     pub request: [u8; 32],
+    /// The hash of the name of the caller's tenant, if it has one. It is ignored before format 7.
+    #[n(2)]
+    pub tenant: Option<Fingerprint>,
 }
 
 /// The stored outcome of a completed request.
@@ -26,4 +29,7 @@ pub(crate) struct StoredOutcome {
     /// When the key can be reused.
     #[n(2)]
     pub(crate) until: Millis,
+    /// The tenant whose share it counts towards, as in [`IdempotentRequest`].
+    #[n(3)]
+    pub(crate) tenant: Option<Fingerprint>,
 }

@@ -27,6 +27,7 @@
 //! | `rq` | idempotency key | the request's outcome |
 //! | `rx` | expiry time of the outcome, idempotency key | – |
 //! | `nr` | | the number of stored outcomes |
+//! | `rt` | hash of a tenant (empty: all tenants) | the number of its stored outcomes |
 //! | `jt` | hash | [`JoinToken`](crate::JoinToken) |
 //! | `tk` | | ticket keys |
 //! | `kr` | | [`SealingKeys`](crate::cluster::key_rotation::SealingKeys) |
@@ -177,6 +178,10 @@ pub(crate) fn request_until(until: Millis, key: &[u8; 32]) -> Vec<u8> {
 
 pub(crate) fn stored_outcome_count() -> Vec<u8> {
     table(*b"nr")
+}
+
+pub(crate) fn tenant_outcome_count(tenant: Option<&Fingerprint>) -> Vec<u8> {
+    RowKeyBuilder::of(b"rt").bytes(tenant.map_or(&[][..], |hash| &hash.0)).end()
 }
 
 pub(crate) fn ticket_keys() -> Vec<u8> {

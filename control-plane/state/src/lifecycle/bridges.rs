@@ -7,6 +7,7 @@ use revoq_rows::{ReadError, Reader as _};
 
 use super::logins::bridge_tokens;
 use crate::bridges::{Bridge, BridgeConfig, BridgeOperation, BridgeStep};
+use crate::cluster::apply::share::{Holdings, SharedLimit};
 use crate::cluster::key_rotation::SealedValue;
 use crate::error::Error;
 use crate::limits::{
@@ -58,9 +59,10 @@ fn create(
 ) -> Result<Bridge, Error> {
     tenants::apply::expect_usable(transaction, tenant)?;
     let (all, remedy) = (bridges::query::bridges(transaction, None)?, "delete bridges that are not used");
-    let own = all.iter().filter(|bridge| bridge.tenant == *tenant).count();
-    check_limit("bridges_per_tenant_max", own as u64, BRIDGES_PER_TENANT_MAX, remedy)?;
-    check_limit("bridges_max", all.len() as u64, BRIDGES_MAX, remedy)?;
+    let holdings = Holdings::count(Some(tenant), all.iter().map(|bridge| Some(&bridge.tenant)));
+    check_limit("bridges_per_tenant_max", holdings.own.unwrap_or(0), BRIDGES_PER_TENANT_MAX, remedy)?;
+    let limit = SharedLimit { name: "bridges_max", capacity: BRIDGES_MAX, has_cluster_rows: false, remedy };
+    limit.check(transaction, &holdings)?;
     let (revision, config) = (transaction.revision, BridgeConfig::default());
     Ok(Bridge { tenant: tenant.clone(), name: name.clone(), id: revision, revision, config, device: None })
 }

@@ -2,6 +2,7 @@
 //!
 //! Each changes several subjects: a new certificate is matched against CRLs, and a CRL denies certificates.
 
+pub(crate) mod administrators;
 pub(crate) mod authorities;
 pub(crate) mod bridges;
 pub(crate) mod certificates;

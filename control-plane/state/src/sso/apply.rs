@@ -11,12 +11,20 @@ use super::rows::{SsoMapping, SsoProvider, SsoSession};
 use super::{
     SSO_MAPPINGS_MAX, SSO_SESSIONS_MAX, SSO_SESSIONS_PER_PERSON_MAX, SSO_TEXT_BYTES_MAX, keys, query,
 };
+use crate::cluster::apply::share::{Holdings, SharedLimit};
 use crate::error::Error;
 use crate::keys::table;
 use crate::limits::SEALED_BYTES_MAX;
 use crate::read::expect_found;
 use crate::transaction::{CommandTransaction, OperationResult, check_length, check_limit};
 use crate::{cluster, read, tenants};
+
+const MAPPINGS: SharedLimit<'_> = SharedLimit {
+    name: "sso_mappings_max",
+    capacity: SSO_MAPPINGS_MAX,
+    has_cluster_rows: true,
+    remedy: "unmap groups that are not used",
+};
 
 pub(crate) fn step(txn: &mut CommandTransaction<'_>, step: &SsoStep) -> Result<OperationResult, Error> {
     let detail = match step {
@@ -83,8 +91,9 @@ fn map(txn: &mut CommandTransaction<'_>, mapping: &SsoMapping) -> Result<String,
         }
         Some(_) => {}
         None => {
-            let existing = query::sso_mappings(txn, None)?.len() as u64;
-            check_limit("sso_mappings_max", existing, SSO_MAPPINGS_MAX, "unmap groups that are not used")?;
+            let all = query::sso_mappings(txn, None)?;
+            MAPPINGS
+                .check(txn, &Holdings::count(tenant.as_ref(), all.iter().map(|one| one.tenant.as_ref())))?;
             txn.put(key, mapping);
         }
     }

@@ -6,6 +6,7 @@ use revoq_rows::{ReadError, Reader as _};
 use super::command::{WebhookOperation, WebhookOptions, WebhookStep};
 use super::rows::Webhook;
 use super::{keys, query};
+use crate::cluster::apply::share::{Holdings, SharedLimit};
 use crate::cluster::key_rotation::SealedValue;
 use crate::error::Error;
 use crate::limits::{
@@ -51,9 +52,10 @@ fn create(
     tenants::apply::expect_usable(transaction, tenant)?;
     check_length("filter", filter.len(), WEBHOOK_FILTER_BYTES_MAX)?;
     let (all, remedy) = (query::webhooks(transaction, None)?, "delete webhooks that are not used");
-    let own = all.iter().filter(|webhook| webhook.tenant == *tenant).count();
-    check_limit("webhooks_per_tenant_max", own as u64, WEBHOOKS_PER_TENANT_MAX, remedy)?;
-    check_limit("webhooks_max", all.len() as u64, WEBHOOKS_MAX, remedy)?;
+    let holdings = Holdings::count(Some(tenant), all.iter().map(|webhook| Some(&webhook.tenant)));
+    check_limit("webhooks_per_tenant_max", holdings.own.unwrap_or(0), WEBHOOKS_PER_TENANT_MAX, remedy)?;
+    let limit = SharedLimit { name: "webhooks_max", capacity: WEBHOOKS_MAX, has_cluster_rows: false, remedy };
+    limit.check(transaction, &holdings)?;
     Ok(Webhook {
         tenant: tenant.clone(),
         name: name.clone(),

@@ -7,7 +7,7 @@ use revoq_state::*;
 
 use crate::support::*;
 
-const REQUEST: IdempotentRequest = IdempotentRequest { key: [1; 32], request: [2; 32] };
+const REQUEST: IdempotentRequest = IdempotentRequest { key: [1; 32], request: [2; 32], tenant: None };
 
 fn run(
     plane: &mut TestControlPlane,

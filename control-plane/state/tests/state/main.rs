@@ -28,6 +28,7 @@ mod namesakes;
 mod passwords;
 mod peers;
 mod policies;
+mod pools;
 mod publication;
 mod queries;
 mod renewal;

@@ -1,7 +1,6 @@
 //! Live page fragments, which are rendered periodically and sent when they change.
 
 use std::convert::Infallible;
-use std::sync::Arc;
 use std::time::Duration;
 
 use axum::http::StatusCode;
@@ -9,11 +8,11 @@ use axum::response::sse::{Event, KeepAlive, Sse};
 use axum::response::{IntoResponse, Response};
 use futures_util::stream::{Stream, StreamExt as _, unfold};
 use maud::Markup;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use revoq_api::HeldSlot;
 use tokio::time::{Instant, interval, sleep, timeout};
 
+use super::Problem;
 use super::signed_in::ConsoleSession;
-use super::{Problem, WebConsoleState};
 
 /// The interval between renders.
 const RENDER_INTERVAL: Duration = Duration::from_millis(500);
@@ -21,35 +20,13 @@ const RENDER_INTERVAL: Duration = Duration::from_millis(500);
 const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(5);
 /// The interval between checks that the browser is still signed in.
 const SIGN_IN_CHECK_INTERVAL: Duration = Duration::from_secs(10);
-/// The maximum number of page fragments that one replica updates live.
-const LIVE_STREAMS_MAX: usize = 256; // limit: console
-
-/// The free slots for live fragments.
-#[derive(Clone)]
-pub(crate) struct LiveStreamSlots(Arc<Semaphore>);
-
-impl Default for LiveStreamSlots {
-    fn default() -> LiveStreamSlots {
-        LiveStreamSlots(Arc::new(Semaphore::new(LIVE_STREAMS_MAX)))
-    }
-}
-
-impl WebConsoleState {
-    fn acquire_slot(&self) -> Option<OwnedSemaphorePermit> {
-        let slot = Arc::clone(&self.live_slots.0).try_acquire_owned().ok();
-        if slot.is_none() {
-            self.api.count_refused_page();
-        }
-        slot
-    }
-}
 
 struct LiveFragment<F> {
     browser: ConsoleSession,
     render: F,
     sent: Option<String>,
     is_finished: bool,
-    _slot: OwnedSemaphorePermit,
+    _slot: HeldSlot,
 }
 
 /// Sends a fragment whenever it changes, while the browser is signed in. `render` also returns whether the
@@ -59,7 +36,7 @@ where
     F: Fn(ConsoleSession) -> R + Send + 'static,
     R: Future<Output = Result<(Markup, bool), Problem>> + Send,
 {
-    let Some(slot) = browser.console.acquire_slot() else { return too_many_streams() };
+    let Some(slot) = browser.api().admit_live_fragment(&browser.caller()) else { return too_many_streams() };
     let fragment = LiveFragment { browser, render, sent: None, is_finished: false, _slot: slot };
     let events = unfold(fragment, async |mut fragment| {
         let event = fragment.next().await?;
@@ -93,7 +70,7 @@ pub(super) fn forward_events(
     browser: ConsoleSession,
     events: impl Stream<Item = Event> + Send + Unpin + 'static,
 ) -> Response {
-    let Some(slot) = browser.console.acquire_slot() else { return too_many_streams() };
+    let Some(slot) = browser.api().admit_live_fragment(&browser.caller()) else { return too_many_streams() };
     let check = interval(SIGN_IN_CHECK_INTERVAL);
     let events = unfold((browser, events, check, slot), async |mut passed| {
         let (browser, events, check, _) = &mut passed;

@@ -66,7 +66,6 @@ use axum::{Router, middleware};
 use revoq_api::Api;
 use tokio_util::sync::CancellationToken;
 
-pub(crate) use live::LiveStreamSlots;
 use response::Problem;
 
 /// The size limit of a request body. The largest form holds a signing request.
@@ -78,8 +77,6 @@ pub(crate) struct WebConsoleState {
     pub(crate) api: Api,
     /// The accepted host names besides loopback ones. See [`guard`].
     pub(crate) hosts: Arc<[String]>,
-    /// The slots for live fragments.
-    pub(crate) live_slots: LiveStreamSlots,
     /// Ends the streams of live fragments.
     pub(crate) shutdown: CancellationToken,
 }

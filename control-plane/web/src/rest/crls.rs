@@ -2,7 +2,7 @@
 
 use axum::Json;
 use axum::body::Bytes;
-use axum::extract::{DefaultBodyLimit, FromRequest as _, Request, State};
+use axum::extract::{DefaultBodyLimit, FromRequest as _, Request};
 use axum::http::request::Parts;
 use axum::http::{StatusCode, header};
 use revoq_api::view::{CommittedChange, CrlImport, CrlSourceList};
@@ -16,7 +16,7 @@ use super::api_client::{ApiClient, TenantParameter};
 use super::guard::DryRun;
 use super::response::{JsonBodyExtractor, RestPathExtractor, Ttl};
 use super::texts::{NameText, PemText};
-use super::{JsonResult, Problem, RestState};
+use super::{JsonResult, Problem};
 
 /// List a tenant's CRL sources, and the issuers that no CRL covers.
 #[utoipa::path(get, path = AdminAction::ListCrlSources.path(), params(TenantParameter), responses((status = 200, body = CrlSourceList)))]
@@ -79,13 +79,12 @@ pub(super) fn is_upload(path: &str, parts: &Parts) -> bool {
 /// Import a full or delta CRL, and create the source if it does not exist.
 #[utoipa::path(put, path = AdminAction::ImportCrl.path(), params(("name" = inline(NameText), Path), TenantParameter, DryRun), request_body(content = inline(CrlFile), content_type = "application/octet-stream"), responses((status = 200, body = CrlImport)))]
 pub(super) async fn import_crl(
-    State(rest): State<RestState>,
     ApiClient { api, caller, tenant }: ApiClient,
     RestPathExtractor(name): RestPathExtractor<String>,
     DryRun { dry_run }: DryRun,
     request: Request,
 ) -> JsonResult<CrlImport> {
-    let _permit = rest.uploads.acquire().await;
+    let _slot = api.admit_upload(&caller).await;
     // The operation rejects any other caller, whose file need not be read.
     let is_wanted = has_role(&caller, AdminAction::ImportCrl.role());
     let crl = if is_wanted { read_file(request).await? } else { Bytes::new() };

@@ -65,7 +65,6 @@ use axum::response::Response;
 use axum::routing::get;
 use axum::{Router, middleware};
 use revoq_api::Api;
-use tokio::sync::Semaphore;
 use utoipa_axum::router::OpenApiRouter;
 use utoipa_axum::routes;
 
@@ -76,8 +75,6 @@ use response::JsonResult;
 #[derive(Clone)]
 pub(crate) struct RestState {
     pub(crate) api: Api,
-    /// Limits the large request bodies in memory.
-    pub(crate) uploads: Arc<Semaphore>,
 }
 
 /// Serves the listed handlers of each module, at the paths in their attributes.

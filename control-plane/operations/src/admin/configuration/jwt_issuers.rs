@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use revoq_credentials::login::jwt::{
     JwtAlgorithm, JwtIssuer, JwtIssuerConfig, JwtKey, JwtKeyMaterial, JwtVariant,
 };
-use revoq_credentials::{Fingerprint, JwtIssuerName, State, Transition};
+use revoq_credentials::{Fingerprint, JwtIssuerName, State, TenantName, Transition};
 use revoq_integrations::outbound::parse_url;
 use revoq_pki::jwks::{KeySet, to_jwk};
 use revoq_proto::convert::parse;
@@ -62,7 +62,8 @@ impl AdminOperations {
         rehearsal.warnings.extend(denial.iter().map(|denial| format!("{denial}, and stays so")));
         let request = declared.issuer.take().unwrap_or_default();
         let mut config = self.declared_jwt_config(rehearsal, stored, &request, &declared)?;
-        let (keys, is_known) = self.declared_jwt_keys(rehearsal, stored, &request, &mut config).await?;
+        let (keys, is_known) =
+            self.declared_jwt_keys(rehearsal, tenant, stored, &request, &mut config).await?;
         // Another issuer could then accept the JWTs with the previous `iss`.
         let escapes = stored
             .is_some_and(|old| old.status.state == State::Revoked || old.config.issuer != config.issuer);
@@ -113,6 +114,7 @@ impl AdminOperations {
     async fn declared_jwt_keys(
         &self,
         rehearsal: &mut Rehearsal,
+        tenant: &TenantName,
         stored: Option<&JwtIssuer>,
         request: &v1::ConfigureJwtIssuerRequest,
         config: &mut JwtIssuerConfig,
@@ -131,7 +133,7 @@ impl AdminOperations {
             }
             return Ok((Some(Vec::new()), false));
         }
-        let found = Box::pin(self.new_jwt_keys(request, config, stored)).await?;
+        let found = Box::pin(self.new_jwt_keys(tenant, request, config, stored)).await?;
         let (mut keys, skipped) = found.map(|KeySet { keys, skipped }| (keys, skipped)).unzip();
         if let Some((keys, old)) = keys.as_mut().zip(stored) {
             for removed in keys.extract_if(.., |key| old.is_removed(key)) {

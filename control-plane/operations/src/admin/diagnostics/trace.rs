@@ -38,7 +38,7 @@ impl AdminOperations {
         let (keys, subject, target) = select(&reader, tenant.as_ref(), &request)?;
         let slot = self
             .traces
-            .acquire(tenant.clone())
+            .acquire(caller.bound_to())
             .inspect_err(|_| self.state.counts.limit(LimitKind::Traces, 1))?;
         let detail = format!("{target}for {}", format_duration(duration));
         self.audit(permit, "client.trace", (subject, tenant.as_ref()), detail).await?;

@@ -29,9 +29,8 @@ impl AdminOperations {
     pub(super) async fn claim_and_run(
         &self,
         mut once: IdempotentRequest,
-        call: EncodedCall,
+        call: Arc<EncodedCall>,
     ) -> Result<Executed, ApiError> {
-        let call = Arc::new(call);
         for _ in 0..ATTEMPTS_MAX {
             // In its own task, so that the response is kept even if the caller disconnects.
             let attempt = tokio::spawn(self.clone().attempt(once, Arc::clone(&call))).await;
@@ -72,7 +71,7 @@ impl AdminOperations {
             self.check_room_for_message_key()?;
         }
         // Locked before the claim, so that any attempt that sees the claim waits for the response.
-        let slot = self.responses.slot(once.key);
+        let slot = self.responses.slot(&once);
         let mut kept = slot.lock().await;
         let keyed = AdminOperations { once: Some(once), ..self.clone() };
         let revision = match keyed.store_unchanged_outcome(permit).await {
@@ -82,7 +81,7 @@ impl AdminOperations {
         let result = call.run(&self).await;
         *kept = match &result {
             Ok(response) => {
-                self.responses.charge(&once.key, response.len());
+                self.responses.charge(&once, response.len());
                 Some(v1::KeptResponse {
                     revision,
                     response: Some(without_secret(call.action, response).into()),

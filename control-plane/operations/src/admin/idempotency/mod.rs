@@ -14,6 +14,7 @@ use revoq_api::{
     AdminAction, ApiError, ApiFuture, AuthenticatedCaller, IDEMPOTENCY_KEY, IDEMPOTENCY_KEY_MAX,
 };
 use revoq_credentials::{Fingerprint, Outcome, Revision, TenantName};
+use revoq_proto::v1;
 use revoq_replica::Error;
 use revoq_state::{IdempotentRequest, Operation, query};
 
@@ -51,6 +52,21 @@ pub(super) struct EncodedCall {
 impl EncodedCall {
     fn run<'a>(&self, operations: &'a AdminOperations) -> ApiFuture<'a, Vec<u8>> {
         (self.method)(operations, self)
+    }
+
+    /// Whether the call withdraws access. It then runs without its key if there is no room for that.
+    fn is_denial(&self) -> bool {
+        use AdminAction as A;
+        let denies = |transition| transition != v1::Transition::Reactivate;
+        match self.action {
+            A::Transition => denies(decode::<v1::TransitionRequest>(&self.request).transition()),
+            A::TransitionJwtIssuer => {
+                denies(decode::<v1::TransitionJwtIssuerRequest>(&self.request).transition())
+            }
+            A::BulkRevoke | A::RevokeJwt | A::RemoveJwtKey | A::ImportCrl | A::RefreshCrlSource => true,
+            A::RemoveAdministrator | A::UnmapSsoGroup | A::EndSsoSessions | A::DeleteEnrolmentToken => true,
+            _ => false,
+        }
     }
 }
 
@@ -93,12 +109,20 @@ impl AdminOperations {
             let scope = format!("{} {}", call.action, call.caller.scope().map_or("", TenantName::as_str));
             self.key_encryption_key.keyed_hash(REQUESTS, &[scope.as_bytes(), &call.request].join(&b'\n'))
         });
-        let once = IdempotentRequest { key: key.key, request };
+        let tenant = call.caller.bound_to().map(|tenant| Fingerprint::of(tenant.as_str().as_bytes()));
+        let once = IdempotentRequest { key: key.key, request, tenant };
         let operations = AdminOperations { request_key: None, ..self.clone() };
+        let call = Arc::new(call);
         Box::pin(async move {
             let executed = match Recall::of(call.action) {
-                Some(recall) => operations.run_or_recall(once, &call, recall).await?,
-                None => operations.claim_and_run(once, call).await?,
+                Some(recall) => operations.run_or_recall(once, &call, recall).await,
+                None => operations.claim_and_run(once, Arc::clone(&call)).await,
+            };
+            let executed = match executed {
+                Err(error) if error.details.lacks_room_for_key && call.is_denial() => {
+                    Executed::Now(call.run(&operations).await?)
+                }
+                executed => executed?,
             };
             key.is_repeated.store(matches!(executed, Executed::Earlier(_)), Ordering::Relaxed);
             let (Executed::Now(response) | Executed::Earlier(response)) = executed;

@@ -40,9 +40,12 @@ impl AdminOperations {
         check_allowed(&reader, &followed.tenant)?;
         let mask = self.token_mask().await;
         let (subject, detail) = subject(&reader, &followed, &mask)?;
-        let Some((tap, tapped)) = self.fencing.taps().open() else {
+        let Some((tap, tapped)) = self.fencing.taps().open(caller.bound_to()) else {
             self.state.counts.limit(LimitKind::Followers, 1);
-            let (name, remedy) = ("the number of message followers", "stop another follower first");
+            let (name, remedy) = (
+                "the number of message followers",
+                "a tenant gets only its share, so stop another follower first",
+            );
             return Err(Error::Limit { name, limit: FOLLOWERS_MAX as u64, remedy });
         };
         self.audit(permit, "message.follow", (subject, Some(&followed.tenant)), detail).await?;

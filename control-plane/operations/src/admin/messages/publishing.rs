@@ -64,7 +64,7 @@ impl AdminOperations {
         let expiry_s = request.properties.as_ref().and_then(|of| of.message_expiry_interval);
         let outlasts_wait =
             request.qos > 0 && expiry_s.is_none_or(|s| u64::from(s) * 1_000 > request.wait_ms);
-        let mut response = self.brokers.publish(request).await?;
+        let mut response = self.brokers.publish(caller.bound_to().cloned(), request).await?;
         if response.reply.is_some() {
             self.check_may_read_reply(caller, &tenant)
                 .map_err(|error| ApiError::from(error).despite_effect())?;

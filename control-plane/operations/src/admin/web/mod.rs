@@ -4,19 +4,41 @@ mod device_queries;
 mod operator_queries;
 
 use async_trait::async_trait;
-use revoq_api::{AdminAction, ApiError, AuditVerification, AuthenticatedCaller, BrowserSession, WebBackend};
+use revoq_api::{
+    AdminAction, ApiError, AuditVerification, AuthenticatedCaller, BrowserSession, HeldSlot, UPLOADS_MAX,
+    WebBackend,
+};
 use revoq_credentials::{
     AdmissionVerdict, Device, DeviceCredential, DeviceName, Event, Millis, Revision, TenantName, Verifier,
 };
 use revoq_proto::v1;
 use revoq_replica::counts::LimitKind;
 use revoq_replica::fence::stored;
+use revoq_replica::slots::SharedSlots;
 use zeroize::Zeroizing;
 
 use super::AdminOperations;
 use super::idempotency::RequestKey;
 use super::logins::passwords::new_verifier;
 use crate::access::AccessTarget;
+
+/// The maximum number of page fragments that one replica updates live.
+const LIVE_STREAMS_MAX: usize = 256; // limit: console
+
+/// The pools of the web server.
+pub(super) struct WebSlots {
+    live_fragments: SharedSlots,
+    uploads: SharedSlots,
+}
+
+impl Default for WebSlots {
+    fn default() -> WebSlots {
+        WebSlots {
+            live_fragments: SharedSlots::new(LIVE_STREAMS_MAX),
+            uploads: SharedSlots::new(UPLOADS_MAX),
+        }
+    }
+}
 
 #[async_trait]
 impl WebBackend for AdminOperations {
@@ -45,8 +67,14 @@ impl WebBackend for AdminOperations {
         self.access.metrics.call(route);
     }
 
-    fn count_refused_page(&self) {
-        self.state.counts.limit(LimitKind::Pages, 1);
+    fn admit_live_fragment(&self, caller: &AuthenticatedCaller) -> Option<HeldSlot> {
+        let slot = self.web_slots.live_fragments.try_take(caller.bound_to(), 1);
+        self.state.counts.limit(LimitKind::Pages, usize::from(slot.is_none()));
+        Some(Box::new(slot?))
+    }
+
+    async fn admit_upload(&self, caller: &AuthenticatedCaller) -> HeldSlot {
+        Box::new(self.web_slots.uploads.take(caller.bound_to(), || ()).await)
     }
 
     fn now(&self) -> Millis {

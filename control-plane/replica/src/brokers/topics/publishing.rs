@@ -5,7 +5,7 @@ use std::time::Duration;
 use async_recursion::async_recursion as boxed;
 use prost::Message as _;
 use revoq_api::ApiError;
-use revoq_credentials::Feature;
+use revoq_credentials::{Feature, TenantName};
 use revoq_proto::client::is_unsent;
 use revoq_proto::v1;
 use revoq_proto::v1::relayed_result::Result as Relayed;
@@ -23,9 +23,10 @@ impl BrokerNodes {
     #[boxed]
     pub async fn publish(
         &self,
+        holder: Option<TenantName>,
         request: v1::PublishMessageRequest,
     ) -> Result<v1::PublishMessageResponse, ApiError> {
-        let slot = self.open_requests.acquire(&request.tenant, request.encoded_len())?;
+        let slot = self.open_requests.acquire(holder.as_ref(), request.encoded_len())?;
         let limit = RESPONSE_TIMEOUT + Duration::from_millis(request.wait_ms);
         match timeout(limit, self.relay(&request, slot)).await.ok().flatten().ok_or_else(unknown)? {
             Relayed::Response(response) => Ok(response),

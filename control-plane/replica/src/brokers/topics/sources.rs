@@ -4,13 +4,14 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use revoq_proto::v1;
+use revoq_credentials::TenantName;
 use revoq_proto::v1::control_message;
+use revoq_proto::{TENANT_SCOPE, v1};
 use tokio::sync::mpsc;
 use tokio::task::{AbortHandle, JoinSet};
 use tokio::time::sleep;
 use tokio_stream::wrappers::ReceiverStream;
-use tonic::Status;
+use tonic::{Request, Status};
 use tracing::debug;
 
 use super::FollowSelector;
@@ -34,7 +35,8 @@ impl BrokerNodes {
         C: Fn() -> Result<(), Status> + Send + 'static,
     {
         let of = v1::FollowRequest::from(followed);
-        self.tasks.spawn(Arc::clone(self).tap_elsewhere(of.clone(), tap.copies.clone()));
+        let holder = tap.slot.holder().cloned();
+        self.tasks.spawn(Arc::clone(self).tap_elsewhere(of.clone(), holder, tap.copies.clone()));
         self.tasks.spawn(Arc::clone(self).tap_here(tap, of));
         let (follower, updates) = MessageFollower::new();
         self.tasks.spawn(follower.run(Arc::clone(&self.fencing), tapped, check));
@@ -59,6 +61,7 @@ impl BrokerNodes {
     async fn tap_elsewhere(
         self: Arc<BrokerNodes>,
         of: v1::FollowRequest,
+        holder: Option<TenantName>,
         copies: mpsc::Sender<v1::PeerTapped>,
     ) {
         let (mut tasks, mut asked) = (JoinSet::new(), HashMap::<u64, AbortHandle>::new());
@@ -68,7 +71,8 @@ impl BrokerNodes {
             while tasks.try_join_next().is_some() {}
             let status = self.state.group.status();
             for member in status.members.into_iter().filter(|member| member.node != status.node) {
-                let ask = || Arc::clone(&self).tap_at(member.address, of.clone(), copies.clone());
+                let ask =
+                    || Arc::clone(&self).tap_at(member.address, of.clone(), holder.clone(), copies.clone());
                 asked.entry(member.node).or_insert_with(|| tasks.spawn(ask()));
             }
             tokio::select! {
@@ -82,10 +86,16 @@ impl BrokerNodes {
         self: Arc<BrokerNodes>,
         address: String,
         of: v1::FollowRequest,
+        holder: Option<TenantName>,
         copies: mpsc::Sender<v1::PeerTapped>,
     ) {
+        let mut request = Request::new(of);
+        // The other replica counts the tap towards the share of the tenant that the call is limited to.
+        if let Some(tenant) = holder.and_then(|tenant| tenant.as_str().parse().ok()) {
+            request.metadata_mut().insert(TENANT_SCOPE, tenant);
+        }
         let passed = async {
-            let mut tapped = self.state.peers.client(&address)?.tap(of).await?.into_inner();
+            let mut tapped = self.state.peers.client(&address)?.tap(request).await?.into_inner();
             while let Some(tapped) = tapped.message().await? {
                 if copies.send(tapped).await.is_err() {
                     break;

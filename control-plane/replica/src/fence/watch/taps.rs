@@ -5,10 +5,12 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 use prost::Message as _;
-use revoq_credentials::NodeId;
+use revoq_credentials::{NodeId, TenantName};
 use revoq_proto::v1::PeerTapped;
 use revoq_proto::v1::broker_message::Tapped;
 use tokio::sync::mpsc;
+
+use crate::slots::{SharedSlots, Slot};
 
 /// The maximum number of administrators that follow messages. Further ones are rejected.
 ///
@@ -20,8 +22,16 @@ const QUEUED_BATCHES_MAX: usize = 64;
 const BYTES_MAX: usize = 512 * 1024;
 
 /// The open taps, by number.
-#[derive(Default)]
-pub struct MessageTaps(Mutex<OpenTaps>);
+pub struct MessageTaps {
+    open: Mutex<OpenTaps>,
+    slots: SharedSlots,
+}
+
+impl Default for MessageTaps {
+    fn default() -> MessageTaps {
+        MessageTaps { open: Mutex::default(), slots: SharedSlots::new(FOLLOWERS_MAX) }
+    }
+}
 
 #[derive(Default)]
 struct OpenTaps {
@@ -38,28 +48,30 @@ struct TapQueue {
 /// A tap, which is closed when this is dropped.
 pub struct MessageTap {
     taps: Arc<MessageTaps>,
+    pub(crate) slot: Slot,
     pub number: u64,
     /// The queue for batches from broker nodes.
     pub(crate) copies: mpsc::Sender<PeerTapped>,
 }
 
 impl MessageTaps {
-    /// Opens a tap. Returns `None` if [`FOLLOWERS_MAX`] are open.
-    pub fn open(self: &Arc<MessageTaps>) -> Option<(MessageTap, mpsc::Receiver<PeerTapped>)> {
-        let mut open = self.0.lock();
-        if open.queues.len() >= FOLLOWERS_MAX {
-            return None;
-        }
+    /// Opens a tap for a tenant's administrator or a cluster administrator, unless their share is used up.
+    pub fn open(
+        self: &Arc<MessageTaps>,
+        holder: Option<&TenantName>,
+    ) -> Option<(MessageTap, mpsc::Receiver<PeerTapped>)> {
+        let slot = self.slots.try_take(holder, 1)?;
+        let mut open = self.open.lock();
         let (copies, tapped) = mpsc::channel(QUEUED_BATCHES_MAX);
         open.last += 1;
         let number = open.last;
         open.queues.insert(number, TapQueue { copies: copies.clone(), left_out: 0 });
-        Some((MessageTap { taps: Arc::clone(self), number, copies }, tapped))
+        Some((MessageTap { taps: Arc::clone(self), slot, number, copies }, tapped))
     }
 
     /// Forwards a batch from a broker node without blocking.
     pub(crate) fn forward(&self, node: NodeId, mut tapped: Tapped) {
-        let mut open = self.0.lock();
+        let mut open = self.open.lock();
         let Some(queue) = open.queues.get_mut(&tapped.tap) else { return };
         if tapped.encoded_len() > BYTES_MAX {
             tapped.left_out += tapped.messages.len() as u64;
@@ -74,7 +86,7 @@ impl MessageTaps {
 
 impl Drop for MessageTap {
     fn drop(&mut self) {
-        self.taps.0.lock().queues.remove(&self.number);
+        self.taps.open.lock().queues.remove(&self.number);
     }
 }
 
@@ -97,7 +109,7 @@ mod tests {
     #[test]
     fn a_slow_follower_learns_how_many_messages_were_dropped() {
         let taps = Arc::new(MessageTaps::default());
-        let (tap, mut received) = taps.open().expect("room");
+        let (tap, mut received) = taps.open(None).expect("room");
         for _ in 0..QUEUED_BATCHES_MAX + 3 {
             taps.forward(NodeId(1), tapped(tap.number, 1));
         }
@@ -113,9 +125,9 @@ mod tests {
     #[test]
     fn the_number_of_open_taps_is_limited() {
         let taps = Arc::new(MessageTaps::default());
-        let mut open: Vec<_> = (0..FOLLOWERS_MAX).map(|_| taps.open().expect("room")).collect();
-        assert!(taps.open().is_none());
+        let mut open: Vec<_> = (0..FOLLOWERS_MAX).map(|_| taps.open(None).expect("room")).collect();
+        assert!(taps.open(None).is_none());
         open.pop();
-        assert!(taps.open().is_some(), "one was closed");
+        assert!(taps.open(None).is_some(), "one was closed");
     }
 }

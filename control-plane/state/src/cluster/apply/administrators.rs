@@ -1,15 +1,24 @@
 //! Administrators.
 
 use revoq_credentials::records::AuditTarget;
-use revoq_credentials::{Administrator, AdministratorName, Refusal, Role, TenantName};
+use revoq_credentials::{Administrator, AdministratorName, Feature, Refusal, Role, TenantName};
 
+use super::share::{Holdings, SharedLimit};
 use crate::cluster::rows::audit_credential_label;
 use crate::cluster::{keys, query};
 use crate::error::Error;
 use crate::limits::ADMINISTRATORS_MAX;
 use crate::read::expect_found;
-use crate::transaction::{CommandTransaction, OperationResult, check_limit};
-use crate::{counts, read, tenants};
+use crate::transaction::{AuditEntryDraft, CommandTransaction, OperationResult};
+use crate::{read, tenants};
+
+/// From format 7 on, expired administrators do not count, and a full table loses one of them before an addition.
+const LIMIT: SharedLimit<'_> = SharedLimit {
+    name: "administrators_max",
+    capacity: ADMINISTRATORS_MAX,
+    has_cluster_rows: true,
+    remedy: "remove administrators that are not needed",
+};
 
 /// Adds an administrator whose name must be unique in the cluster.
 pub(crate) fn add(
@@ -47,9 +56,14 @@ fn insert(
     if let Some(tenant) = tenant {
         tenants::apply::expect_usable(transaction, tenant)?;
     }
-    let existing = counts::counts(transaction)?.administrators;
-    let remedy = "remove administrators that are not needed";
-    check_limit("administrators_max", existing, ADMINISTRATORS_MAX, remedy)?;
+    let mut counted = query::administrators(transaction)?;
+    if transaction.uses(Feature::Format7)? {
+        counted.retain(|one| one.not_after >= transaction.time);
+    }
+    LIMIT.check(
+        transaction,
+        &Holdings::count(tenant.as_ref(), counted.iter().map(|one| one.tenant.as_ref())),
+    )?;
     let key = match transaction.exists(&keys::administrator(name))? {
         false => keys::administrator(name),
         true => keys::administrator_within(name, tenant.as_ref()),
@@ -99,14 +113,22 @@ fn delete(
         )
         .into());
     }
+    erase(transaction, administrator)?;
+    Ok(OperationResult::one())
+}
+
+/// Deletes the rows of an administrator, and returns the audit entry.
+pub(crate) fn erase<'a>(
+    transaction: &'a mut CommandTransaction<'_>,
+    administrator: &Administrator,
+) -> Result<&'a mut AuditEntryDraft, Error> {
     let key = row_key(transaction, administrator)?;
     transaction.delete(key);
     transaction.delete(keys::administrator_fingerprint(&administrator.fingerprint));
     transaction.count(|counts| counts.administrators -= 1)?;
     let before = administrator.role.to_string();
     let subject = format!("administrator {}", administrator.full_name());
-    transaction.audit(subject).target(AuditTarget::tenant(&administrator.tenant)).before(before);
-    Ok(OperationResult::one())
+    Ok(transaction.audit(subject).target(AuditTarget::tenant(&administrator.tenant)).before(before))
 }
 
 /// The key under which an existing administrator is stored.

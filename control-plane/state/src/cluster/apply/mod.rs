@@ -8,6 +8,7 @@ pub(crate) mod kept_fences;
 pub(crate) mod node_fences;
 pub(crate) mod nodes;
 pub(crate) mod settings;
+pub(crate) mod share;
 pub(crate) mod sign_ins;
 
 use revoq_credentials::Refusal;

@@ -1,15 +1,25 @@
 //! Browser sign-ins of administrators.
 
+use std::collections::BTreeMap;
+
 use revoq_credentials::records::{AuditTarget, USE_RESOLUTION_MS};
-use revoq_credentials::{Administrator, ConsoleSignIn, Fingerprint, Millis, Refusal};
+use revoq_credentials::{Administrator, ConsoleSignIn, Feature, Fingerprint, Millis, Refusal, TenantName};
 use revoq_rows::ReadError;
 
+use super::share::{Holdings, SharedLimit};
 use crate::cluster::sign_in::SignInStep;
 use crate::cluster::{keys, query};
 use crate::error::Error;
 use crate::limits::SIGN_INS_MAX;
 use crate::read::expect_found;
-use crate::transaction::{CommandTransaction, OperationResult, check_limit};
+use crate::transaction::{CommandTransaction, OperationResult};
+
+const LIMIT: SharedLimit<'_> = SharedLimit {
+    name: "sign_ins_max",
+    capacity: SIGN_INS_MAX,
+    has_cluster_rows: true,
+    remedy: "sign out where nobody needs the console",
+};
 
 pub(crate) fn step(
     transaction: &mut CommandTransaction<'_>,
@@ -32,17 +42,30 @@ fn offer(
     not_after: Millis,
 ) -> Result<OperationResult, Error> {
     let (subject, target) = administrator(transaction, &certificate)?;
-    let all = query::sign_ins(transaction)?.into_iter();
-    let (ended, lasting): (Vec<ConsoleSignIn>, Vec<ConsoleSignIn>) =
-        all.partition(|one| one.has_ended(transaction.time));
-    ended.iter().for_each(|one| transaction.delete(keys::sign_in(&one.fingerprint)));
-    let existing = lasting.len() as u64;
-    check_limit("sign_ins_max", existing, SIGN_INS_MAX, "sign out where nobody needs the console")?;
+    make_room(transaction, target.tenant.as_ref())?;
     let sign_in = ConsoleSignIn { fingerprint: link, certificate, not_after, used: None };
     transaction.put(keys::sign_in(&link), &sign_in);
     let detail = format!("a link that opens the console once, until {not_after}");
     transaction.audit(subject).target(target).detail(detail);
     Ok(OperationResult { changed: 1, ..OperationResult::default() })
+}
+
+/// Prunes the sign-ins that have ended, and refuses another one of `tenant` if there is still no room.
+fn make_room(transaction: &mut CommandTransaction<'_>, tenant: Option<&TenantName>) -> Result<(), Error> {
+    let administrators = query::administrators(transaction)?;
+    let tenants: BTreeMap<_, _> =
+        administrators.iter().map(|one| (one.fingerprint, one.tenant.as_ref())).collect();
+    let prunes_orphans = transaction.uses(Feature::Format7)?;
+    let mut holders = Vec::new();
+    for sign_in in query::sign_ins(transaction)? {
+        let holder = tenants.get(&sign_in.certificate).copied();
+        if sign_in.has_ended(transaction.time) || (holder.is_none() && prunes_orphans) {
+            transaction.delete(keys::sign_in(&sign_in.fingerprint));
+        } else {
+            holders.push(holder.flatten());
+        }
+    }
+    LIMIT.check(transaction, &Holdings::count(tenant, holders.into_iter()))
 }
 
 fn redeem(

@@ -65,7 +65,7 @@ fn sample_lines() -> Vec<String> {
             let result = cluster.commit(operation.clone());
             // An uncommitted repetition covers refusals, and the optional fields of a command.
             let again = Command {
-                idempotency: Some(IdempotentRequest { key: [1; 32], request: [2; 32] }),
+                idempotency: Some(IdempotentRequest { key: [1; 32], request: [2; 32], tenant: None }),
                 original_time: Some(cluster.time),
                 ..Command::new("again", cluster.time, operation.clone())
             };

@@ -4,7 +4,7 @@ use std::ops::RangeInclusive;
 
 use revoq_api::{AdminAction, AuthenticatedCaller};
 use revoq_credentials::login::jwt::{JwtAlgorithm, JwtIssuer, JwtIssuerConfig, JwtKey, JwtVariant};
-use revoq_credentials::{Refusal, pem, x509};
+use revoq_credentials::{Refusal, TenantName, pem, x509};
 use revoq_integrations::outbound::Authorization;
 use revoq_pki::jwks::{self, KeyError, KeySet};
 use revoq_pki::{Keyring, Seal as _};
@@ -54,10 +54,11 @@ impl AdminOperations {
         set_variant(&mut config, &options)?;
         set_key_source(&mut config, &request)?;
         let exposure = self.set_authorization(&mut config, stored, options.authorization.as_deref())?;
-        let (keys, mut warnings) = match Box::pin(self.new_jwt_keys(&request, &config, stored)).await? {
-            Some(KeySet { keys, skipped }) => (Some(keys), skipped),
-            None => (None, Vec::new()),
-        };
+        let (keys, mut warnings) =
+            match Box::pin(self.new_jwt_keys(&target.tenant, &request, &config, stored)).await? {
+                Some(KeySet { keys, skipped }) => (Some(keys), skipped),
+                None => (None, Vec::new()),
+            };
         if keys.is_some() || !request.algorithms.is_empty() {
             let in_force = keys.as_ref().or(stored.map(|issuer| &issuer.keys));
             match_algorithms(
@@ -86,7 +87,7 @@ impl AdminOperations {
     ) -> Result<v1::JwtChangeResponse, Error> {
         let target =
             self.jwt_target(caller, AdminAction::RefreshJwtIssuer, &request.tenant, &request.name).await?;
-        let _admitted = self.jwks.admit_request().await;
+        let _admitted = self.jwks.admit_request(&target.tenant).await;
         if !request.dry_run {
             return self.jwks.refresh(&caller.to_string(), &target.tenant, &target.name).await;
         }
@@ -126,6 +127,7 @@ impl AdminOperations {
     /// Returns the keys that replace the stored ones. Rules can be changed while the provider is unreachable.
     pub(crate) async fn new_jwt_keys(
         &self,
+        tenant: &TenantName,
         request: &v1::ConfigureJwtIssuerRequest,
         config: &JwtIssuerConfig,
         stored: Option<&JwtIssuer>,
@@ -146,7 +148,7 @@ impl AdminOperations {
         if config.jwks_url.is_none() {
             return Err(Error::invalid("jwks_url", "", "give a JWKS URL, a key or a secret"));
         }
-        let _admitted = self.jwks.admit_request().await;
+        let _admitted = self.jwks.admit_request(tenant).await;
         self.jwks.fetch(config).await.map(Some)
     }
 
