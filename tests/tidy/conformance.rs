@@ -149,7 +149,7 @@ fn cases() -> BTreeSet<String> {
 }
 
 /// Returns whether the file defines a function called `name` with a `test` attribute.
-fn has_test(path: &Path, name: &str) -> bool {
+pub(crate) fn has_test(path: &Path, name: &str) -> bool {
     struct TestFunctionFinder<'a> {
         name: &'a str,
         found: bool,

@@ -3,6 +3,7 @@
 
 mod conformance;
 mod edges;
+mod limits;
 mod manual;
 mod modules;
 mod scripts;

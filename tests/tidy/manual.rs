@@ -6,7 +6,7 @@ use revoq_control::ExtendedConfig;
 use super::root;
 use super::sources::{read, tracked};
 
-fn page(name: &str) -> String {
+pub(crate) fn page(name: &str) -> String {
     read(&root().join("docs").join(name))
 }
 

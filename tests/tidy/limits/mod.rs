@@ -73,7 +73,9 @@ impl Registry {
         let mut modules = BTreeMap::new();
         for path in tracked(&[".rs"]) {
             let name = path.strip_prefix(root()).expect("it is in the repository").to_string_lossy();
-            let Some((directory, module)) = name.trim_end_matches(".rs").split_once("/src/") else { continue };
+            let Some((directory, module)) = name.trim_end_matches(".rs").split_once("/src/") else {
+                continue;
+            };
             if self.directories.iter().any(|own| directory.starts_with(own)) {
                 let module = format!("{}/{module}", directory.rsplit('/').next().unwrap_or(directory));
                 let text = read(&path);
