@@ -2,7 +2,9 @@
 
 use minicbor::Encode;
 use revoq_credentials::records::AuditTarget;
-use revoq_credentials::{CertificateId, Change, Feature, Millis, NodeId, Refusal, Revision, TokenId};
+use revoq_credentials::{
+    CertificateId, Change, Feature, Millis, NodeId, Refusal, Revision, TenantName, TokenId,
+};
 use revoq_rows::{CachedReader, ReadError, Reader, Rows, Write, WriteBuffer};
 
 use crate::command::Command;
@@ -21,6 +23,8 @@ pub(crate) struct CommandTransaction<'a> {
     pub(crate) entries: Vec<AuditEntryDraft>,
     /// The changes that the operation has caused, whose audit entries follow its own.
     pub(crate) consequences: Vec<(Command, Vec<AuditEntryDraft>)>,
+    /// The tenant in which the operation has created a device, and whose quota must therefore be checked.
+    pub(crate) grown_tenant: Option<TenantName>,
 }
 
 /// The operation's part of an audit entry. The command supplies the rest. The wording of every field is
@@ -70,6 +74,7 @@ impl<'a> CommandTransaction<'a> {
             changes: Vec::new(),
             entries: Vec::new(),
             consequences: Vec::new(),
+            grown_tenant: None,
         }
     }
 

@@ -127,9 +127,9 @@ fn rejected(rejection: &JwtRejection) -> v1::JwtLoginResponse {
         JwtRejection::UnknownKey(_) => (Missing::Key, None),
         JwtRejection::Invalid(_) => (Missing::Unspecified, None),
         JwtRejection::UnknownDevice(device) => (Missing::Device, Some(device)),
-        JwtRejection::Deleted(device, _) | JwtRejection::Denied(device, _) => {
-            (Missing::Unspecified, Some(device))
-        }
+        JwtRejection::Deleted(device, _)
+        | JwtRejection::DeviceQuota(device, _)
+        | JwtRejection::Denied(device, _) => (Missing::Unspecified, Some(device)),
     };
     v1::JwtLoginResponse {
         accepted: None,

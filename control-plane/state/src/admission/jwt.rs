@@ -5,11 +5,11 @@ use std::sync::Arc;
 use revoq_credentials::login::jwt::{InvalidJwt, JwtIdentity, JwtIssuer, UnverifiedJwt, VerifiedJwt};
 use revoq_credentials::names::shorten;
 use revoq_credentials::{
-    AdmissionVerdict, DeviceName, JwtIssuerName, Millis, RejectionCause, State, TenantName,
+    AdmissionVerdict, DeviceName, JwtIssuerName, Millis, Refusal, RejectionCause, State, TenantName,
 };
 use revoq_rows::{ReadError, Reader};
 
-use super::AdmissionEvaluator;
+use super::{AdmissionEvaluator, device_quota};
 use crate::limits::JWT_CONNECTION_MS_MAX;
 use crate::logins::query::jwt::{identity, is_revoked, issuers};
 use crate::tenants::query::device;
@@ -29,6 +29,9 @@ pub enum JwtRejection {
     /// The device does not exist, and the JWT may not create it.
     #[error("the JWT's device {0} does not exist")]
     UnknownDevice(DeviceName),
+    /// The device does not exist, and its tenant may have no more.
+    #[error("{1}")]
+    DeviceQuota(DeviceName, Refusal),
     /// The JWT predates the deletion of its device, or of that device's credentials.
     #[error("the JWTs of device {0} were deleted: a new JWT needs an `iat` after {1}")]
     Deleted(DeviceName, Millis),
@@ -76,10 +79,17 @@ pub fn evaluate(
         basis: Arc::new(claims.basis),
         is_first_use: identity.first_used.is_none(),
     };
-    Ok(match denial(reader, &issuer, &identity, &jwt, now)? {
-        Some(cause) => Err(JwtRejection::Denied(jwt.device, cause)),
-        None => Ok(jwt),
-    })
+    if let Some(cause) = denial(reader, &issuer, &identity, &jwt, now)? {
+        return Ok(Err(JwtRejection::Denied(jwt.device, cause)));
+    }
+    // Rejected devices retry indefinitely, and must not fill the log with refused commands.
+    if jwt.is_first_use
+        && device(reader, tenant, &jwt.device)?.is_none()
+        && let Some(refusal) = device_quota::refusal(reader, tenant, 1)?
+    {
+        return Ok(Err(JwtRejection::DeviceQuota(jwt.device, refusal)));
+    }
+    Ok(Ok(jwt))
 }
 
 /// The identity of a device that exists, or that the issuer may create.

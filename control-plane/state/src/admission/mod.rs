@@ -2,6 +2,7 @@
 //! same code as broker nodes.
 
 pub mod dependents;
+pub(crate) mod device_quota;
 pub(crate) mod expiry;
 pub mod future_dates;
 pub(crate) mod jwt;

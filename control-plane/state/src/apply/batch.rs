@@ -6,7 +6,7 @@
 use revoq_credentials::{Millis, Refusal, Revision};
 use revoq_rows::{ReadError, Reader, Rows, WriteBuffer};
 
-use super::dispatch;
+use super::run;
 use crate::command::{Command, Operation, audit_entries};
 use crate::error::Error;
 use crate::lifecycle::revocation::denials;
@@ -44,7 +44,7 @@ pub(super) fn apply(
 
 fn step(transaction: &mut CommandTransaction<'_>, operation: &Operation) -> Result<OperationResult, Error> {
     // Both refusals occur before the operation writes anything.
-    match (operation, dispatch(transaction, operation)) {
+    match (operation, run(transaction, operation)) {
         (Operation::Transition { .. }, Err(Error::Refused(Refusal::Illegal { .. })))
         | (Operation::CreateDevice { .. }, Err(Error::Refused(Refusal::Exists { .. }))) => {
             Ok(OperationResult::one_if(false))

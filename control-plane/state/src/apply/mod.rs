@@ -20,6 +20,7 @@ mod key_rotation;
 use revoq_credentials::{Event, Outcome, Refusal, Revision};
 use revoq_rows::{ReadError, Reader, Write};
 
+use crate::admission::device_quota;
 use crate::cluster::apply::{
     administrators, authority, drain, idempotency, kept_fences, node_fences, nodes, settings, sign_ins,
 };
@@ -90,11 +91,22 @@ fn perform(transaction: &mut CommandTransaction<'_>, command: &Command) -> Resul
     }
     let mut done = match &command.operation {
         Operation::Batch { operations, .. } => batch::apply(transaction, command, operations)?,
-        operation => dispatch(transaction, operation)?,
+        operation => run(transaction, operation)?,
     };
     if is_about_credentials(&command.operation) {
         denials::prune(transaction, PRUNE_MAX)?;
         done.announce |= !transaction.changes.is_empty();
+    }
+    Ok(done)
+}
+
+/// Applies one operation, alone or in a batch.
+fn run(transaction: &mut CommandTransaction<'_>, operation: &Operation) -> Result<OperationResult, Error> {
+    let done = dispatch(transaction, operation)?;
+    if let Some(tenant) = transaction.grown_tenant.take()
+        && let Some(refusal) = device_quota::refusal(transaction, &tenant, 0)?
+    {
+        return Err(refusal.into());
     }
     Ok(done)
 }

@@ -143,3 +143,29 @@ fn matches_of_a_selector() {
     let encoded = plane.event.as_ref().expect("an event").encode();
     assert!(encoded.len() < 4 << 20, "{} bytes", encoded.len());
 }
+
+#[test]
+fn the_device_quota_refuses_a_whole_batch_but_no_restored_certificate() {
+    let mut plane = TestControlPlane::new();
+    let (key, value) = ("quota_devices".to_owned(), Some("2".to_owned()));
+    plane
+        .run(Operation::ChangeSetting(cluster::SettingChange { tenant: None, key, value, before: None }))
+        .expect("sets");
+    let create = |number| create_device("default", &format!("d{number}"), &[]);
+    let batch = Operation::Batch { tenant: TenantName::default(), operations: (0..3).map(create).collect() };
+    // The text is frozen.
+    assert_eq!(
+        plane.run(batch).expect_err("one too many").to_string(),
+        "the limit quota_devices of 2 is reached; delete devices of tenant default, or ask a cluster administrator to raise its quota"
+    );
+    assert_eq!(fill(&mut plane, (0..9).map(create)), (2, "quota_devices".to_owned()));
+
+    let lost = certificate("default", "lost", 1, Some("ca"), plane.time);
+    plane.run(add_certificate(&lost)).expect_err("its device is new");
+    plane.add("d0", 2, Some("ca"));
+    let mut plane = crate::replay::restore(&plane);
+    plane
+        .run(Operation::RestoreCertificate { certificate: Box::new(lost), issued: plane.time })
+        .expect("restores");
+    assert_eq!(plane.counts().devices, 3);
+}

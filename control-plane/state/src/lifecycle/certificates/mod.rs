@@ -122,6 +122,8 @@ fn insert_and_match(
     lifecycle::revocation::crls::learn_from_registration(transaction, new)?;
     let lost = LostPeriod::of_restored(transaction, new)?;
     let done = insert(transaction, new, certificate, lost)?;
+    // Its device existed before, and a denial may need it, so no quota applies.
+    transaction.grown_tenant = None;
     lifecycle::revocation::crls::match_certificate(transaction, &certificate.id, new)?;
     Ok(done)
 }

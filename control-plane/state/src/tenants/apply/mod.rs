@@ -89,6 +89,7 @@ pub(crate) fn add_device(
     }
     transaction.count(|counts| counts.devices += 1)?;
     transaction.count_tenant(tenant, |counts| counts.devices += 1)?;
+    transaction.grown_tenant = Some(tenant.clone());
     Ok(device)
 }
 
