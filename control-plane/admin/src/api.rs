@@ -1,18 +1,23 @@
 //! Calls to the control plane, with failover, timeouts and a progress indicator.
-use std::time::Duration;
+use std::sync::Once;
+use std::time::{Duration, Instant};
 
 use revoq_credentials::TenantName;
 use revoq_proto::client::{ControlChannel, Options, Persistence};
 use revoq_proto::context::Bundle;
 use revoq_proto::secret::{PROOF_METADATA, Secret, Sharers};
 use revoq_proto::v1::cluster_client::ClusterClient;
-use revoq_proto::{EXPECTED_COUNT, TENANT_SCOPE, v1};
+use revoq_proto::{EXPECTED_COUNT, TENANT_SCOPE, repeat, v1};
 use tonic::metadata::MetadataValue;
 use tonic::transport::Channel;
 use tonic::{Code, Request, Response, Status};
 
 use crate::error::Error;
 use crate::progress::ProgressIndicator;
+use crate::view::printable;
+
+/// The longest pause before a change that exceeded its quota is repeated, because the quota may be raised meanwhile.
+const QUOTA_PAUSE_MAX: Duration = Duration::from_secs(5);
 
 /// Names the RPC for [`ControlPlaneClient::read`] or [`ControlPlaneClient::change`].
 macro_rules! rpc {
@@ -70,7 +75,8 @@ impl ControlPlaneClient {
         })
     }
 
-    /// Disables the spinner, for a command that makes many calls and shows its own progress.
+    /// Disables the spinner, for a command that makes many calls and shows its own progress. Such a command waits for
+    /// `quota_change_rate` as long as necessary.
     #[must_use]
     pub fn quiet(self) -> ControlPlaneClient {
         ControlPlaneClient { is_quiet: true, ..self }
@@ -200,9 +206,28 @@ impl ControlPlaneClient {
     {
         let _progress = (!self.is_quiet).then(|| ProgressIndicator::spinner("waiting for the control plane"));
         let persistence = persistence.with_patience(self.timeout);
-        let response =
-            self.channel.call(persistence, |channel| call(channel, self.scoped(request.clone()))).await?;
-        Ok(response.into_inner())
+        let started = Instant::now();
+        loop {
+            match self.channel.call(persistence, |channel| call(channel, self.scoped(request.clone()))).await
+            {
+                Ok(response) => return Ok(response.into_inner()),
+                Err(status) => tokio::time::sleep(self.pause_for_quota(status, started)?).await,
+            }
+        }
+    }
+
+    /// Returns how long to wait before repeating a failed call, or else its error.
+    fn pause_for_quota(&self, status: Status, started: Instant) -> Result<Duration, Error> {
+        static NOTE: Once = Once::new();
+        let pause = repeat::retry_after_s(&status).map(|seconds| Duration::from_secs(seconds.get().into()));
+        match pause {
+            Some(pause) if self.is_quiet || started.elapsed() + pause <= self.timeout => {
+                let note = || format!("Slowing down: {}", printable(status.message()));
+                NOTE.call_once(|| ProgressIndicator::spinner("").note(&note()));
+                Ok(pause.min(QUOTA_PAUSE_MAX))
+            }
+            _ => Err(status.into()),
+        }
     }
 
     /// Builds a request for [`ControlPlaneClient::channel`].

@@ -1,6 +1,7 @@
 //! The error of an operation, as its caller sees it.
 
 use std::fmt;
+use std::num::NonZeroU32;
 
 use revoq_credentials::{NameError, Outcome};
 use revoq_proto::convert::ConvertError;
@@ -60,6 +61,8 @@ pub struct ErrorDetails {
     pub unchanged: Option<v1::TransitionResponse>,
     /// See [`ApiError::without_room_for_key`].
     pub lacks_room_for_key: bool,
+    /// See [`ApiError::with_retry_after`].
+    pub retry_after_s: Option<NonZeroU32>,
 }
 
 impl ApiError {
@@ -115,6 +118,12 @@ impl ApiError {
     /// Reports that the request was not executed, because its idempotency key cannot be stored.
     pub fn without_room_for_key(mut self) -> ApiError {
         self.details.lacks_room_for_key = true;
+        self
+    }
+
+    /// Reports that the request is safe to repeat, and can succeed after this many seconds.
+    pub fn with_retry_after(mut self, seconds: u32) -> ApiError {
+        self.details.retry_after_s = NonZeroU32::new(seconds);
         self
     }
 

@@ -55,6 +55,7 @@ impl From<Status> for ApiError {
             revision: repeat::revision(&status),
             unchanged: repeat::unchanged(&status),
             lacks_room_for_key: false,
+            retry_after_s: repeat::retry_after_s(&status),
         };
         error
     }
@@ -63,8 +64,17 @@ impl From<Status> for ApiError {
 impl From<ApiError> for Status {
     fn from(error: ApiError) -> Status {
         let mut status = Status::new(grpc_code(error.code()), error.message());
-        let ErrorDetails { reason, field, remedy, existing_state, outcome, revision, unchanged, .. } =
-            *error.details;
+        let ErrorDetails {
+            reason,
+            field,
+            remedy,
+            existing_state,
+            outcome,
+            revision,
+            unchanged,
+            retry_after_s,
+            ..
+        } = *error.details;
         for (key, value) in [
             (FIELD, field.map(String::into_bytes)),
             (REMEDY, remedy.map(String::into_bytes)),
@@ -80,6 +90,9 @@ impl From<ApiError> for Status {
         }
         if let Some(response) = unchanged {
             status = repeat::with_unchanged(status, &response);
+        }
+        if let Some(seconds) = retry_after_s {
+            status = repeat::with_retry_after(status, seconds);
         }
         if let Some(revision) = revision {
             status = repeat::with_revision(status, revision);
@@ -97,6 +110,7 @@ mod tests {
         let response = revoq_proto::v1::TransitionResponse { revision: 7, ..Default::default() };
         let error =
             ApiError::invalid("name", "ü", "use ASCII").with_existing_state("revoked").with_reason("odd");
+        let error = error.with_retry_after(5);
         for error in [error.clone().with_revision(3), error.with_unchanged(&response)] {
             assert_eq!(ApiError::from(Status::from(error.clone())), error);
         }

@@ -1,5 +1,6 @@
 //! Authorization, and the authentication of callers that have no certificate.
 
+pub(crate) mod change_rates;
 mod permission;
 mod refusals;
 mod scope;
@@ -8,6 +9,7 @@ mod secrets;
 use std::sync::Arc;
 
 use revoq_api::AuthenticatedCaller;
+use revoq_credentials::settings::table::QUOTA_CHANGE_RATE;
 use revoq_pki::{AcceptedSecrets, Keyring};
 use revoq_replica::Error;
 use revoq_replica::cluster::Cluster;
@@ -17,6 +19,7 @@ use revoq_rows::Reader;
 use revoq_state::query;
 
 use crate::metrics::OperationMetrics;
+use change_rates::{ChangeQuota, ChangeRates};
 pub(crate) use permission::AuthorizationProof;
 use refusals::RejectionAuditor;
 pub(crate) use scope::AccessTarget;
@@ -29,6 +32,7 @@ pub struct AccessControl {
     cluster: Arc<Cluster>,
     pub(crate) metrics: OperationMetrics,
     refusals: RejectionAuditor,
+    pub(crate) change_rates: ChangeRates,
     /// The key for computing the fingerprints of secrets.
     key: Arc<Keyring>,
 }
@@ -40,7 +44,14 @@ impl AccessControl {
 
     pub fn new(plane: &ControlPlane, metrics: OperationMetrics, key: Arc<Keyring>) -> AccessControl {
         let (state, cluster) = (plane.state.clone(), plane.cluster.clone());
-        AccessControl { state, cluster, metrics, refusals: RejectionAuditor::default(), key }
+        AccessControl {
+            state,
+            cluster,
+            metrics,
+            refusals: RejectionAuditor::default(),
+            change_rates: ChangeRates::default(),
+            key,
+        }
     }
 
     /// Checks that an administrator is still authorized to read a stream that it opened.
@@ -69,6 +80,27 @@ impl AccessControl {
             return Err(Error::Unauthenticated("you are signed out".to_owned()));
         }
         check_tenant_active(reader, caller)
+    }
+
+    /// Returns the `quota_change_rate` that applies to a caller. Only callers that are bound to a tenant have one.
+    pub(crate) fn change_quota<'a>(
+        &self,
+        caller: &'a AuthenticatedCaller,
+    ) -> Result<Option<ChangeQuota<'a>>, Error> {
+        let Some(tenant) = caller.bound_to() else { return Ok(None) };
+        let per_minute = query::limit(&self.state.stale_read()?, &QUOTA_CHANGE_RATE, tenant)?;
+        Ok(per_minute.map(|per_minute| ChangeQuota { tenant, per_minute, now: self.state.clock.tick() }))
+    }
+
+    /// Counts the audit entry of a rejected call against the caller's quota. Returns whether it may be written.
+    fn may_audit_rejection(&self, caller: &AuthenticatedCaller) -> bool {
+        let Ok(Some(quota)) = self.change_quota(caller) else { return true };
+        if self.change_rates.is_exhausted(quota) {
+            self.state.counts.state_limit("quota_change_rate");
+            return false;
+        }
+        self.change_rates.charge(quota, 1);
+        true
     }
 
     /// Counts a rejected call, and audits it if it has an `actor`.

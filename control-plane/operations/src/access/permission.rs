@@ -113,7 +113,8 @@ impl AccessControl {
             return Ok(AuthorizationProof(caller));
         };
         let method = action.name().replace('.', "/");
-        self.record_refusal(Some(caller.to_string()), &method, "permission_denied", &text);
+        let actor = self.may_audit_rejection(caller).then(|| caller.to_string());
+        self.record_refusal(actor, &method, "permission_denied", &text);
         Err(Error::Forbidden(text))
     }
 }

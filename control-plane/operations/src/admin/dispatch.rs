@@ -8,6 +8,7 @@ use revoq_api::{AdminAction, Api, ApiError, ApiFuture, AuthenticatedCaller, Oper
 use revoq_proto::v1;
 
 use super::AdminOperations;
+use super::change_rate::Metering;
 use super::idempotency::{EncodedCall, decode};
 
 /// Returns early for a change with an idempotency key. The operation is then dispatched again, without the key.
@@ -48,7 +49,8 @@ macro_rules! dispatch {
                 )?
                 honour_key!($kind self $Action [<$Action:snake>] caller request);
                 Box::pin(async move {
-                    let operations = AdminOperations { committed: Default::default(), ..self.clone() };
+                    let metering = Metering::Request(Arc::default());
+                    let operations = AdminOperations { committed: Default::default(), metering, ..self.clone() };
                     let result = Self::[<$Action:snake>](&operations, &caller, request).await;
                     result.map_err(|error| operations.committed.report_outcome(error.into()))
                 })

@@ -8,6 +8,7 @@ mod audit;
 mod authorities;
 mod bridges;
 pub(crate) mod certificates;
+mod change_rate;
 mod cluster;
 mod commit_marker;
 mod compat;
@@ -107,6 +108,7 @@ pub struct AdminOperations {
     once: Option<IdempotentRequest>,
     /// Set once the current request has changed more than the audit log.
     committed: commit_marker::CommitMarker,
+    metering: change_rate::Metering,
     /// The number of credentials that the current request expects to revoke or delete.
     expected_count: Option<u64>,
     /// When the transition that is being replayed first took effect.
@@ -149,6 +151,7 @@ impl AdminOperations {
             request_key: None,
             once: None,
             committed: Default::default(),
+            metering: change_rate::Metering::Command,
             expected_count: None,
             original_time: None,
         }
@@ -185,8 +188,7 @@ impl AdminOperations {
         }
         let original_time = self.original_time.filter(|_| matches!(operation, Operation::Transition { .. }));
         let is_change = !matches!(operation, Operation::RecordRefusal { .. });
-        let (revision, done) =
-            self.cluster.propose_once(&permit.caller().to_string(), operation, once, original_time).await?;
+        let (revision, done) = self.propose_metered(permit, operation, once, original_time).await?;
         if is_change && done.is_ok() {
             self.committed.set();
         }

@@ -140,6 +140,17 @@ pub enum Error {
         /// The suggested remedy.
         remedy: &'static str,
     },
+    /// The caller's tenant has exhausted `quota_change_rate`. Nothing was added.
+    #[error(
+        "the limit quota_change_rate of {per_minute} changes per minute is reached; try again in {retry_after_s} s, or \
+         ask a cluster administrator to raise the quota"
+    )]
+    ChangeRate {
+        /// The quota.
+        per_minute: u64,
+        /// The time until a change can succeed.
+        retry_after_s: u32,
+    },
     /// The disks have no room for this change. Nothing changed.
     #[error(
         "the replicas are low on disk space, and have no room for this change; suspending, revoking and deleting \

@@ -35,6 +35,7 @@ impl From<Error> for ApiError {
             Error::Refused(Refusal::Limit { name, .. }) if name == "requests_kept_max" => {
                 plain.without_room_for_key()
             }
+            Error::ChangeRate { retry_after_s, .. } => plain.with_retry_after(*retry_after_s),
             Error::UnexpectedCount(_) => plain.with_reason("unexpected_count"),
             Error::Repeated(outcome) => plain.with_outcome(outcome),
             Error::NothingToDelete { revision, .. } => plain.with_revision(revision.0),
@@ -57,7 +58,7 @@ fn code(error: &Error) -> Code {
         Error::Precondition(_) | Error::UnexpectedCount(_) => Code::FailedPrecondition,
         Error::Forbidden(_) => Code::PermissionDenied,
         Error::Unauthenticated(_) => Code::Unauthenticated,
-        Error::Limit { .. } | Error::LowDisk => Code::ResourceExhausted,
+        Error::Limit { .. } | Error::ChangeRate { .. } | Error::LowDisk => Code::ResourceExhausted,
         Error::Unavailable(_) => Code::Unavailable,
         Error::Repeated(_) => Code::AlreadyExists,
         Error::Refused(refusal) => refused(refusal),

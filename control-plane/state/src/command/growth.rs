@@ -101,6 +101,22 @@ impl Operation {
         }
     }
 
+    /// Whether the operation only denies, disables or deletes something, so that no quota may refuse it.
+    pub fn is_withdrawal(&self) -> bool {
+        use Operation::*;
+        match self {
+            Batch { operations, .. } => operations.iter().all(Operation::is_withdrawal),
+            RevokeUnseenSerial { .. } => true,
+            Jwt { step, .. } if matches!(**step, JwtStep::RemoveKey { .. } | JwtStep::RevokeId { .. }) => {
+                true
+            }
+            SetFirstUse { first_use: None, .. } | SetCrlDiscovery { enabled: false, .. } => true,
+            SetAttachment { attached: false, .. } | SetTopicMap { set: false, .. } => true,
+            Renewal { .. } => matches!(self.growth(), Removal | Repeatable),
+            _ => self.growth() == Removal,
+        }
+    }
+
     /// Whether the operation selects credentials by a rule, which may be stored even if nothing matches it.
     pub(crate) fn selects_by_rule(&self) -> bool {
         matches!(

@@ -1,5 +1,7 @@
 //! Problem details (RFC 9457).
 
+use std::num::NonZeroU32;
+
 use axum::Json;
 use axum::http::{HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse, Response};
@@ -29,6 +31,9 @@ pub(super) struct Problem {
     /// When there is nothing to delete: a revision whose fence covers any earlier deletion.
     #[serde(skip_serializing_if = "Option::is_none")]
     revision: Option<u64>,
+    /// The header `Retry-After`.
+    #[serde(skip)]
+    retry_after_s: Option<NonZeroU32>,
 }
 
 impl Problem {
@@ -42,6 +47,7 @@ impl Problem {
             field: None,
             remedy: None,
             revision: None,
+            retry_after_s: None,
         }
     }
 
@@ -84,8 +90,15 @@ impl From<ApiError> for Problem {
     fn from(error: ApiError) -> Problem {
         let plain = Problem::new(http_code(error.code()), error.message());
         let general = code_of_error(error.code());
-        let ErrorDetails { reason, field, remedy, revision, .. } = *error.details;
-        Problem { code: reason.as_deref().unwrap_or(general).into(), field, remedy, revision, ..plain }
+        let ErrorDetails { reason, field, remedy, revision, retry_after_s, .. } = *error.details;
+        Problem {
+            code: reason.as_deref().unwrap_or(general).into(),
+            field,
+            remedy,
+            revision,
+            retry_after_s,
+            ..plain
+        }
     }
 }
 
@@ -120,9 +133,11 @@ fn code_of_status(status: StatusCode) -> &'static str {
 impl IntoResponse for Problem {
     fn into_response(self) -> Response {
         let status = StatusCode::from_u16(self.status).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
+        let retry_after_s = self.retry_after_s;
         let mut response = (status, Json(self)).into_response();
         let headers = response.headers_mut();
         headers.insert(header::CONTENT_TYPE, HeaderValue::from_static("application/problem+json"));
+        headers.extend(retry_after_s.map(|seconds| (header::RETRY_AFTER, HeaderValue::from(seconds.get()))));
         match status {
             StatusCode::UNAUTHORIZED => {
                 headers.insert(header::WWW_AUTHENTICATE, HeaderValue::from_static("Bearer"));

@@ -50,6 +50,9 @@ impl AdminOperations {
             self.crl_job(caller, AdminAction::ConfigureCrlSource, tenant, name, *dry_run).await?;
         update_config(&mut job.config, &request)?;
         if needs_download(&job) {
+            if !job.dry_run {
+                self.count_changes(permit, 1).await?;
+            }
             return self.load_crls(permit, job, None).await;
         }
         if job.config.issuer.is_empty() {

@@ -74,11 +74,18 @@ impl AdminOperations {
         topic: &str,
     ) -> Result<(), Error> {
         let key = (permit.caller().to_string(), tenant.clone());
+        // Messages are not administrative changes, and a window has at most two entries.
+        let exempt = self.without_change_rate();
         loop {
             let (opened, mut is_first) = (self.publish_window(&key), false);
             let open = || {
                 is_first = true;
-                self.audit(permit, ACTION, (format!("tenant {tenant}"), Some(tenant)), format!("to {topic}"))
+                exempt.audit(
+                    permit,
+                    ACTION,
+                    (format!("tenant {tenant}"), Some(tenant)),
+                    format!("to {topic}"),
+                )
             };
             opened.get_or_try_init(open).await?;
             if is_first {

@@ -186,7 +186,8 @@ impl AdminOperations {
         let publisher = page.publisher.as_ref().map(|of| format!(" {of}")).unwrap_or_default();
         let filter = self.token_mask().await.topic(filter);
         let detail = format!("{} retained messages{publisher} of {filter}", topics.len());
-        self.audit(permit, "retained.delete", (format!("tenant {tenant}"), Some(&page.tenant)), detail)
+        self.without_change_rate()
+            .audit(permit, "retained.delete", (format!("tenant {tenant}"), Some(&page.tenant)), detail)
             .await?;
         for topics in entries(&topics) {
             self.discard(&DiscardTarget::Retained { tenant, topics, until }).await?;

@@ -176,7 +176,9 @@ impl AdminOperations {
         let resends = action == AdminAction::ResendSetAside;
         let detail = if all { format!("all {count} messages") } else { format!("message {id}") };
         let audited = if resends { "set-aside.resend" } else { "set-aside.discard" };
-        self.audit(target.permit, audited, target.subject(), detail).await?;
+        let exempt = self.without_change_rate();
+        let auditor = if resends || count == 0 { self } else { &exempt };
+        auditor.audit(target.permit, audited, target.subject(), detail).await?;
         let command = LogCommand::Webhook(WebhookCommand::RemoveSetAside(
             queue,
             SetAsideRemoval { first, last, resends },
@@ -211,7 +213,8 @@ impl AdminOperations {
         };
         let count = last as u64 + 1;
         let detail = format!("{count} messages, through {through}");
-        self.audit(target.permit, &format!("{kind}.skip"), target.subject(), detail).await?;
+        let exempt = self.without_change_rate();
+        exempt.audit(target.permit, &format!("{kind}.skip"), target.subject(), detail).await?;
         self.propose_to_log(&LogCommand::Webhook(WebhookCommand::discard(id, listed[last].0))).await?;
         // An update makes the sender read its queue again at once.
         let tenant = target.tenant.clone();
@@ -227,7 +230,7 @@ impl AdminOperations {
                 Operation::Bridge(BridgeOperation { tenant, name, step })
             }
         };
-        self.change(target.permit, update).await?;
+        exempt.change(target.permit, update).await?;
         Ok(v1::SkippedWebhookMessages { count })
     }
 

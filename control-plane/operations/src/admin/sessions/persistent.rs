@@ -193,7 +193,9 @@ impl AdminOperations {
         };
         let at_least = if session.has_more { "at least " } else { "" };
         let detail = format!("client {client_id}, with {at_least}{messages} waiting messages");
-        self.audit(permit, "session.purge", (subject, Some(&tenant.parse()?)), detail).await
+        self.without_change_rate()
+            .audit(permit, "session.purge", (subject, Some(&tenant.parse()?)), detail)
+            .await
     }
 
     /// Reads both logs for an authorized caller. `no_log_error` is the error text for a cluster that has no

@@ -13,6 +13,7 @@ use revoq_state::Operation;
 
 use crate::access::AuthorizationProof;
 use crate::admin::AdminOperations;
+use crate::admin::change_rate::counted_changes;
 
 /// The maximum cost of a batch, in units of one certificate's revocation.
 const BATCH_COST_MAX: usize = 100;
@@ -103,10 +104,17 @@ impl AdminOperations {
             .await?;
             return Err(refusal.into());
         }
+        // Other tenants' revocations need the turn, so it must not be held while this waits for the quota.
+        let changes = plan.batches.iter().map(|batch| counted_changes(batch)).sum();
+        if changes > 0 {
+            self.count_changes(permit, changes).await?;
+        }
+        let counted = self.without_change_rate();
         let mut total = Outcome::default();
         for operations in plan.batches {
             let turn = self.state.group.bulk_turn().await;
-            let done = self.change(permit, Operation::Batch { tenant: tenant.clone(), operations }).await?;
+            let done =
+                counted.change(permit, Operation::Batch { tenant: tenant.clone(), operations }).await?;
             turn.end(done.revision.0);
             total = Outcome {
                 changed: total.changed + done.changed,

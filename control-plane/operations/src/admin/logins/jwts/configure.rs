@@ -87,6 +87,9 @@ impl AdminOperations {
     ) -> Result<v1::JwtChangeResponse, Error> {
         let target =
             self.jwt_target(caller, AdminAction::RefreshJwtIssuer, &request.tenant, &request.name).await?;
+        if !request.dry_run {
+            self.count_changes(target.permit, 1).await?;
+        }
         let _admitted = self.jwks.admit_request(&target.tenant).await;
         if !request.dry_run {
             return self.jwks.refresh(&caller.to_string(), &target.tenant, &target.name).await;
