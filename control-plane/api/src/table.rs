@@ -123,6 +123,10 @@ macro_rules! for_each_operation {
                 rpc List as ListTenants(ListTenantsRequest) -> ListTenantsResponse
                     [Auditor, Visible, GET "/tenants"];
             }
+            Usage {
+                rpc List as ListUsage(ListUsageRequest) -> ListUsageResponse
+                    [Auditor, Visible(tenant), GET "/usage"];
+            }
             Authorities {
                 rpc Create as CreateAuthority(CreateAuthorityRequest) -> CreateAuthorityResponse
                     [Administrator, Tenant(tenant), POST "/authorities"];

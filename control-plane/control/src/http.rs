@@ -150,7 +150,7 @@ async fn survey(pages: &HttpState) {
 }
 
 async fn metrics(State(pages): State<HttpState>) -> impl IntoResponse {
-    survey(&pages).await;
+    tokio::join!(survey(&pages), pages.metrics.gauges.tenants.update(&pages.plane));
     let status = pages.plane.state.group.status();
     pages.metrics.storage.update(&pages.plane);
     let gauges = &pages.metrics.gauges;

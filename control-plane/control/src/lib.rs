@@ -25,6 +25,7 @@ mod replica;
 mod restore;
 mod revocation;
 mod storage_metrics;
+mod tenant_metrics;
 mod tls;
 mod web;
 

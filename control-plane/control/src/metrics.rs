@@ -18,6 +18,7 @@ use crate::archive_metrics::ArchiveMetrics;
 use crate::expiry_metrics::ExpiryMetrics;
 use crate::key_metrics::KeyMetrics;
 use crate::storage_metrics::StorageMetrics;
+use crate::tenant_metrics::TenantMetrics;
 
 /// How a handshake ended.
 #[derive(Clone, Copy, Debug)]
@@ -73,6 +74,7 @@ pub(crate) struct ReplicaGauges {
     pub(crate) expiry: ExpiryMetrics,
     pub(crate) archive: ArchiveMetrics,
     pub(crate) keys: KeyMetrics,
+    pub(crate) tenants: TenantMetrics,
 }
 
 impl ReplicaGauges {
@@ -107,6 +109,7 @@ impl Metrics {
         gauges.expiry.register(&mut registry);
         gauges.archive.register(&mut registry);
         gauges.keys.register(&mut registry);
+        gauges.tenants.register(&mut registry);
         for (name, help, gauge) in [
             ("leader", "1 on the leader", &gauges.leader),
             ("ready", "1 while /readyz returns 200", &gauges.ready),

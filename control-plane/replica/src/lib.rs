@@ -43,5 +43,6 @@ pub mod slots;
 pub mod state;
 pub mod tasks;
 mod tenant_locks;
+pub mod usage;
 
 pub use error::Error;

@@ -54,19 +54,27 @@ pub fn charged_tenant(command: &Command) -> Option<TenantName> {
     command.operation.target().tenant.or_else(|| command.actor.split_once('/')?.0.parse().ok())
 }
 
-/// Estimates the uncompressed bytes of each tenant's devices and credentials, largest first.
+/// Estimates the uncompressed bytes of a tenant's devices and credentials.
+pub fn device_bytes(reader: &dyn Reader, tenant: &TenantName) -> Result<u64, ReadError> {
+    let counts = tenants::query::tenant_counts(reader, tenant)?;
+    if counts.devices == 0 {
+        return Ok(0);
+    }
+    let sample = reader.scan_prefix(tenants::keys::devices(tenant), SAMPLE_DEVICES)?;
+    let sample_bytes: usize = sample.iter().map(|(key, row)| key.len() + row.len()).sum();
+    let per_device = DEVICE_COPIES * (sample_bytes / sample.len().max(1)) as u64;
+    Ok(counts.devices * per_device + (counts.certificates + counts.passwords) * CREDENTIAL_BYTES)
+}
+
+/// Returns the [`device_bytes`] of each tenant, largest first.
 pub fn tenant_sizes(reader: &dyn Reader) -> Result<Vec<(TenantName, u64)>, ReadError> {
     let mut sizes = Vec::new();
     let mut next = None;
     loop {
         let page = tenants::query::list_tenants(reader, PAGE_SIZE_MAX, next.as_ref())?;
         for tenant in page.items {
-            let counts = tenants::query::tenant_counts(reader, &tenant.name)?;
-            let sample = reader.scan_prefix(tenants::keys::devices(&tenant.name), SAMPLE_DEVICES)?;
-            let sample_bytes: usize = sample.iter().map(|(key, row)| key.len() + row.len()).sum();
-            let device_bytes = DEVICE_COPIES * (sample_bytes / sample.len().max(1)) as u64;
-            let credentials = counts.certificates + counts.passwords;
-            sizes.push((tenant.name, counts.devices * device_bytes + credentials * CREDENTIAL_BYTES));
+            let bytes = device_bytes(reader, &tenant.name)?;
+            sizes.push((tenant.name, bytes));
         }
         next = page.next;
         if next.is_none() {

@@ -96,6 +96,7 @@ fn reads(RequestTarget { of, .. }: &RequestTarget<'_>) -> Vec<RouteTableRow> {
         ("GET /administrators", OwnOnly, ""),
         ("GET /access", OwnOnly, ""),
         ("GET /tenants", OwnOnly, ""),
+        ("GET /usage", OwnOnly, ""),
         ("GET /authorities", OwnOnly, ""),
         ("GET /authorities/{name}/crl", OwnOnly, "factory"),
         ("GET /authority-requests", OwnOnly, ""),

@@ -527,6 +527,8 @@ fn messages(&RequestTarget { tenant, .. }: &RequestTarget<'_>) -> Vec<RpcCase> {
         rpc("Sessions.List", OwnOnly, message!(ListSessionsRequest, client_id: "online")),
         rpc("Sessions.Queues", OwnOnly, message!(ListQueuesRequest, tenant: tenant)),
         rpc("Sessions.Refused", OwnOnly, ()),
+        rpc("Usage.List", OwnOnly, ()),
+        rpc("Usage.List", OwnOnly, message!(ListUsageRequest, tenant: tenant)),
         rpc("SessionPages.List", OwnOnly, ()),
         rpc("Sessions.Show", OwnOnly, message!(ShowSessionsRequest, tenant: tenant, client_id: "offline")),
         rpc(

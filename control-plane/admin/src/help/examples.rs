@@ -98,6 +98,7 @@ const EXAMPLES: &[Example] = &[
     ("Check whether a device may publish to a topic", "policy test pump-7 publish pumps/pump-7/state"),
     ("Give each device its own copy of a topic", "topic-map set 'meters/self/#' 'meters/${device}/#'"),
     ("Create a tenant", "tenant create acme"),
+    ("Compare a tenant's usage with its quotas", "tenant usage acme"),
     ("List the live sessions of a device", "session list --device pump-7"),
     ("Show an offline client's subscriptions and queued messages", "session show pump-7"),
     ("Find out why clients are rejected", "session refused"),

@@ -38,6 +38,7 @@ mod times;
 mod tokens;
 mod topic_maps;
 mod traces;
+mod usage;
 mod webhooks;
 
 pub use archive::{ArchiveStatus, ArchivedRevision};
@@ -87,6 +88,7 @@ pub use times::parse_time;
 pub use tokens::{Token, TokenCreated};
 pub use topic_maps::{TopicMap, TopicMapChange};
 pub use traces::{TraceEvent, TraceStatus};
+pub use usage::{UsageList, UsageReport};
 pub use webhooks::{SkippedWebhookMessages, Webhook, WebhookBacklog, WebhookChange, WebhookMessage};
 
 use std::fmt;

@@ -51,6 +51,7 @@ mod states;
 mod texts;
 mod topic_maps;
 mod transitions;
+mod usage;
 mod webhooks;
 
 pub(crate) use api_tokens::{Role, remove_api_token};
@@ -95,6 +96,7 @@ fn routes() -> OpenApiRouter<RestState> {
         archive: archived;
         create: create_tenant, create_device, set_password, create_token;
         labels: set_labels;
+        usage: usage;
         jwts: jwt_issuers, put_jwt_issuer, refresh_jwt_issuer, put_jwt_issuer_state, remove_jwt_key,
             revoke_jwt, revoked_jwts, check_jwt;
         crls: crl_sources, put_crl_source, import_crl, refresh_crl_source, reset_crl_source,

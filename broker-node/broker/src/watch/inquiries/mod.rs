@@ -3,6 +3,7 @@
 
 mod census;
 mod reports;
+mod traffic;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -83,7 +84,7 @@ impl Responder {
             Query::Subscribers(query) => {
                 reply.subscribers = self.subscribers(&query).await.unwrap_or_default();
             }
-            Query::Traffic(_) => return None,
+            Query::Traffic(query) => reply.traffic = self.traffic(query),
             Query::Trace(trace) => {
                 (reply.events, reply.events_count) = traces.poll(trace, self.now)?;
                 reply.events.iter_mut().for_each(|event| event.time_ms += self.epoch);

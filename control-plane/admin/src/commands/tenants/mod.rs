@@ -1,6 +1,8 @@
 //! `revoqctl tenant`: isolated namespaces.
 
 pub mod device;
+mod usage;
+
 use clap::{Args, Subcommand};
 use revoq_credentials::{Selector, TenantName, Transition};
 use revoq_proto::v1;
@@ -27,6 +29,11 @@ pub enum TenantCommand {
     },
     /// List the tenants
     List,
+    /// Show what tenants use, beside their quotas
+    Usage {
+        /// Show only this tenant, in detail
+        name: Option<TenantName>,
+    },
     /// Reject a tenant's clients until it is reactivated, and cut its sessions
     Suspend(TenantTransitionArgs<TransitionArgs>),
     /// Undo a suspension
@@ -69,6 +76,7 @@ pub async fn run(app: &mut CommandContext<'_>, command: TenantCommand) -> Result
             let response = app.api()?.read(v1::ListTenantsRequest {}, rpc!(TenantsClient::list)).await?;
             app.output.list(&List::<Tenant>::new(response.revision, response.tenants))
         }
+        TenantCommand::Usage { name } => usage::run(app, name).await,
         TenantCommand::Suspend(of) => change(app, of.name, Transition::Suspend, &of.how).await,
         TenantCommand::Reactivate(of) => change(app, of.name, Transition::Reactivate, &of.how).await,
         TenantCommand::Revoke(of) => {

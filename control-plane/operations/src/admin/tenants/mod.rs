@@ -2,6 +2,7 @@
 
 pub(super) mod conflicts;
 mod devices;
+mod usage;
 
 use revoq_api::{AdminAction, AuthenticatedCaller};
 use revoq_credentials::Tenant;
