@@ -39,6 +39,7 @@ tests:
       - {series: 'revoq_control_messages_quota_used_ratio{instance="a"}', values: 0.9x8 0.8x32}
       - {series: 'revoq_control_messages_evicted_total{instance="a"}', values: 7x40}
       - {series: 'revoq_control_messages_rejected_total{instance="a"}', values: 7x40}
+      - {series: 'revoq_control_limit_refusals_total{instance="a", limit="quota_devices"}', values: 0+1x40}
       - {series: 'revoq_control_disk_size_bytes{instance="a"}', values: 1000x40}
       - {series: 'revoq_control_disk_reserve_bytes{instance="a"}', values: 100x40}
       - {series: 'revoq_control_disk_free_bytes{instance="a"}', values: 300x40}
@@ -321,6 +322,22 @@ tests:
       - {series: 'revoq_control_disk_size_bytes{instance="a"}', values: 1000x80}
       - {series: 'revoq_control_disk_reserve_bytes{instance="a"}', values: 100x80}
       - {series: 'revoq_control_disk_free_bytes{instance="a"}', values: 299x48 200x32}
+      - {series: 'revoq_control_tenant_stored_bytes{instance="a", tenant="acme", kind="devices"}', values: 1048576x80}
+      - {series: 'revoq_control_tenant_stored_bytes{instance="a", tenant="acme", kind="queued"}', values: 2097152x80}
+      - {series: 'revoq_control_tenant_stored_bytes{instance="b", tenant="acme", kind="queued"}', values: 2097152x80}
+      - {series: 'revoq_control_tenant_stored_bytes{instance="a", tenant="beta", kind="retained"}', values: 5242880x80}
+      - {series: 'revoq_control_tenant_stored_bytes{instance="a", tenant="default", kind="devices"}', values: 1x80}
+      - {series: 'revoq_control_tenant_stored_bytes{instance="a", tenant="gamma", kind="devices"}', values: 2048x80}
+    alert_rule_test:
+      - alertname: RevoqDiskIsFull
+        eval_time: 14m
+        exp_alerts:
+          - exp_labels: {severity: critical, instance: a}
+            exp_annotations:
+              summary: "The disk of replica a has only its reserved space left. Queues can no longer grow."
+              description: "Free some space or grow the disk, or new devices will be refused too. Revocations still work."
+              largest_tenants: "beta (5MiB), acme (3MiB), gamma (2kiB)"
+              runbook: docs/operations/monitoring.md#revoqdiskisfull
     promql_expr_test:
       - {expr: *firing, eval_time: 9m}
       - expr: *firing

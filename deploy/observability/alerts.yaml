@@ -139,8 +139,11 @@ groups:
           description: "A reconnect storm ends by itself. If the number of sessions is not rising, relieve the bottleneck."
           runbook: docs/operations/monitoring.md#revoqshedsload
 
+      # A tenant that uses up its plan is no fault of the cluster.
       - alert: RevoqLimitIsReached
-        expr: increase(revoq_broker_limit_refusals_total[5m]) > 0 or increase(revoq_control_limit_refusals_total[5m]) > 0
+        expr: >-
+          increase(revoq_broker_limit_refusals_total[5m]) > 0
+          or increase(revoq_control_limit_refusals_total{limit!~"quota_devices|quota_change_rate"}[5m]) > 0
         for: 5m
         labels: {severity: warning}
         annotations:
@@ -397,7 +400,10 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "Replica {{ $labels.instance }} has less than 10 % of its disk left for messages and devices."
-          description: "Grow the disk. `revoqctl cluster status` names the largest tenants, and `revoqctl session queues` the largest queues."
+          description: "Grow the disk. `revoqctl tenant usage` shows what each tenant stores, and `revoqctl session queues` the largest queues."
+          largest_tenants: &largest_tenants >-
+            {{ range $rank, $tenant := query "sort_desc(topk(3, sum by (tenant) (max by (tenant, kind) (revoq_control_tenant_stored_bytes))))" }}
+            {{- if $rank }}, {{ end }}{{ $tenant.Labels.tenant }} ({{ humanize1024 $tenant.Value }}B){{ end }}
           runbook: docs/operations/monitoring.md#revoqdiskisnearlyfull
 
       - alert: RevoqDiskIsFull
@@ -407,6 +413,7 @@ groups:
         annotations:
           summary: "The disk of replica {{ $labels.instance }} has only its reserved space left. Queues can no longer grow."
           description: "Free some space or grow the disk, or new devices will be refused too. Revocations still work."
+          largest_tenants: *largest_tenants
           runbook: docs/operations/monitoring.md#revoqdiskisfull
 
       - alert: RevoqCredentialIsCloned
