@@ -25,7 +25,7 @@ async fn connect(
 }
 
 /// Retries until the client is accepted, because a broker node may receive a new rule slightly later.
-async fn connect_until_accepted(
+pub(crate) async fn connect_until_accepted(
     lab: &InProcessTestCluster,
     broker: usize,
     leaf: &LeafCertificate,
@@ -48,7 +48,11 @@ pub(crate) async fn trust(
 }
 
 /// Checks that the client is rejected, and returns the cause that `session refused` reports.
-async fn cause(lab: &InProcessTestCluster, leaf: &LeafCertificate, client_id: &str) -> Result<String> {
+pub(crate) async fn cause(
+    lab: &InProcessTestCluster,
+    leaf: &LeafCertificate,
+    client_id: &str,
+) -> Result<String> {
     match connect(lab, 0, leaf, client_id).await? {
         Err(ConnectRejection::ConnAck(ReasonCode::NotAuthorized)) => {}
         Err(other) => anyhow::bail!("{client_id}: {other:?}"),

@@ -48,6 +48,7 @@ mod outbound_allow;
 mod passwords;
 mod paused_host;
 mod persistent_sessions;
+mod plans;
 mod policies;
 mod power_cuts;
 mod processes;

@@ -128,7 +128,7 @@ pub(crate) struct HttpClient {
 }
 
 impl HttpClient {
-    pub(super) fn with_token(address: SocketAddr, token: &str) -> HttpClient {
+    pub(crate) fn with_token(address: SocketAddr, token: &str) -> HttpClient {
         HttpClient {
             address,
             headers: format!("Authorization: Bearer {token}\r\nContent-Type: application/json"),

@@ -19,7 +19,7 @@ use super::{
 use crate::publishers::properties;
 use crate::revoqctl::stdout as revoqctl;
 
-pub(super) const SECRET: &str = "0123456789abcdef0123456789abcdef";
+pub(crate) const SECRET: &str = "0123456789abcdef0123456789abcdef";
 
 pub(super) async fn start_with_issuer(sessions: &'static str) -> Result<ProcessFleet> {
     let fleet = start(sessions, &[("will_on_cut", "false"), ("client_certificate", "optional")]).await?;
@@ -29,7 +29,7 @@ pub(super) async fn start_with_issuer(sessions: &'static str) -> Result<ProcessF
     Ok(fleet)
 }
 
-pub(super) fn jwt(issuer: &str, device: &str, id: &str, lifetime_s: u32) -> Result<String> {
+pub(crate) fn jwt(issuer: &str, device: &str, id: &str, lifetime_s: u32) -> Result<String> {
     let expiry = now_ms()?.div_ceil(1_000) + u64::from(lifetime_s);
     let claims = json!({"iss": issuer, "aud": "mqtt", "sub": device, "jti": id, "exp": expiry});
     let signed =

@@ -6,7 +6,7 @@
 mod credentials;
 mod faults;
 mod jwt_refresh;
-mod jwts;
+pub(crate) mod jwts;
 mod policies;
 mod upgrade;
 
