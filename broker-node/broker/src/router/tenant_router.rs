@@ -190,8 +190,8 @@ impl TenantRouter {
             }
         }
         // A tenant could otherwise exceed its share by filling the queues of clients that then disconnect.
-        if mesh.tenancy().is_shared() && !self.may_queue(state.queued().1) {
-            metrics.limits.queued.inc_by(state.truncate_queue(|bytes| self.may_queue(bytes)) as u64);
+        if mesh.tenancy().is_shared() && !self.may_queue(state.queued().1, 0) {
+            metrics.limits.queued.inc_by(state.truncate_queue(|bytes| self.may_queue(bytes, 0)) as u64);
         }
         self.resize_queued(0, state.queued().1);
         if let Some(slot) = inner.targets.get_mut(target) {
@@ -242,13 +242,13 @@ impl TenantRouter {
         state
     }
 
-    /// Whether this tenant may queue `bytes` more for its offline clients. A cluster's only tenant may exceed the
-    /// limit by one message.
-    fn may_queue(&self, bytes: usize) -> bool {
+    /// Whether this tenant may queue a message of `bytes` for an offline client, after `ahead` bytes that are not
+    /// counted yet. A cluster's only tenant may exceed the limit by one message.
+    fn may_queue(&self, ahead: usize, bytes: usize) -> bool {
         let DeliveryContext { queued, queued_bytes_max, mesh, .. } = &*self.context;
         let amount = if mesh.tenancy().is_shared() { bytes } else { 1 };
-        let held = self.queued.load(Ordering::Relaxed);
-        mesh.tenancy().admits(*queued_bytes_max, queued.load(Ordering::Relaxed), held, amount)
+        let held = self.queued.load(Ordering::Relaxed) + ahead;
+        mesh.tenancy().admits(*queued_bytes_max, queued.load(Ordering::Relaxed) + ahead, held, amount)
     }
 
     /// Counts an offline client's queue, whose size in bytes has changed.
@@ -641,7 +641,7 @@ impl TenantRouter {
         }
         let DeliveryContext { session_config, metrics, .. } = &*self.context;
         let before = state.queued().1;
-        let has_room = self.may_queue(delivery.message().size());
+        let has_room = self.may_queue(0, delivery.message().size());
         let now = clock::tick(clock::now());
         let is_queued = has_room && state.handle_delivery(now, delivery, session_config);
         // The queue may have shrunk, if expired messages were removed.
