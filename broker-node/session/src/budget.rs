@@ -1,8 +1,18 @@
-//! A publish rate that several sessions share.
+//! Publish rates that several sessions share.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use crate::{MonotonicMillis, RateLimiter};
+
+/// A queue in which publishers wait for their turn to publish a message. The driver provides it, and polls the session
+/// again when the wait ends.
+pub trait PublishTurns: std::fmt::Debug + Send + Sync {
+    /// Takes a turn. If there is none, joins the queue or keeps its place there, and returns false.
+    fn take(&mut self, now: MonotonicMillis) -> bool;
+
+    /// Whether the publisher is in the queue, so that [`take`](PublishTurns::take) would fail.
+    fn is_waiting(&self) -> bool;
+}
 
 /// The messages and bytes that some sessions may publish together, with a burst of one second's worth.
 ///

@@ -21,7 +21,7 @@ mod state;
 
 pub use acks::PublishAckToken;
 pub use backlog::{HeldMemory, QueuedMemoryTracker};
-pub use budget::PublishBudget;
+pub use budget::{PublishBudget, PublishTurns};
 pub use capture::{CapturedPacket, CapturedPackets};
 pub use config::{Config, is_transient};
 pub use error::Error;

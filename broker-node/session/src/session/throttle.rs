@@ -6,7 +6,7 @@ use revoq_mqtt::{Packet, PacketType};
 
 use super::connected::ConnectedState;
 use super::{ConnectionState, Session, SessionCore};
-use crate::{MonotonicMillis, PublishBudget, RateLimiter};
+use crate::{MonotonicMillis, PublishBudget, PublishTurns, RateLimiter};
 
 /// The longest time between two checks of an overdrawn budget, in milliseconds. Each check lets the driver notice
 /// that the client has left.
@@ -17,14 +17,31 @@ pub(super) struct Throttle {
     /// The connection's own limiters, for PUBLISH packets and for their bytes.
     own: [RateLimiter; 2],
     budget: Option<Arc<PublishBudget>>,
+    turns: Option<Box<dyn PublishTurns>>,
+    /// Whether the next PUBLISH has its turn. A large one arrives in many parts.
+    has_turn: bool,
     wait: Option<BudgetWait>,
 }
 
-/// The wait of a PUBLISH for the budget.
+/// The wait of a PUBLISH for the budget, or for its turn.
 #[derive(Clone, Copy, Debug)]
 struct BudgetWait {
     since: MonotonicMillis,
     recheck_at: MonotonicMillis,
+    is_for_turn: bool,
+}
+
+impl Throttle {
+    fn take_turn(&mut self, now: MonotonicMillis) -> bool {
+        self.has_turn = self.has_turn || self.turns.as_mut().is_none_or(|turns| turns.take(now));
+        self.has_turn
+    }
+
+    /// Returns the wait, unless it has ended or must be checked again.
+    fn current_wait(&self, now: MonotonicMillis) -> Option<BudgetWait> {
+        let is_queued = || self.turns.as_ref().is_some_and(|turns| turns.is_waiting());
+        self.wait.filter(|wait| wait.recheck_at > now && (!wait.is_for_turn || is_queued()))
+    }
 }
 
 impl Session {
@@ -41,18 +58,31 @@ impl Session {
         }
     }
 
-    /// If a PUBLISH waits for the budget, returns when it began to wait.
+    /// Sets the queue in which each PUBLISH must get a turn. Input pauses before a PUBLISH that has none.
+    pub fn set_publish_turns(&mut self, turns: Option<Box<dyn PublishTurns>>) {
+        if let ConnectionState::Connected(connected) = &mut self.state {
+            connected.throttle.get_or_insert_default().turns = turns;
+        }
+    }
+
+    /// Whether the next PUBLISH has had to wait for its turn.
+    #[must_use]
+    pub fn awaits_turn(&self) -> bool {
+        let ConnectionState::Connected(connected) = &self.state else { return false };
+        connected.throttle.as_ref().and_then(|throttle| throttle.wait).is_some_and(|wait| wait.is_for_turn)
+    }
+
+    /// If a PUBLISH waits for the budget or for its turn, returns when it began to wait.
     #[must_use]
     #[inline]
     pub fn awaits_budget_since(&self) -> Option<MonotonicMillis> {
         let ConnectionState::Connected(connected) = &self.state else { return None };
-        let wait = connected.throttle.as_ref()?.wait?;
-        (wait.recheck_at > self.core.now).then_some(wait.since)
+        Some(connected.throttle.as_ref()?.current_wait(self.core.now)?.since)
     }
 }
 
 impl ConnectedState {
-    /// Pauses input, and returns true, if `input` begins with a PUBLISH that must wait for the budget.
+    /// Pauses input, and returns true, if `input` begins with a PUBLISH that must wait for the budget or its turn.
     #[inline]
     pub(super) fn pause_for_budget(&mut self, core: &mut SessionCore, input: &[u8]) -> bool {
         let Some(throttle) = self.throttle.as_deref_mut() else { return false };
@@ -60,11 +90,13 @@ impl ConnectedState {
             return false;
         }
         let since = throttle.wait.take().map_or(core.now, |wait| wait.since);
-        let Some(until) = throttle.budget.as_ref().and_then(|budget| budget.overdrawn_until(core.now)) else {
+        let overdrawn_until = throttle.budget.as_ref().and_then(|budget| budget.overdrawn_until(core.now));
+        if overdrawn_until.is_none() && throttle.take_turn(core.now) {
             return false;
-        };
-        let recheck_at = until.min(core.now + RECHECK_MS);
-        throttle.wait = Some(BudgetWait { since, recheck_at });
+        }
+        let latest = core.now + RECHECK_MS;
+        let recheck_at = overdrawn_until.map_or(latest, |until| until.min(latest));
+        throttle.wait = Some(BudgetWait { since, recheck_at, is_for_turn: overdrawn_until.is_none() });
         // The pause does not count towards the keep-alive.
         self.last_activity = recheck_at;
         core.outbound.count_pause();
@@ -80,6 +112,7 @@ impl ConnectedState {
             return;
         }
         let throttle = self.throttle.get_or_insert_default();
+        throttle.has_turn = false;
         throttle.own[0].charge(core.now, 1, messages_per_s);
         throttle.own[1].charge(core.now, bytes as u64, bytes_per_s);
         if let Some(budget) = &throttle.budget {
@@ -94,7 +127,7 @@ impl ConnectedState {
     #[inline]
     pub(super) fn paused_until(&self, now: MonotonicMillis) -> Option<MonotonicMillis> {
         let throttle = self.throttle.as_ref()?;
-        let recheck_at = throttle.wait.map(|wait| wait.recheck_at).filter(|at| *at > now);
+        let recheck_at = throttle.current_wait(now).map(|wait| wait.recheck_at);
         throttle.own.iter().filter_map(|rate| rate.paused_until(now)).chain(recheck_at).max()
     }
 }

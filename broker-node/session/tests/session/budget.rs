@@ -1,8 +1,9 @@
 //! A publish budget that several sessions share, in simulated time.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU32, Ordering};
 
-use revoq_session::{Config, MonotonicMillis, PublishBudget};
+use revoq_session::{Config, MonotonicMillis, PublishBudget, PublishTurns};
 
 use crate::driver::ScriptedDriver;
 
@@ -42,4 +43,38 @@ fn concurrent_sessions_share_one_burst_until_the_limit_is_lifted() {
     assert_eq!(published.filter(|is_published| *is_published).count(), 3);
     sessions[9].session.set_publish_budget(None);
     assert!(yields(&mut sessions[9], "at 1", "Publish"));
+}
+
+/// The number of turns that are left.
+#[derive(Debug)]
+struct CountedTurns(Arc<AtomicU32>);
+
+impl PublishTurns for CountedTurns {
+    fn take(&mut self, _: MonotonicMillis) -> bool {
+        self.0.fetch_update(Ordering::SeqCst, Ordering::SeqCst, |left| left.checked_sub(1)).is_ok()
+    }
+
+    fn is_waiting(&self) -> bool {
+        self.0.load(Ordering::SeqCst) == 0
+    }
+}
+
+#[test]
+fn a_publish_waits_for_its_turn_beyond_the_keep_alive() {
+    let left = Arc::new(AtomicU32::new(1));
+    let mut driver = ScriptedDriver::connected(Config::default(), "connect id=a keepalive=1");
+    driver.session.set_publish_turns(Some(Box::new(CountedTurns(left.clone()))));
+    assert!(yields(&mut driver, "publish topic=t payload=x", "Publish"));
+    assert!(yields(&mut driver, "pingreq", "> PingResp"), "only a PUBLISH waits");
+    assert!(!yields(&mut driver, "publish topic=t payload=y", "Publish"));
+    for time in [1_000, 2_000, 9_000] {
+        assert!(driver.run(&format!("at {time}")).is_empty());
+        assert!(driver.session.awaits_turn() && !driver.session.wants_bytes());
+    }
+    left.store(1, Ordering::SeqCst);
+    assert!(driver.session.wants_bytes());
+    assert!(yields(&mut driver, "at 9001", "Publish"));
+    assert!(!yields(&mut driver, "publish topic=t payload=z", "Publish"));
+    driver.session.set_publish_turns(None);
+    assert!(yields(&mut driver, "at 9002", "Publish"));
 }
