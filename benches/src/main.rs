@@ -24,7 +24,9 @@ use std::io::IsTerminal as _;
 use clap::{Parser, Subcommand};
 
 use credentials::{admission, lifecycle, revoke, start, successors};
-use messaging::{bridge, commands, mesh, messages, persistent, publishers, scale, sessions, webhooks};
+use messaging::{
+    bridge, commands, mesh, messages, persistent, publishers, scale, sessions, tenants, webhooks,
+};
 use recovery::{archive, failover, fleet, partition, storm};
 use watch::watchers;
 
@@ -67,6 +69,8 @@ enum BenchCommand {
     Persistent(persistent::PersistentArguments),
     /// Measure the CPU cost of `publisher_identity`: on against off, and off against another build.
     Publishers(publishers::PublishersArguments),
+    /// Measure one tenant's latency while another floods, with and without a rate quota.
+    Tenants(tenants::TenantsArguments),
     /// Compare the rate of a webhook with that of a persistent MQTT subscriber.
     Webhooks(webhooks::WebhooksArguments),
     /// Measure the rate and latency of commands through REST and gRPC, with and without waiting for the reply.
@@ -129,6 +133,7 @@ async fn main() -> anyhow::Result<()> {
         BenchCommand::Sessions(arguments) => Box::pin(sessions::run(&arguments)).await,
         BenchCommand::Persistent(arguments) => Box::pin(persistent::run(&arguments)).await,
         BenchCommand::Publishers(arguments) => Box::pin(publishers::run(&arguments)).await,
+        BenchCommand::Tenants(arguments) => Box::pin(tenants::run(&arguments)).await,
         BenchCommand::Webhooks(arguments) => Box::pin(webhooks::run(&arguments)).await,
         BenchCommand::Commands(arguments) => Box::pin(commands::run(&arguments)).await,
         BenchCommand::Bridge(arguments) => Box::pin(bridge::run(&arguments)).await,

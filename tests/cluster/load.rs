@@ -41,6 +41,16 @@ async fn a_message_flood_does_not_block_a_suspension() -> Result<()> {
 }
 
 #[tokio::test]
+async fn the_tenants_benchmark_measures_every_phase() -> Result<()> {
+    let runs = bench("tenants", &words("--tenants 4 --fan-out 5 --quota 1000 --seconds 1")).await?;
+    for phase in ["quiet", "quota", "unlimited"] {
+        ensure!(runs[0][format!("{phase}.samples")].as_f64() > Some(0.0), "{runs:?}");
+    }
+    ensure!(runs[0]["quiet.flood_deliveries_per_s"] == 0.0, "{runs:?}");
+    Ok(())
+}
+
+#[tokio::test]
 async fn the_partition_benchmark_receives_every_buffered_message() -> Result<()> {
     let runs = bench("partition", &words("--messages 20 --outage-ms 100")).await?;
     ensure!(runs[0]["delivered"] == 20, "{runs:?}");

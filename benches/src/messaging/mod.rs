@@ -9,5 +9,6 @@ pub(crate) mod publishers;
 pub(crate) mod scale;
 pub(crate) mod sessions;
 pub(crate) mod suite;
+pub(crate) mod tenants;
 pub(crate) mod traffic;
 pub(crate) mod webhooks;

@@ -80,8 +80,17 @@ pub(crate) async fn issue_certificate(
     authority: &str,
     device: String,
 ) -> Result<IssuedCertificate> {
+    issue_certificate_in(channel, TENANT, authority, device).await
+}
+
+pub(crate) async fn issue_certificate_in(
+    channel: Channel,
+    tenant: &str,
+    authority: &str,
+    device: String,
+) -> Result<IssuedCertificate> {
     let request = v1::IssueCertificateRequest {
-        tenant: TENANT.into(),
+        tenant: tenant.into(),
         device,
         authority: authority.into(),
         ..Default::default()
