@@ -54,6 +54,7 @@ mod power_cuts;
 mod processes;
 mod publishers;
 mod races;
+mod rate_quotas;
 mod readiness;
 mod real_networks;
 mod reconnects;

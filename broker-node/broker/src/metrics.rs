@@ -212,7 +212,8 @@ pub(crate) struct LimitCounters {
     pub(crate) descriptors: Counter,
     /// Topic filters rejected by a limit, such as `subscriptions_max` or `topic_levels_max`.
     pub(crate) filters: Counter,
-    /// Times that reading from a client was paused at `publish_rate_max` or `publish_bytes_rate_max`.
+    /// Times that reading from a client was paused at `publish_rate_max`, `publish_bytes_rate_max`, a policy's
+    /// `limit` or a tenant's rate quota.
     pub(crate) publish_rate: Counter,
     /// Messages not retained at `retained_messages_max` or `retained_bytes_max`.
     pub(crate) retained: Counter,

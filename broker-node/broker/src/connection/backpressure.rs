@@ -21,12 +21,26 @@ const UNSTORED_PUBLISH: u8 = 0x30;
 /// response.
 const ABANDON_TIMEOUT_MS: u64 = 10_000; // limit: waiting
 /// How long a PUBLISH may wait for its device's budget. Its connection is then closed, because the client may
-/// have left behind more input than the socket buffers hold.
+/// have left behind more input than the socket buffers hold. Under a tenant's rate quota, this applies only to a client
+/// that has closed the connection.
 const BUDGET_TIMEOUT_MS: u64 = 300_000; // limit: client-input
 const ABANDONED: &str = "the connection closed while its packets waited for the message log, so they were \
      discarded without acknowledgement; check `revoqctl cluster status`";
 
 impl MqttConnection {
+    /// Makes the client take turns while its tenant has a rate quota.
+    #[inline]
+    pub(super) fn follow_quota(&mut self) {
+        if let Some(client) = &mut self.accepted
+            && client.has_quota != client.subscriptions.has_quota()
+        {
+            client.has_quota = !client.has_quota;
+            let turns =
+                client.has_quota.then(|| client.subscriptions.publish_turns(client.registered.entry()));
+            self.session.set_publish_turns(turns);
+        }
+    }
+
     /// Whether no more packets are handled, because too many of the client's effects are unfinished.
     #[inline]
     pub(super) fn is_backpressured(&self) -> bool {
@@ -86,6 +100,10 @@ impl MqttConnection {
     fn has_waited_too_long_for_budget(&self, now: ClockReading) -> bool {
         self.session.awaits_budget_since().is_some_and(|since| {
             let waited = now.boot.saturating_sub(since.0);
+            if self.session.awaits_turn() {
+                // The queue is served in order, and a client that reconnected would lose its place.
+                return waited >= BUDGET_TIMEOUT_MS && self.stream.is_closed_by_peer();
+            }
             waited >= BUDGET_TIMEOUT_MS || (waited >= ABANDON_TIMEOUT_MS && self.stream.is_closed_by_peer())
         })
     }

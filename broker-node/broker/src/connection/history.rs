@@ -41,15 +41,24 @@ impl AcceptedClient {
     }
 
     /// Notes that a rate limit has paused the client, and returns the name of that limit.
-    pub(super) fn note_pause(&mut self, now: u64) -> String {
+    pub(super) fn note_pause(&mut self, now: u64, is_by_quota: bool) -> String {
+        self.is_throttled_by_quota = is_by_quota;
         self.throttled_until_s = u32::try_from(now / 1_000 + THROTTLED_S).unwrap_or(u32::MAX);
-        self.subscriptions.rights.rate_limits()
+        self.throttling_limit()
+    }
+
+    fn throttling_limit(&self) -> String {
+        if self.is_throttled_by_quota {
+            "the tenant's rate quota".to_owned()
+        } else {
+            self.subscriptions.rights.rate_limits()
+        }
     }
 
     /// Returns the detail for a client that gives up its connection, if a rate limit was delaying its packets.
     pub(super) fn throttling(&self, now: u64) -> Option<String> {
         let is_throttled = now / 1_000 < u64::from(self.throttled_until_s);
-        is_throttled.then(|| format!("{THROTTLED_BY}{}", self.subscriptions.rights.rate_limits()))
+        is_throttled.then(|| format!("{THROTTLED_BY}{}", self.throttling_limit()))
     }
 
     /// Returns the drops from the session's queue and from the mailbox since the last call.

@@ -204,6 +204,10 @@ struct AcceptedClient {
     recorded_drops: u64,
     /// Until when a rate limit counts as the cause of a disconnect, in seconds on the boot clock.
     throttled_until_s: u32,
+    /// Whether that limit was the tenant's quota.
+    is_throttled_by_quota: bool,
+    /// Whether the session takes turns under the tenant's quota.
+    has_quota: bool,
 }
 
 /// Why the task stopped handling packets.
@@ -386,6 +390,8 @@ impl MqttConnection {
                     abandon_at: None,
                     recorded_drops: 0,
                     throttled_until_s: 0,
+                    is_throttled_by_quota: false,
+                    has_quota: false,
                 });
                 AdmissionDecision::Accept(accept)
             }

@@ -43,6 +43,7 @@ impl MqttConnection {
     /// Drives the connection until it needs a decision or ends.
     pub(super) fn poll(&mut self, cx: &mut Context<'_>) -> Poll<ConnectionEvent> {
         self.follow_traces();
+        self.follow_quota();
         let now = clock::now();
         let polled = self.poll_rounds(cx, now);
         self.trace_packets();
@@ -74,7 +75,11 @@ impl MqttConnection {
             accepted.count_traffic(now.boot, self.session.take_traffic(), lost.paused > 0);
             lost.dropped_queue_full = accepted.take_drops();
             if lost != LimitCounters::default() {
-                let rates = if lost.paused > 0 { accepted.note_pause(now.boot) } else { String::new() };
+                let rates = if lost.paused > 0 {
+                    accepted.note_pause(now.boot, self.session.awaits_turn())
+                } else {
+                    String::new()
+                };
                 self.server.record_limits(accepted.registered.entry(), now.boot, lost, &rates);
             }
         }

@@ -19,7 +19,9 @@ use revoq_proto::v1::mesh_frame::Hello;
 use revoq_routing::{FilterKey, FilterShape, InterestNotice};
 use tokio::sync::oneshot;
 
-use super::outbox::{DiscardedMeshItems, ForwardedMessage, MeshOutbox, OfferId, OutboxFull, OutboxLimit};
+use super::outbox::{
+    DiscardedMeshItems, ForwardedMessage, MeshOutbox, OfferId, OutboxFull, OutboxLimit, TrafficReport,
+};
 use crate::clock::ClusterEpoch;
 
 /// A peer that has acknowledged nothing for this long is considered stalled.
@@ -150,6 +152,16 @@ impl MeshLinkSendState {
     pub(super) fn respond_to_offer(&mut self, offer: OfferId, is_taken: bool) {
         self.outbox.settle(offer, is_taken);
         self.wake();
+    }
+
+    /// Enqueues reports. Does nothing without an open stream, because they would be out of date by the next.
+    pub(super) fn report(&mut self, reports: &[TrafficReport]) {
+        if self.is_open() && !reports.is_empty() {
+            for report in reports {
+                self.outbox.report(report);
+            }
+            self.wake();
+        }
     }
 
     /// Enqueues a subscription notice. `sum` is the interest checksum after it. Does nothing without an open

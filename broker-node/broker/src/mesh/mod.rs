@@ -61,7 +61,7 @@ use member_qos::GroupMarker;
 pub(crate) use member_qos::SubscriptionInterest;
 pub(crate) use offers::OfferedMessage;
 use offers::OutstandingOffers;
-pub(crate) use outbox::{ForwardedMessage, OutboxLimit, SharedSubscriptionOffer};
+pub(crate) use outbox::{ForwardedMessage, OutboxLimit, SharedSubscriptionOffer, TrafficReport};
 use outbox::{MeshItem, OFFERS_MAX, OfferId};
 pub(crate) use owners::{GroupOwners, GroupStoreResponse, NewOwner, SharedSubscriptionStore};
 pub(crate) use peer::MeshPeer;
@@ -90,6 +90,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(10);
 pub(crate) trait MeshInboundHandler: Send + Sync {
     /// Delivers a message to local clients.
     fn receive(&self, publish: ForwardedMessage, from: &Arc<MeshPeer>);
+    /// Charges another node's traffic to a tenant's rate quota.
+    fn handle_report(&self, report: &TrafficReport);
     /// Re-offers a message that a shared subscription on another node did not accept.
     fn offer_again(&self, offered: OfferedMessage);
 }
@@ -192,6 +194,13 @@ impl Mesh {
         let acks =
             self.peers.load().iter().flatten().filter_map(|peer| peer.sending.lock().flush()).collect();
         wait_all(INTEREST_ACK_TIMEOUT, acks)
+    }
+
+    /// Sends reports to every linked peer.
+    pub(crate) fn report_traffic(&self, reports: &[TrafficReport]) {
+        for peer in self.peers.load().iter().flatten() {
+            peer.sending.lock().report(reports);
+        }
     }
 
     /// Returns the ids of peers that have no link.
@@ -429,6 +438,7 @@ impl Mesh {
         while let Some(item) = items.next() {
             match item.map_err(|error| Status::invalid_argument(error.to_string()))? {
                 MeshItem::Publish(publish) => inbound.receive(publish, peer),
+                MeshItem::Traffic(report) => inbound.handle_report(&report),
                 MeshItem::Settled { offer, is_taken } => {
                     // Release the lock first: re-offering takes it again.
                     let refused = self.offers.lock().settle(offer, is_taken);

@@ -8,7 +8,7 @@ use revoq_credentials::TenantName;
 use revoq_message::Message;
 use revoq_message_log::Position;
 use revoq_mqtt::QoS;
-use revoq_overload::Share;
+use revoq_overload::{Share, Traffic};
 use revoq_routing::InterestNotice;
 
 use super::wire::MeshItemEncoder;
@@ -34,7 +34,20 @@ pub(super) enum MeshItem {
     /// A change in the subscriptions of this node's clients.
     Notice(InterestNotice),
     /// The outcome of an offer that the peer made to a group.
-    Settled { offer: OfferId, is_taken: bool },
+    Settled {
+        offer: OfferId,
+        is_taken: bool,
+    },
+    Traffic(TrafficReport),
+}
+
+/// A node's traffic since its last report, for a tenant that has a rate quota.
+#[derive(Clone, Debug)]
+pub(crate) struct TrafficReport {
+    pub(crate) tenant: TenantName,
+    pub(crate) traffic: Traffic,
+    /// How long the node's publishers must still wait for the tenant's debt. 0 if none is waiting.
+    pub(crate) debt_ms: u16,
 }
 
 /// A message and its recipients on the peer.
@@ -210,6 +223,13 @@ impl MeshOutbox {
     /// Enqueues the outcome of an offer. Like a notice, it must not be lost.
     pub(super) fn settle(&mut self, offer: OfferId, is_taken: bool) {
         self.add(false, 0, |writer| writer.put_settled(offer, is_taken));
+    }
+
+    /// Enqueues a report, unless the queue is full. A full queue already loses messages, and counts them.
+    pub(super) fn report(&mut self, report: &TrafficReport) {
+        if self.bytes < self.limit.bytes_max && self.items < ITEMS_MAX {
+            self.add(false, 0, |writer| writer.put_report(report));
+        }
     }
 
     fn add(&mut self, is_interest: bool, size: usize, write: impl FnOnce(&mut MeshItemEncoder)) {

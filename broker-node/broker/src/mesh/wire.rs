@@ -8,6 +8,7 @@
 //! | group | 4 | tenant, shape, hash, group (8 bytes), old and new members (4 bytes each) |
 //! | settled offer | 5 | offer id (8 bytes), 1 if it was accepted, else 0 |
 //! | position of the next message, which the message log retains | 6 | position (8 bytes) |
+//! | traffic of a tenant | 7 | length (1 byte), name, messages and bytes (8 bytes each), debt in ms (2 bytes) |
 //!
 //! A message's flag is 1 if it is for non-shared subscriptions, else 0. An offer consists of a group, a
 //! publisher and an offer id, 8 bytes each.
@@ -16,9 +17,10 @@ use bytes::{Buf, BufMut, Bytes, BytesMut, TryGetError};
 use revoq_credentials::TenantName;
 use revoq_message::{ClockEpoch, Message, MonotonicMillis};
 use revoq_message_log::Position;
+use revoq_overload::Traffic;
 use revoq_routing::{FilterKey, FilterShape, InterestNotice};
 
-use super::outbox::{ForwardedMessage, MeshItem, OfferId, SharedSubscriptionOffer};
+use super::outbox::{ForwardedMessage, MeshItem, OfferId, SharedSubscriptionOffer, TrafficReport};
 use crate::clock::{self, ClockReading, ClusterEpoch};
 
 const TENANT: u8 = 1;
@@ -28,6 +30,8 @@ const GROUP: u8 = 4;
 const SETTLED: u8 = 5;
 /// Sent only between nodes that support the message log. Older nodes do not know this item kind.
 const POSITION: u8 = 6;
+/// Sent only for a tenant with a rate quota, which needs every node to support `format-7`.
+const TRAFFIC: u8 = 7;
 /// The fixed overhead of a message in bytes. Each offer adds `OFFER_SIZE`.
 const MESSAGE_HEADER_SIZE: usize = 7;
 const OFFER_SIZE: usize = 24;
@@ -98,6 +102,13 @@ impl MeshItemEncoder {
 
     pub(super) fn put_notice(&mut self, notice: &InterestNotice) {
         put_notice(notice, &mut self.items);
+    }
+
+    pub(super) fn put_report(&mut self, report: &TrafficReport) {
+        put_short(TRAFFIC, report.tenant.as_str().as_bytes(), &mut self.items);
+        self.items.put_u64(report.traffic.messages);
+        self.items.put_u64(report.traffic.bytes);
+        self.items.put_u16(report.debt_ms);
     }
 
     pub(super) fn put_settled(&mut self, offer: OfferId, is_taken: bool) {
@@ -187,6 +198,7 @@ impl MeshItemDecoder {
                     let offer = OfferId(self.items.try_get_u64()?);
                     Ok(MeshItem::Settled { offer, is_taken: self.items.try_get_u8()? != 0 })
                 }
+                TRAFFIC => self.read_report().map(MeshItem::Traffic),
                 other => Err(DecodeError::UnknownKind(other)),
             };
         }
@@ -201,6 +213,12 @@ impl MeshItemDecoder {
         let name = self.split(length)?;
         let name = std::str::from_utf8(&name).map_err(|_| DecodeError::InvalidTenant)?;
         name.parse().map_err(|_| DecodeError::InvalidTenant)
+    }
+
+    fn read_report(&mut self) -> Result<TrafficReport, DecodeError> {
+        let tenant = self.read_tenant()?;
+        let traffic = Traffic { messages: self.items.try_get_u64()?, bytes: self.items.try_get_u64()? };
+        Ok(TrafficReport { tenant, traffic, debt_ms: self.items.try_get_u16()? })
     }
 
     fn read_key(&mut self) -> Result<FilterKey, DecodeError> {

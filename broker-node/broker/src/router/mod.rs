@@ -1,5 +1,6 @@
 //! Routes messages from publishers to subscribers, with one [`TenantRouter`] for each tenant.
 
+pub(crate) mod quota;
 mod replies;
 mod retained;
 mod stats;
@@ -17,10 +18,14 @@ use parking_lot::{Mutex, RwLock};
 use revoq_credentials::{TenantName, View};
 use revoq_routing::SharedSubscriptionStrategy;
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
+use tokio::sync::watch;
 
 use crate::config::Limits;
-use crate::mesh::{ForwardedMessage, HashedTenantName, Mesh, MeshInboundHandler, MeshPeer, OfferedMessage};
+use crate::mesh::{
+    ForwardedMessage, HashedTenantName, Mesh, MeshInboundHandler, MeshPeer, OfferedMessage, TrafficReport,
+};
 use crate::metrics::Metrics;
+pub(crate) use quota::PublisherTurns;
 pub(crate) use replies::ReplySubscription;
 use retained::RetainedStore;
 pub(crate) use stats::{SYS, TenantStats};
@@ -40,6 +45,8 @@ pub(crate) struct NodeMessageRouter {
     pub(crate) traffic: TrafficHistory,
     context: Arc<DeliveryContext>,
     view: Arc<ArcSwap<View>>,
+    /// The tenants that have a rate quota. It changes only while `tenants` is locked.
+    limited: watch::Sender<Vec<Arc<TenantRouter>>>,
     /// Receives the name of each tenant once, so the channel is bounded by the number of tenants.
     new_tenants: Mutex<Option<UnboundedSender<TenantName>>>,
 }
@@ -62,6 +69,7 @@ impl NodeMessageRouter {
             traffic: TrafficHistory::default(),
             context,
             view,
+            limited: watch::Sender::default(),
             new_tenants: Mutex::default(),
         }
     }
@@ -76,9 +84,21 @@ impl NodeMessageRouter {
         let new = || {
             // The receiver is gone once the node stops.
             let _ = self.new_tenants.lock().as_ref().map(|sender| sender.send(tenant.clone()));
-            Arc::new(TenantRouter::new(name(), self.strategy, retained(), self.context.clone()))
+            let router = Arc::new(TenantRouter::new(name(), self.strategy, retained(), self.context.clone()));
+            if router.follow_quota(tenant, &self.view.load()) {
+                self.limited.send_modify(|limited| limited.push(router.clone()));
+            }
+            router
         };
         self.tenants.write().entry(tenant.clone()).or_insert_with(new).clone()
+    }
+
+    /// Applies the rate quotas of the current view.
+    pub(crate) fn follow_quotas(&self) {
+        let tenants = self.tenants.read();
+        let view = self.view.load();
+        let limited = tenants.iter().filter(|(tenant, router)| router.follow_quota(tenant, &view));
+        self.limited.send_replace(limited.map(|(_, router)| router.clone()).collect());
     }
 
     /// Returns a tenant's router, if it has had a client on this node.
@@ -131,6 +151,12 @@ impl MeshInboundHandler for NodeMessageRouter {
         // A tenant that has never had a client here has no subscribers.
         if let Some(tenant_router) = self.existing(&publish.tenant) {
             tenant_router.receive(&publish, from);
+        }
+    }
+
+    fn handle_report(&self, report: &TrafficReport) {
+        if let Some(tenant_router) = self.existing(&report.tenant) {
+            tenant_router.handle_report(report);
         }
     }
 

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use parking_lot::{Mutex, RwLock};
+use revoq_credentials::TenantName;
 use revoq_message::{Delivery, DeliveryGuard, Message, SubscriptionParameters};
 use revoq_message_log::Position;
 use revoq_mqtt::{QoS, Topic, TopicFilter};
@@ -17,6 +18,7 @@ use revoq_session::{SessionState, StreamId};
 use slab::Slab;
 
 use super::TenantStats;
+use super::quota::TenantQuota;
 use super::replies::{ResponseTopics, WaitingRequests};
 use super::retained::RetainedStore;
 use super::taps::{MessageAuthor, TapRegistry};
@@ -42,6 +44,7 @@ pub(crate) struct TenantRouter {
     inner: RwLock<RoutingTables>,
     pub(crate) retained: RetainedStore,
     pub(crate) stats: TenantStats,
+    pub(super) quota: TenantQuota,
     pub(super) response_topics: ResponseTopics,
     /// This tenant's part of [`DeliveryContext::queued`].
     queued: AtomicUsize,
@@ -151,7 +154,21 @@ impl TenantRouter {
         let (table, shared) = (SubscriptionTable::new(keys), SharedSubscriptions::new(strategy, keys));
         let inner = RwLock::new(RoutingTables { table, shared, targets: Slab::new() });
         let (stats, response_topics) = Default::default();
-        TenantRouter { name, inner, retained, stats, response_topics, queued: AtomicUsize::new(0), context }
+        let quota = TenantQuota::default();
+        TenantRouter {
+            name,
+            inner,
+            retained,
+            stats,
+            quota,
+            response_topics,
+            queued: AtomicUsize::new(0),
+            context,
+        }
+    }
+
+    pub(super) fn name(&self) -> &TenantName {
+        &self.name.name
     }
 
     /// Allocates a slot for a connection on its first subscription.

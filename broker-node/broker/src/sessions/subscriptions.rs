@@ -18,7 +18,8 @@ use revoq_mqtt::{ClientId, Meant, QoS, ReasonCode, TopicFilter};
 use revoq_ordering::{RequestId, RetainedSource, SnapshotMerger, Subscription};
 use revoq_routing::{QosClasses, stable_hash};
 use revoq_session::{
-    Delivery, Message, PublishAckToken, Session, SessionState, SubscriptionParameters, TopicMaps,
+    Delivery, Message, PublishAckToken, PublishTurns, Session, SessionState, SubscriptionParameters,
+    TopicMaps,
 };
 use tokio::sync::oneshot;
 
@@ -31,7 +32,7 @@ use crate::log_client::{
 };
 use crate::mesh::{PeerAckFuture, SubscriptionInterest};
 use crate::registry::ConnectionEntry;
-use crate::router::{PublisherIdentity, TenantRouter, TenantStats};
+use crate::router::{PublisherIdentity, PublisherTurns, TenantRouter, TenantStats};
 
 /// A client's subscriptions. Dropping this removes them all.
 pub(crate) struct ClientSubscriptions {
@@ -463,6 +464,19 @@ impl ClientSubscriptions {
     /// The client's identity as a publisher.
     pub(crate) fn publisher(&self) -> PublisherIdentity {
         PublisherIdentity { target: self.target, key: self.publisher }
+    }
+
+    /// Whether the client's tenant has a rate quota.
+    #[inline]
+    pub(crate) fn has_quota(&self) -> bool {
+        self.tenant_router.has_quota()
+    }
+
+    /// Returns the client's turns under that quota.
+    #[cold]
+    pub(crate) fn publish_turns(&self, entry: &Arc<ConnectionEntry>) -> Box<dyn PublishTurns> {
+        let entry = entry.clone();
+        Box::new(PublisherTurns::new(self.tenant_router.clone(), move || entry.gate.wake()))
     }
 
     /// Returns the statistics of the client's tenant.

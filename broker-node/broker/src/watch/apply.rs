@@ -5,7 +5,7 @@ use std::time::Instant;
 
 use prost::Message as _;
 use revoq_credentials::{
-    AffectedPrincipals, Change, Event, LabelChange, Revision, TransportCredential, View, ViewBuilder,
+    AffectedPrincipals, Change, Event, LabelChange, Revision, State, TransportCredential, View, ViewBuilder,
 };
 use revoq_proto::{NO_LINK_TO_MAX, v1};
 use v1::broker_message::Cut;
@@ -53,6 +53,9 @@ pub(super) fn events(context: &WatchContext, events: &[Event], received: Instant
         applied.sweep(context, revision, affected, received);
     }
     applied.notify(context);
+    if events.iter().flat_map(|event| &event.changes).any(may_change_quotas) {
+        context.router.follow_quotas();
+    }
     applied.may_admit = events.iter().any(Event::is_awaited);
     for change in events.iter().flat_map(|event| &event.changes) {
         if let Change::Rebalance(rebalance) = change {
@@ -60,6 +63,10 @@ pub(super) fn events(context: &WatchContext, events: &[Event], received: Instant
         }
     }
     applied
+}
+
+fn may_change_quotas(change: &Change) -> bool {
+    matches!(change, Change::Setting { .. } | Change::Tenant { state: State::Deleted, .. })
 }
 
 /// The part of a snapshot that has arrived. It has no effect until the snapshot is complete.
@@ -99,6 +106,7 @@ pub(super) fn snapshot(
     let mut applied = AppliedChanges::new(revision);
     applied.sweep(context, revision, affected, received);
     applied.notify(context);
+    context.router.follow_quotas();
     applied
 }
 

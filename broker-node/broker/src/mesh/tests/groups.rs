@@ -9,6 +9,8 @@ use super::*;
 struct RefusedOfferCounter(Mutex<usize>);
 
 impl MeshInboundHandler for RefusedOfferCounter {
+    fn handle_report(&self, _: &TrafficReport) {}
+
     fn receive(&self, _: ForwardedMessage, _: &Arc<MeshPeer>) {}
 
     fn offer_again(&self, _: OfferedMessage) {

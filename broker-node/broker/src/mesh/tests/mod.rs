@@ -27,6 +27,8 @@ const QUEUE_BYTES_MAX: usize = 64 * 1024 * 1024;
 struct MockClients(Mutex<Vec<u32>>);
 
 impl MeshInboundHandler for MockClients {
+    fn handle_report(&self, _: &TrafficReport) {}
+
     fn receive(&self, publish: ForwardedMessage, _: &Arc<MeshPeer>) {
         let payload = publish.message.payload()[..].try_into().expect("a number");
         self.0.lock().push(u32::from_be_bytes(payload));

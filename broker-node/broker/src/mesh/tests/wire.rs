@@ -45,6 +45,10 @@ fn item() -> impl proptest::strategy::Strategy<Value = MeshItem> {
     prop_oneof![
         publish().prop_map(MeshItem::Publish),
         notice().prop_map(MeshItem::Notice),
+        any::<(u64, u64, u16)>().prop_map(|(messages, bytes, debt_ms)| {
+            let traffic = revoq_overload::Traffic { messages, bytes };
+            MeshItem::Traffic(TrafficReport { tenant: TenantName::default(), traffic, debt_ms })
+        }),
         any::<(u64, bool)>().prop_map(|(id, is_taken)| MeshItem::Settled { offer: OfferId(id), is_taken }),
     ]
 }
@@ -54,6 +58,7 @@ fn encode(items: &[MeshItem]) -> Bytes {
     for item in items {
         match item {
             MeshItem::Publish(publish) => writer.put_message(publish, &ClusterEpoch::default()),
+            MeshItem::Traffic(report) => writer.put_report(report),
             MeshItem::Notice(notice) => writer.put_notice(notice),
             MeshItem::Settled { offer, is_taken } => writer.put_settled(*offer, *is_taken),
         }

@@ -21,8 +21,8 @@ const BEHIND_MS: u64 = 10_000;
 const TLS_ALERT: &str = "TLS alert";
 const CHECK_TLS: &str =
     "Check the device's TLS log. The manual's page on embedded TLS has the settings for each stack.";
-const PUBLISH_LESS: &str =
-    "Make the client publish less, or raise the `limit` in its policy or the node's `publish_rate_max`.";
+const PUBLISH_LESS: &str = "Make the client publish less, or raise the `limit` in its policy, the tenant's quota or the node's \
+     `publish_rate_max`.";
 const READ_FASTER: &str = "Make the client read and acknowledge faster, or subscribe to less.";
 const RECONNECT: &str =
     "Nothing is wrong with the client. If it stays offline, make it reconnect after a disconnect.";
