@@ -268,7 +268,7 @@ fn one_operation_stores_every_setting_as_its_row_declares() {
             assert_eq!(query::stored_setting(&plane.store, setting, Some(&tenant)).expect("reads"), None);
         }
 
-        let stale = SettingChange { before: Some(value.to_owned()), ..change(None, setting, Some(value)) };
+        let stale = SettingChange { before: Some("other".to_owned()), ..change(None, setting, Some(value)) };
         plane.run(Operation::ChangeSetting(stale)).expect_err("the condition does not hold");
         plane.run(Operation::ChangeSetting(change(None, setting, Some(value)))).expect("sets");
         assert_eq!(effective(&plane, Some(&tenant)), value, "{}", setting.key);
