@@ -79,7 +79,7 @@ impl Registry {
             if self.directories.iter().any(|own| directory.starts_with(own)) {
                 let module = format!("{}/{module}", directory.rsplit('/').next().unwrap_or(directory));
                 let text = read(&path);
-                let code = text.split("#[cfg(test)]\nmod tests").next().unwrap_or_default();
+                let code = text.split("#[cfg(test)]\nmod tests {").next().unwrap_or_default();
                 let module = module.trim_end_matches("/mod").trim_end_matches("/lib");
                 modules.insert(module.to_owned(), code.to_owned());
             }

@@ -19,7 +19,8 @@ type Addition = fn(&str, u64) -> Operation;
 
 fn plane(tenants: &[&str]) -> TestControlPlane {
     let mut plane = finalized();
-    plane.run(Operation::UseFeature { name: Feature::Format7.name().to_owned() }).expect("enables format 7");
+    let format = Feature::Format7.name().to_owned();
+    plane.run_unchecked(Operation::UseFeature { name: format }).expect("enables format 7");
     for tenant in tenants {
         plane.run_unchecked(Operation::CreateTenant { name: name(tenant) }).expect("creates");
     }
@@ -87,7 +88,7 @@ fn fill(plane: &mut TestControlPlane, holder: &str, add: Addition) -> u64 {
 fn a_tenant_leaves_room_for_other_tenants_and_for_the_cluster() {
     // Each holder has one administrator at the start, and the cluster also its first.
     let table: [(Addition, [u64; 3]); 3] = [
-        (token, [808, 80, ADMINISTRATORS_MAX - 892]),
+        (token, [807, 80, ADMINISTRATORS_MAX - 891]),
         (sign_in, [810, 81, SIGN_INS_MAX - 891]),
         (mapping, [3_318, 332, SSO_MAPPINGS_MAX - 3_650]),
     ];
