@@ -67,14 +67,14 @@ fn a_publish_waits_for_its_turn_beyond_the_keep_alive() {
     assert!(yields(&mut driver, "publish topic=t payload=x", "Publish"));
     assert!(yields(&mut driver, "pingreq", "> PingResp"), "only a PUBLISH waits");
     assert!(!yields(&mut driver, "publish topic=t payload=y", "Publish"));
-    for time in [1_000, 2_000, 9_000] {
+    for time in [1_000, 2_000, 3_000] {
         assert!(driver.run(&format!("at {time}")).is_empty());
         assert!(driver.session.awaits_turn() && !driver.session.wants_bytes());
     }
     left.store(1, Ordering::SeqCst);
     assert!(driver.session.wants_bytes());
-    assert!(yields(&mut driver, "at 9001", "Publish"));
+    assert!(yields(&mut driver, "at 3001", "Publish"));
     assert!(!yields(&mut driver, "publish topic=t payload=z", "Publish"));
     driver.session.set_publish_turns(None);
-    assert!(yields(&mut driver, "at 9002", "Publish"));
+    assert!(yields(&mut driver, "at 3002", "Publish"));
 }
