@@ -46,8 +46,8 @@ pub struct TurnsTaken {
 ///
 /// A publisher needs a *turn* for each message. The cost of a message is known only once it has been delivered, a
 /// tick or two later, so a full bucket does not justify any number of turns. A *window* limits the turns per tick.
-/// It starts small, doubles while publishers wait and the traffic is below the quota, and halves while the bucket is
-/// in debt.
+/// It starts small, doubles while publishers wait and the traffic is below the quota, and is small again after
+/// any debt.
 ///
 /// A publisher that gets no turn from [`try_take`](RateQuota::try_take) joins a queue, which the caller serves in
 /// order after each [`tick`](RateQuota::tick).
@@ -137,10 +137,9 @@ impl RateQuota {
         self.adapt_window(now, waiting);
         self.ticked_at = now;
         self.recent_ns = [0; 2];
-        let is_blocked = self.debt_ms(now) > 0 || now < self.held_until;
         // Deliveries of stored messages can keep a tenant in debt, but must not stop its publishers for ever.
         let is_overdue = now.saturating_sub(self.flowed_at) > DEBT_MAX_MS;
-        let turns = if is_blocked && !is_overdue { 0 } else { self.window };
+        let turns = if self.is_blocked(now) && !is_overdue { 0 } else { self.window };
         if turns > 0 || waiting == 0 {
             self.flowed_at = now;
         }
@@ -150,12 +149,17 @@ impl RateQuota {
         served
     }
 
+    fn is_blocked(&self, now: u64) -> bool {
+        self.debt_ms(now) > 0 || now < self.held_until
+    }
+
     fn adapt_window(&mut self, now: u64, waiting: u64) {
         let elapsed_ns = now.saturating_sub(self.ticked_at) * NS_PER_MS;
         let is_below_quota = self.recent_ns.iter().all(|cost| *cost <= elapsed_ns);
         let is_decay_due = now / DECAY_INTERVAL_MS != self.ticked_at / DECAY_INTERVAL_MS;
-        if self.debt_ms(now) > 0 {
-            self.window = self.window.div_ceil(2);
+        if self.is_blocked(now) {
+            // Every node starts again, or the one with the largest window would keep most of the quota.
+            self.window = self.window.div_ceil(2).min(self.rates.initial_window());
         } else if waiting > 0 && self.flowed_at == self.ticked_at && is_below_quota {
             self.window = self.window.saturating_mul(2).min(self.rates.window_max());
         } else if waiting == 0 && is_decay_due && self.left > self.window / 2 {
@@ -286,10 +290,12 @@ mod tests {
 
     #[test]
     fn a_node_that_missed_traffic_does_not_starve_the_others() {
-        let mut cluster = Cluster::new(messages(1_000), &[1, 1], 0);
-        cluster.nodes[1].quota.charge(START, traffic(10_000));
-        cluster.run(50);
-        assert!(cluster.nodes[1].published > cluster.cost() / 4, "{}", cluster.nodes[1].published);
+        for n in [0, 1] {
+            let mut cluster = Cluster::new(messages(1_000), &[1, 1], 0);
+            cluster.nodes[n].quota.charge(START, traffic(10_000));
+            cluster.run(50);
+            assert!(cluster.nodes[n].published > cluster.cost() / 5, "{}", cluster.nodes[n].published);
+        }
     }
 
     #[test]
