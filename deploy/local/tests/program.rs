@@ -114,6 +114,10 @@ async fn idle_clients_leave_the_store_and_the_administrator_their_files() -> Res
     let refused: u64 =
         refused.and_then(|line| line.split(' ').nth(1)).context("the limit's counter")?.parse()?;
     ensure!(refused > 0, "{metrics}");
+    // A new client replaces an idle one, and so gets a response: here an alert for its empty ClientHello.
+    let mut newest = TcpStream::connect(program.at("tls")?).await?;
+    newest.write_all(b"\x16\x03\x01\0\x04\x01\0\0\0").await?;
+    ensure!(timeout(TIMEOUT, newest.read_u8()).await?? == 0x15);
     Ok(())
 }
 

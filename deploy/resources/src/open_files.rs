@@ -59,13 +59,18 @@ pub fn raise_limit() -> u64 {
 /// Returns whether a newly accepted connection leaves enough descriptors in reserve. If not, the socket is
 /// shut down, and the caller must drop it and count the rejection.
 pub fn admits(peer: Peer, socket: impl AsFd) -> bool {
-    let number = u64::try_from(socket.as_fd().as_raw_fd()).unwrap_or(u64::MAX);
-    let is_admitted = number < descriptor_bound(peer, limit(), RESERVED.load(Ordering::Relaxed));
+    let is_admitted = !is_reserved(peer, &socket);
     if !is_admitted {
         // The peer may already have disconnected.
         let _ = shutdown(socket, Shutdown::Both);
     }
     is_admitted
+}
+
+/// Returns whether a socket has a descriptor that `peer` may not use.
+pub fn is_reserved(peer: Peer, socket: impl AsFd) -> bool {
+    let number = u64::try_from(socket.as_fd().as_raw_fd()).unwrap_or(u64::MAX);
+    number >= descriptor_bound(peer, limit(), RESERVED.load(Ordering::Relaxed))
 }
 
 /// Returns the number of descriptors that the process's own files and the MQTT clients may use together.

@@ -19,7 +19,8 @@ pub(super) const LIMITS: &[ConfigKey] = &[
     limit!(
         connections_max,
         positive,
-        "Maximum connections, across all listeners. Further ones are closed immediately [default: 1000000]"
+        "Maximum connections, across all listeners. A new connection then replaces the one that has waited longest \
+         without sending CONNECT. If there is none, it is closed [default: 1000000]"
     ),
     limit!(
         connections_per_address_max,

@@ -227,23 +227,27 @@ enum ConnectionEvent {
 }
 
 async fn serve(server: Arc<MqttServer>, incoming: IncomingConnection, permit: ConnectionPermit) {
-    let Some((mut connection, ended)) = Box::pin(start(server, incoming, &permit)).await else { return };
-    let event = match ended {
-        Some(event) => event,
-        None => poll_fn(|cx| connection.poll(cx)).await,
+    let started = async {
+        tokio::select! {
+            biased;
+            () = permit.replaced() => None,
+            started = start(server, incoming, &permit) => started,
+        }
     };
+    let Some(mut connection) = Box::pin(started).await else { return };
+    let event = poll_fn(|cx| connection.poll(cx)).await;
     connection.close(event).await;
 }
 
 /// Runs the handshake, CONNECT and admission. This future is large, and is dropped before the session is
 /// served.
 ///
-/// If an event is returned, the connection has already ended. Returns `None` if the handshake failed.
+/// Returns `None` if the connection has already ended.
 async fn start(
     server: Arc<MqttServer>,
     incoming: IncomingConnection,
     permit: &ConnectionPermit,
-) -> Option<(Box<MqttConnection>, Option<ConnectionEvent>)> {
+) -> Option<Box<MqttConnection>> {
     let (stopping, topic_token) = (server.access.stopping.clone(), incoming.topic_token());
     let abandoned = async {
         stopping.cancelled().await;
@@ -256,8 +260,12 @@ async fn start(
     };
     let peer_info = Arc::new(peer_info);
     let mut connection = Box::new(MqttConnection::new(server, stream, peer_info.clone()));
-    let opened = stopping.run_until_cancelled(connection.open(&peer_info, topic_token)).await;
-    Some((connection, opened.unwrap_or(Some(ConnectionEvent::Shut(DisconnectCause::Draining)))))
+    let opened = stopping.run_until_cancelled(connection.open(permit, &peer_info, topic_token)).await;
+    let Some(event) = opened.unwrap_or(Some(ConnectionEvent::Shut(DisconnectCause::Draining))) else {
+        return Some(connection);
+    };
+    connection.close(event).await;
+    None
 }
 
 impl MqttConnection {
@@ -302,9 +310,10 @@ impl MqttConnection {
         }
     }
 
-    /// Reads CONNECT, and accepts or rejects the client. Returns an event if the connection ended before that.
+    /// Reads CONNECT, and accepts or rejects the client. Returns an event unless it was accepted.
     async fn open(
         &mut self,
+        permit: &ConnectionPermit,
         peer_info: &Arc<PeerInfo>,
         topic_token: Option<(TopicToken, bool)>,
     ) -> Option<ConnectionEvent> {
@@ -322,12 +331,18 @@ impl MqttConnection {
             }
             _ => self.take_auth_method(),
         };
+        permit.keep().await;
         let admission = self.admit(peer_info, &request, auth_method, token_rule).await;
         let now = clock::now();
         self.session.handle_admission(clock::tick(now), admission);
         // A resumed session may hold subscriptions and messages that the client is no longer authorized for.
         self.withdraw_unauthorized(now);
-        None
+        if self.accepted.is_some() {
+            return None;
+        }
+        // A rejected client counts towards no tenant, and may leave its socket open.
+        permit.expose();
+        Some(poll_fn(|cx| self.poll(cx)).await)
     }
 
     /// Enables TCP keep-alive for a client without a Keep Alive. Other clients are never probed, because a probe

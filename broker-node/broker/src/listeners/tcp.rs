@@ -1,7 +1,9 @@
-//! Accepts TCP connections and spawns a task for each. The loop only waits for the next connection.
+//! Accepts TCP connections and spawns a task for each. The loop only waits for the next connection, and for a
+//! file descriptor if there is none.
 
 use std::io;
 use std::net::SocketAddr;
+use std::os::fd::AsFd;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -26,16 +28,26 @@ pub(crate) async fn serve(server: &Arc<MqttServer>, listener: TcpListener, layer
             () = server.access.stopping.cancelled() => return,
         };
         match accepted {
-            Ok((socket, address)) if !open_files::admits(Peer::Client, &socket) => {
-                server.limiter.refuse(canonical(address), ConnectionLimit::Descriptors);
-            }
-            Ok((socket, address)) => accept_connection(server, socket, canonical(address), &layers),
+            Ok((socket, address)) => match find_descriptor(server, socket).await {
+                Some(socket) => accept_connection(server, socket, canonical(address), &layers),
+                None => server.limiter.refuse(canonical(address), ConnectionLimit::Descriptors),
+            },
             Err(error) => handle_accept_error(server, &error).await,
         }
         if count == ACCEPTS_PER_TURN {
             yield_now().await;
         }
     }
+}
+
+/// Moves a socket that has a reserved file descriptor to that of a connection which has not sent CONNECT.
+async fn find_descriptor(server: &MqttServer, mut socket: TcpStream) -> Option<TcpStream> {
+    while open_files::is_reserved(Peer::Client, &socket) {
+        server.limiter.replace_newcomer(ConnectionLimit::Descriptors)?.await;
+        // A duplicate gets the lowest free descriptor.
+        socket = TcpStream::from_std(socket.as_fd().try_clone_to_owned().ok()?.into()).ok()?;
+    }
+    Some(socket)
 }
 
 fn accept_connection(

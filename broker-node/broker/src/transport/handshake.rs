@@ -87,7 +87,10 @@ impl ClientHandshakeContext {
             () = dropped.notified() => None,
         };
         match accepted {
-            Some(Ok(Ok(accepted))) => return Some(accepted),
+            Some(Ok(Ok(accepted))) => {
+                connection_permit.set_in_handshake(false);
+                return Some(accepted);
+            }
             Some(Ok(Err(HandshakeFailure::Closed))) => {}
             Some(Ok(Err(HandshakeFailure::ErrorSent(stream)))) => {
                 drop(attempt);
@@ -243,6 +246,7 @@ impl<'a> HandshakeAttempt<'a> {
             return Err(HandshakeFailure::Closed);
         }
         self.slot.start();
+        self.connection_permit.set_in_handshake(true);
         Ok(shedder.begin_handshake(since))
     }
 

@@ -2,14 +2,14 @@
 
 use std::collections::HashMap;
 use std::net::{IpAddr, Ipv6Addr, SocketAddr};
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use parking_lot::Mutex;
 use revoq_session::RateLimiter;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use super::handshake::record_failure;
+use super::newcomers::{Newcomer, Newcomers};
 use super::slots::HandshakeSlots;
 use super::tls::HandshakeFailureCause;
 use crate::cache::SharedCache;
@@ -25,7 +25,10 @@ const TRACKED_ADDRESSES_MAX: usize = 65_536; // limit: connections
 
 /// Enforces the limits on total connections, connections per address, connection rate and handshakes.
 pub(crate) struct ConnectionLimiter {
-    connections: Arc<Semaphore>,
+    /// The number of permits. It exceeds `connections_max` only by replaced connections that are about to close.
+    connections: AtomicUsize,
+    connections_max: usize,
+    newcomers: Newcomers,
     /// The number of connections that have been given a permit.
     arrivals: AtomicU64,
     pub(super) handshakes: HandshakeSlots,
@@ -55,7 +58,7 @@ pub(crate) enum ConnectionLimit {
 
 /// A permit for one connection.
 pub(crate) struct ConnectionPermit {
-    _connection: OwnedSemaphorePermit,
+    newcomer: Arc<Newcomer>,
     /// Higher for a connection that was accepted later.
     pub(super) arrival: u64,
     counted: OnceLock<IpAddr>,
@@ -70,7 +73,9 @@ impl ConnectionLimiter {
         metrics: Arc<Metrics>,
     ) -> Arc<ConnectionLimiter> {
         Arc::new(ConnectionLimiter {
-            connections: Arc::new(Semaphore::new(limits.connections_max.min(Semaphore::MAX_PERMITS))),
+            connections: AtomicUsize::new(0),
+            connections_max: limits.connections_max,
+            newcomers: Newcomers::default(),
             arrivals: AtomicU64::new(0),
             handshakes: HandshakeSlots::new(limits.handshakes_max),
             shedder,
@@ -100,18 +105,33 @@ impl ConnectionLimiter {
             self.refuse(peer, ConnectionLimit::Rate);
             return None;
         }
-        let Ok(connection) = self.connections.clone().try_acquire_owned() else {
-            self.refuse(peer, ConnectionLimit::Connections);
-            return None;
-        };
+        let is_full = self.connections.fetch_add(1, Ordering::Relaxed) >= self.connections_max;
         self.metrics.connections.inc();
         let permit = ConnectionPermit {
-            _connection: connection,
+            newcomer: Newcomer::new(peer),
             arrival: self.arrivals.fetch_add(1, Ordering::Relaxed),
             counted: OnceLock::new(),
             limiter: self.clone(),
         };
-        (!is_client || permit.count(peer)).then_some(permit)
+        if is_client && !permit.count(peer) {
+            return None;
+        }
+        if is_full && self.replace_newcomer(ConnectionLimit::Connections).is_none() {
+            self.refuse(peer, ConnectionLimit::Connections);
+            return None;
+        }
+        permit.expose();
+        Some(permit)
+    }
+
+    /// Closes a connection that has not sent CONNECT or was rejected, if there is one. The future resolves once it has closed.
+    pub(crate) fn replace_newcomer(
+        &self,
+        limit: ConnectionLimit,
+    ) -> Option<impl Future<Output = ()> + use<>> {
+        let replaced = self.newcomers.replace_first()?;
+        self.refuse(replaced.peer, limit);
+        Some(async move { replaced.closed.notified().await })
     }
 
     /// Counts a connection that a limit has closed, and records it for the operator.
@@ -156,11 +176,12 @@ impl ConnectionLimiter {
     }
 
     /// Returns whether spoofed addresses could use up permits that others need: when many handshakes are in
-    /// progress or waiting, or when per-address limits apply.
+    /// progress or waiting, when the node is full, or when per-address limits apply.
     pub(crate) fn needs_address_validation(&self) -> bool {
         self.per_address_max > 0
             || self.rate_per_address_max.is_some()
             || self.shedder.waiting() > 0
+            || self.connections.load(Ordering::Relaxed) >= self.connections_max
             || self.handshakes.is_more_than_half_full()
     }
 }
@@ -168,6 +189,27 @@ impl ConnectionLimiter {
 impl ConnectionPermit {
     pub(super) fn limiter(&self) -> &ConnectionLimiter {
         &self.limiter
+    }
+
+    /// Resolves when a new connection has replaced this one, which must then be dropped at once.
+    pub(crate) async fn replaced(&self) {
+        self.newcomer.replaced.notified().await;
+    }
+
+    /// Protects the connection from being replaced. Never resolves if it is too late for that.
+    pub(crate) async fn keep(&self) {
+        if !self.limiter.newcomers.remove(&self.newcomer) {
+            std::future::pending::<()>().await;
+        }
+    }
+
+    /// Lets a new connection replace this one.
+    pub(crate) fn expose(&self) {
+        self.limiter.newcomers.insert(self.newcomer.clone());
+    }
+
+    pub(super) fn set_in_handshake(&self, is_in_handshake: bool) {
+        self.limiter.newcomers.advance(&self.newcomer, is_in_handshake);
     }
 
     /// Applies the per-address limits once the address is known. If the address exceeds its rate or
@@ -198,6 +240,9 @@ impl ConnectionPermit {
 
 impl Drop for ConnectionPermit {
     fn drop(&mut self) {
+        self.limiter.newcomers.remove(&self.newcomer);
+        self.limiter.connections.fetch_sub(1, Ordering::Relaxed);
+        self.newcomer.closed.notify_one();
         self.limiter.metrics.connections.dec();
         let Some(ip) = self.counted.get() else { return };
         let mut addresses = self.limiter.addresses.lock();

@@ -4,6 +4,7 @@ pub(crate) mod directory;
 mod handshake;
 mod limiter;
 mod listener_rules;
+mod newcomers;
 mod opening;
 mod proxy;
 pub(crate) mod quic;

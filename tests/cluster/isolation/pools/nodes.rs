@@ -38,13 +38,21 @@ struct PoolCase {
     use_pool: Step,
 }
 
-const CASES: [PoolCase; 5] = [
+const CASES: [PoolCase; 6] = [
     PoolCase {
         name: "connections",
         size: ("REVOQ_BROKER_CONNECTIONS_MAX", "100"),
         sessions: "replicated",
         limit: "connections",
         exhaust: |node| Box::pin(node.exhaust_connections()),
+        use_pool: |node| Box::pin(node.connect_over_each_transport()),
+    },
+    PoolCase {
+        name: "connections without CONNECT",
+        size: ("REVOQ_BROKER_CONNECTIONS_MAX", "20"),
+        sessions: "replicated",
+        limit: "connections",
+        exhaust: |node| Box::pin(node.open_without_connect()),
         use_pool: |node| Box::pin(node.connect_over_each_transport()),
     },
     PoolCase {
@@ -106,8 +114,8 @@ struct Node {
 impl Node {
     async fn start(case: &PoolCase) -> Result<Node> {
         let config = FleetConfig::single("off", &TRANSPORTS[1..]);
-        let fleet =
-            ProcessFleet::start(FleetConfig { broker_environment: vec![case.size], ..config }).await?;
+        let broker_environment = vec![case.size, ("REVOQ_BROKER_CONNECT_TIMEOUT", "10m")];
+        let fleet = ProcessFleet::start(FleetConfig { broker_environment, ..config }).await?;
         for tenant in [GREEDY, MODEST] {
             fleet.revoqctl_ok(&["tenant", "create", tenant]).await?;
             let request = v1::CreateTokenRequest {
@@ -174,6 +182,14 @@ impl Node {
         }
         let refused = self.fleet.revoqctl_ok(&["session", "refused", "--tenant", GREEDY]).await?;
         ensure!(refused.contains("the tenant has used its share of connections_max"), "{refused}");
+        Ok(())
+    }
+
+    async fn open_without_connect(&mut self) -> Result<()> {
+        for kind in TRANSPORTS.repeat(10) {
+            let stream = transports::open(kind, self.fleet.broker_at(0, kind), self.fleet.tls(None)?).await?;
+            self.clients.push(MqttTestClient::over(stream, revoq_mqtt::Version::V5));
+        }
         Ok(())
     }
 

@@ -60,7 +60,12 @@ pub(in crate::connection) async fn serve(
             tracing::debug!(%error, "an EST connection failed");
         }
     };
-    server.access.stopping.run_until_cancelled(Box::pin(connection)).await;
+    tokio::select! {
+        biased;
+        () = server.access.stopping.cancelled() => {}
+        () = permit.replaced() => {}
+        () = Box::pin(connection) => {}
+    }
 }
 
 struct EstClient<'a> {

@@ -87,6 +87,17 @@ async fn each_limit_refuses_and_counts() {
 }
 
 #[tokio::test]
+async fn a_full_node_replaces_a_rejected_client_but_not_an_accepted_one() {
+    let limits = Limits { connections_max: 1, ..Limits::default() };
+    let broker = broker_with(limits);
+    let mut rejected = broker.handshake(&client(Some(&version_1()), &TLS13)).await.expect("a handshake");
+    assert_eq!(rejected.connect("rejected").await, 0x88);
+    let mut accepted = broker.tcp("accepted").await;
+    assert_eq!(broker.socket().await.receive().await, None);
+    accepted.ping().await;
+}
+
+#[tokio::test]
 async fn the_handshake_does_not_wait_for_a_certificate_lookup() {
     let broker = broker();
     for version in [&TLS12, &TLS13] {
