@@ -212,10 +212,13 @@ pub(crate) struct LimitCounters {
     pub(crate) descriptors: Counter,
     /// Topic filters rejected by a limit, such as `subscriptions_max` or `topic_levels_max`.
     pub(crate) filters: Counter,
+    /// Subscriptions and resumed sessions rejected because the tenant has used its share of the node's memory for
+    /// subscriptions.
+    pub(crate) subscriptions: Counter,
     /// Times that reading from a client was paused at `publish_rate_max`, `publish_bytes_rate_max`, a policy's
     /// `limit` or a tenant's rate quota.
     pub(crate) publish_rate: Counter,
-    /// Messages not retained at `retained_messages_max` or `retained_bytes_max`.
+    /// Messages not retained at `retained_messages_max`, `retained_bytes_max` or the tenant's share of the node's memory.
     pub(crate) retained: Counter,
     /// Messages for offline clients that were dropped at `queued_bytes_max`, or at the limits of their queue.
     pub(crate) queued: Counter,
@@ -526,6 +529,7 @@ impl LimitCounters {
             outbound: limits.of("outbound"),
             descriptors: limits.of("descriptors"),
             filters: limits.of("filters"),
+            subscriptions: limits.of("subscriptions"),
             publish_rate: limits.of("publish_rate"),
             retained: limits.of("retained"),
             queued: limits.of("queued"),

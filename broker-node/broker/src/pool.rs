@@ -1,11 +1,11 @@
 //! Drivers of [the rule](revoq_credentials::share) by which tenants share a resource of this node.
 //!
 //! [`TenantPool`] hands out permits, at once or after a wait. State that already has a lock of its own keeps
-//! [`Holdings`] under that lock instead.
+//! [`Holdings`] under that lock instead, and state that belongs to one tenant keeps a [`TenantAccount`].
 
 use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
 use parking_lot::{Mutex, MutexGuard};
 use revoq_credentials::share::Pool;
@@ -83,6 +83,67 @@ impl Holdings {
     /// Whether a tenant may take `amount` more of a pool with this capacity.
     pub(crate) fn admits(&self, tenancy: &Tenancy, capacity: usize, share: Share, amount: usize) -> bool {
         tenancy.admits(capacity, self.used, self.of(share), amount)
+    }
+}
+
+/// A pool that takes no lock, so that concurrent requests may exceed it by one request each.
+#[derive(Clone)]
+pub(crate) struct AtomicPool {
+    capacity: usize,
+    used: Arc<AtomicUsize>,
+    tenancy: Tenancy,
+}
+
+/// One tenant's part of an [`AtomicPool`].
+pub(crate) struct TenantAccount {
+    pool: AtomicPool,
+    held: AtomicUsize,
+}
+
+impl AtomicPool {
+    pub(crate) fn new(capacity: usize, tenancy: Tenancy) -> AtomicPool {
+        AtomicPool { capacity, used: Arc::default(), tenancy }
+    }
+
+    pub(crate) fn used(&self) -> usize {
+        self.used.load(Ordering::Relaxed)
+    }
+
+    /// Opens the account of a further tenant.
+    pub(crate) fn account(&self) -> TenantAccount {
+        TenantAccount { pool: self.clone(), held: AtomicUsize::new(0) }
+    }
+}
+
+impl TenantAccount {
+    pub(crate) fn capacity(&self) -> usize {
+        self.pool.capacity
+    }
+
+    pub(crate) fn is_shared(&self) -> bool {
+        self.pool.tenancy.is_shared()
+    }
+
+    /// Whether the tenant may take `amount`, after `ahead` units that are not counted yet.
+    pub(crate) fn admits(&self, ahead: usize, amount: usize) -> bool {
+        let held = self.held.load(Ordering::Relaxed) + ahead;
+        self.pool.tenancy.admits(self.pool.capacity, self.pool.used() + ahead, held, amount)
+    }
+
+    /// Counts an entry whose size has changed, regardless of the rule.
+    pub(crate) fn resize(&self, before: usize, after: usize) {
+        for count in [&self.held, &*self.pool.used] {
+            count.fetch_add(after.wrapping_sub(before), Ordering::Relaxed);
+        }
+    }
+
+    /// Like [`TenantAccount::resize`], but returns `false` and changes nothing if the entry may not grow.
+    pub(crate) fn try_resize(&self, before: usize, after: usize) -> bool {
+        let fits = after <= before || self.admits(0, after - before);
+        if fits {
+            self.resize(before, after);
+        }
+        fits
     }
 }
 

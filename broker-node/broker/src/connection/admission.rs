@@ -375,6 +375,7 @@ async fn claim(
         ClaimError::Full => {
             ConnectRejection::new(ReasonCode::QuotaExceeded, "the tenant has too many sessions")
         }
+        ClaimError::NoMemory => ConnectRejection::share_used("the memory limit for subscriptions"),
         ClaimError::TooManyConnections => {
             server.metrics.denials.connect.inc();
             too_many_connections(server, registered.entry(), connections_max)

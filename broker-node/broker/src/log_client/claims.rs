@@ -92,6 +92,8 @@ pub(crate) enum ClaimError {
     CredentialsChanged,
     /// The tenant has too many sessions.
     Full,
+    /// The subscriptions of the session exceed the tenant's share of this node's memory.
+    NoMemory,
     /// The device has as many connections as its policies allow.
     TooManyConnections,
     /// The log rejected the session.

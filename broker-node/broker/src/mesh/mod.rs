@@ -74,7 +74,7 @@ const LOCAL_SLOT: u8 = 0;
 /// The maximum number of a peer's filters, and of its shared subscriptions. If a tenant's filters do not fit,
 /// the peer receives all of that tenant's messages. Members of further shared subscriptions receive only the
 /// messages of their own node.
-const ANNOUNCED_MAX: usize = 10_000_000; // limit: mesh
+pub(crate) const ANNOUNCED_MAX: usize = 10_000_000; // limit: mesh
 /// The approximate size of one part of an announcement, in bytes.
 const PART_SIZE: usize = 64 * 1024;
 /// A peer that has not acknowledged a subscription or a flush within this time is treated as having no link,

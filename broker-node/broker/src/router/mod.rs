@@ -4,6 +4,7 @@ pub(crate) mod quota;
 mod replies;
 mod retained;
 mod stats;
+mod subscription_memory;
 pub(crate) mod taps;
 mod tenant_router;
 pub(crate) mod traffic;
@@ -11,7 +12,6 @@ mod usage;
 
 use std::collections::HashMap;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 
 use arc_swap::ArcSwap;
 use parking_lot::{Mutex, RwLock};
@@ -79,7 +79,7 @@ impl NodeMessageRouter {
         if let Some(tenant_router) = self.tenants.read().get(tenant) {
             return tenant_router.clone();
         }
-        let retained = || RetainedStore::new(&self.limits);
+        let retained = || RetainedStore::new(&self.limits, &self.context.retained);
         let name = || HashedTenantName::new(tenant.clone());
         let new = || {
             // The receiver is gone once the node stops.
@@ -120,7 +120,7 @@ impl NodeMessageRouter {
 
     /// The total bytes of messages queued for offline clients.
     pub(crate) fn queued(&self) -> usize {
-        self.context.queued.load(Ordering::Relaxed)
+        self.context.queued.used()
     }
 
     /// Returns every tenant that has had a client.

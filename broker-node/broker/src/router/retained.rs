@@ -11,15 +11,24 @@ use revoq_routing::RetainedTrie;
 use revoq_session::{Message, MonotonicMillis};
 
 use crate::config::Limits;
+use crate::pool::{AtomicPool, Tenancy, TenantAccount};
 
 /// The maximum number of messages per page. A page holds references, not copies.
 const PAGE_MESSAGES: usize = 4096;
+/// The most of a node's memory, or of its cgroup's limit, that the retained messages of several tenants may use with
+/// `sessions` = `node`, in percent. They may always use twice `retained_bytes_max`.
+const MEMORY_PERCENT_MAX: usize = 25; // limit: storage
+/// The memory of a stored message, apart from its topic, properties and payload.
+const MESSAGE_BYTES: usize = 256;
+/// The memory of a node of the trie.
+const LEVEL_BYTES: usize = 96;
 
-/// A store bounded by `retained_messages_max` and `retained_bytes_max`.
+/// A store bounded by `retained_messages_max`, `retained_bytes_max` and the tenant's share of the node's memory.
 pub(crate) struct RetainedStore {
     inner: RwLock<RetainedMessages>,
     messages_max: usize,
     bytes_max: usize,
+    memory: TenantAccount,
 }
 
 #[derive(Default)]
@@ -32,12 +41,19 @@ struct RetainedMessages {
 }
 
 impl RetainedStore {
+    /// Creates the pool for all stores of a node that has `memory` bytes.
+    pub(super) fn pool(limits: &Limits, memory: usize, tenancy: Tenancy) -> AtomicPool {
+        let capacity = (memory / 100 * MEMORY_PERCENT_MAX).max(limits.retained_bytes_max.saturating_mul(2));
+        AtomicPool::new(capacity, tenancy)
+    }
+
     /// Creates an empty store.
-    pub(crate) fn new(limits: &Limits) -> RetainedStore {
+    pub(crate) fn new(limits: &Limits, pool: &AtomicPool) -> RetainedStore {
         RetainedStore {
             inner: RwLock::default(),
             messages_max: limits.retained_messages_max,
             bytes_max: limits.retained_bytes_max,
+            memory: pool.account(),
         }
     }
 
@@ -49,7 +65,7 @@ impl RetainedStore {
         let mut inner = self.inner.write();
         for topic in topics {
             if inner.messages.get(topic).is_some_and(|(_, message)| message.is_expired(now)) {
-                inner.take(topic);
+                self.take(&mut inner, topic);
             }
         }
     }
@@ -65,17 +81,28 @@ impl RetainedStore {
         let mut inner = self.inner.write();
         let replaced = inner.messages.get(message.topic()).map(|(_, replaced)| replaced.size());
         let (bytes, version) = (inner.bytes - replaced.unwrap_or(0) + copy.size(), inner.version + 1);
-        let has_room =
-            (replaced.is_some() || inner.messages.len() < self.messages_max) && bytes <= self.bytes_max;
+        let before = replaced.map_or(0, |size| weight(message.topic(), size));
+        let after = weight(message.topic(), copy.size());
+        let has_room = (replaced.is_some() || inner.messages.len() < self.messages_max)
+            && bytes <= self.bytes_max
+            && (after <= before || !self.memory.is_shared() || self.memory.admits(0, after - before));
         let is_stored = has_room && inner.messages.insert(message.topic(), (version, copy)).is_ok();
         if is_stored {
             (inner.bytes, inner.version) = (bytes, version);
+            self.memory.resize(before, after);
         }
         is_stored
     }
 
     pub(crate) fn remove(&self, topic: &Topic) {
-        self.inner.write().take(topic);
+        self.take(&mut self.inner.write(), topic);
+    }
+
+    fn take(&self, inner: &mut RetainedMessages, topic: &Topic) {
+        if let Some((_, message)) = inner.messages.remove(topic) {
+            inner.bytes -= message.size();
+            self.memory.resize(weight(topic, message.size()), 0);
+        }
     }
 
     /// The version of the store, which increases with each message.
@@ -125,12 +152,9 @@ impl RetainedStore {
     }
 }
 
-impl RetainedMessages {
-    fn take(&mut self, topic: &Topic) {
-        if let Some((_, message)) = self.messages.remove(topic) {
-            self.bytes -= message.size();
-        }
-    }
+/// Estimates the memory of a stored message of `size` bytes.
+fn weight(topic: &Topic, size: usize) -> usize {
+    MESSAGE_BYTES + LEVEL_BYTES * topic.levels().count() + size
 }
 
 #[cfg(test)]
@@ -148,6 +172,10 @@ mod tests {
             Publish { dup: false, qos, retain: true, topic, packet_id: None, properties, payload },
             MonotonicMillis(0),
         )
+    }
+
+    fn store(limits: &Limits) -> RetainedStore {
+        RetainedStore::new(limits, &AtomicPool::new(0, Tenancy::default()))
     }
 
     fn read(store: &RetainedStore, filter: &str, version: u64, now: MonotonicMillis) -> Vec<String> {
@@ -169,7 +197,7 @@ mod tests {
 
     #[test]
     fn messages_after_the_version_are_omitted() {
-        let store = RetainedStore::new(&Limits::default());
+        let store = store(&Limits::default());
         assert!(store.insert(&message("a", "1", None)));
         let version = store.version();
         assert!(store.insert(&message("b", "2", None)));
@@ -178,7 +206,7 @@ mod tests {
 
     #[test]
     fn the_last_message_of_each_topic_is_read_page_by_page() {
-        let store = RetainedStore::new(&Limits::default());
+        let store = store(&Limits::default());
         for (topic, payload) in
             [("a/1", "old"), ("a/1", "1"), ("a/2", "2"), ("a/3", "3"), ("a/2", ""), ("a/4", "4")]
         {
@@ -191,7 +219,7 @@ mod tests {
     #[test]
     fn a_message_that_does_not_fit_changes_nothing() {
         let limits = Limits { retained_messages_max: 2, retained_bytes_max: 10, ..Limits::default() };
-        let (store, mut refused) = (RetainedStore::new(&limits), 0);
+        let (store, mut refused) = (store(&limits), 0);
         for (topic, payload) in [("a", "1"), ("b", "1"), ("c", "1"), ("a", "23456789"), ("b", "2345678")] {
             refused += usize::from(!store.insert(&message(topic, payload, None)));
         }
@@ -200,8 +228,26 @@ mod tests {
     }
 
     #[test]
+    fn the_retained_messages_of_a_tenant_leave_room_for_another() {
+        let limits = Limits { retained_bytes_max: 10_000, ..Limits::default() };
+        let pool =
+            RetainedStore::pool(&limits, 400 * weight(&"00".parse().expect("a topic"), 3), Tenancy::shared());
+        let stores = [(); 2].map(|()| RetainedStore::new(&limits, &pool));
+        let topics: Vec<_> = (0..100).map(|number| format!("{number:02}")).collect();
+        let fill = |store: &RetainedStore| {
+            topics.iter().filter(|topic| store.insert(&message(topic, "1", None))).count()
+        };
+        assert_eq!(stores.each_ref().map(fill), [90, 9]);
+        assert!(stores[0].insert(&message("00", "2", None)), "a replacement needs no room");
+        for store in &stores {
+            assert!(topics.iter().all(|topic| store.insert(&message(topic, "", None))));
+        }
+        assert_eq!(pool.used(), 0);
+    }
+
+    #[test]
     fn expired_messages_are_removed_when_read() {
-        let store = RetainedStore::new(&Limits::default());
+        let store = store(&Limits::default());
         assert!(store.insert(&message("a", "1", Some(1))) && store.insert(&message("b", "2", None)));
         assert_eq!(all(&store, "#", MonotonicMillis(900)).len(), 2);
         assert_eq!(all(&store, "#", MonotonicMillis(2_000)), ["b b\"2\""]);

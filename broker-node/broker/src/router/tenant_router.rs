@@ -3,7 +3,6 @@
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
 
 use parking_lot::{Mutex, RwLock};
 use revoq_credentials::TenantName;
@@ -17,11 +16,11 @@ use revoq_routing::{
 use revoq_session::{SessionState, StreamId};
 use slab::Slab;
 
-use super::TenantStats;
 use super::quota::TenantQuota;
 use super::replies::{ResponseTopics, WaitingRequests};
 use super::retained::RetainedStore;
 use super::taps::{MessageAuthor, TapRegistry};
+use super::{TenantStats, subscription_memory};
 use crate::clock;
 use crate::config::Limits;
 use crate::gate::DisconnectCause;
@@ -31,6 +30,7 @@ use crate::mesh::{
     OfferReceipt, OfferedMessage, PeerAckFuture, SharedSubscriptionOffer, SubscriptionInterest,
 };
 use crate::metrics::Metrics;
+use crate::pool::{AtomicPool, TenantAccount};
 use crate::registry::ConnectionEntry;
 
 thread_local! {
@@ -47,7 +47,8 @@ pub(crate) struct TenantRouter {
     pub(super) quota: TenantQuota,
     pub(super) response_topics: ResponseTopics,
     /// This tenant's part of [`DeliveryContext::queued`].
-    queued: AtomicUsize,
+    queued: TenantAccount,
+    pub(crate) subscription_bytes: TenantAccount,
     /// Shared by all tenants.
     context: Arc<DeliveryContext>,
 }
@@ -109,11 +110,12 @@ pub(crate) struct DeliveryContext {
     mailbox_messages_max: usize,
     /// The maximum size of one client's mailbox, in bytes.
     mailbox_bytes_max: usize,
-    /// The total bytes queued for offline clients. Boxed to avoid false sharing: it changes with every queued
-    /// message, and all threads read the other fields.
-    pub(crate) queued: Box<AtomicUsize>,
-    /// The limit on `queued`.
-    queued_bytes_max: usize,
+    /// The bytes queued for offline clients.
+    pub(super) queued: AtomicPool,
+    /// The memory of retained messages, in bytes.
+    pub(super) retained: AtomicPool,
+    /// The memory of subscriptions, in bytes.
+    subscriptions: AtomicPool,
     /// Governs how offline sessions queue messages.
     session_config: Arc<revoq_session::Config>,
     /// Delivers to clients of other nodes.
@@ -130,11 +132,13 @@ impl DeliveryContext {
         mesh: Arc<Mesh>,
         metrics: Arc<Metrics>,
     ) -> DeliveryContext {
+        let memory = revoq_resources::memory::available().unwrap_or(usize::MAX);
         DeliveryContext {
             mailbox_messages_max: limits.mailbox_messages_max,
             mailbox_bytes_max: limits.mailbox_bytes_max,
-            queued: Box::default(),
-            queued_bytes_max: limits.queued_bytes_max,
+            queued: AtomicPool::new(limits.queued_bytes_max, mesh.tenancy().clone()),
+            retained: RetainedStore::pool(limits, memory, mesh.tenancy().clone()),
+            subscriptions: subscription_memory::pool(memory, mesh.tenancy().clone()),
             session_config,
             mesh,
             taps: Arc::default(),
@@ -162,7 +166,8 @@ impl TenantRouter {
             stats,
             quota,
             response_topics,
-            queued: AtomicUsize::new(0),
+            queued: context.queued.account(),
+            subscription_bytes: context.subscriptions.account(),
             context,
         }
     }
@@ -210,7 +215,7 @@ impl TenantRouter {
         if mesh.tenancy().is_shared() && !self.may_queue(state.queued().1, 0) {
             metrics.limits.queued.inc_by(state.truncate_queue(|bytes| self.may_queue(bytes, 0)) as u64);
         }
-        self.resize_queued(0, state.queued().1);
+        self.queued.resize(0, state.queued().1);
         if let Some(slot) = inner.targets.get_mut(target) {
             *slot = DeliveryTarget::Offline(Mutex::new(state));
         }
@@ -255,36 +260,36 @@ impl TenantRouter {
 
     fn take_offline_state(&self, state: Mutex<Box<SessionState>>) -> Box<SessionState> {
         let state = state.into_inner();
-        self.resize_queued(state.queued().1, 0);
+        self.queued.resize(state.queued().1, 0);
         state
     }
 
     /// Whether this tenant may queue a message of `bytes` for an offline client, after `ahead` bytes that are not
     /// counted yet. A cluster's only tenant may exceed the limit by one message.
     fn may_queue(&self, ahead: usize, bytes: usize) -> bool {
-        let DeliveryContext { queued, queued_bytes_max, mesh, .. } = &*self.context;
-        let amount = if mesh.tenancy().is_shared() { bytes } else { 1 };
-        let held = self.queued.load(Ordering::Relaxed) + ahead;
-        mesh.tenancy().admits(*queued_bytes_max, queued.load(Ordering::Relaxed) + ahead, held, amount)
+        self.queued.admits(ahead, if self.queued.is_shared() { bytes } else { 1 })
     }
 
-    /// Counts an offline client's queue, whose size in bytes has changed.
-    fn resize_queued(&self, before: usize, after: usize) {
-        for count in [&self.queued, &*self.context.queued] {
-            count.fetch_add(after.wrapping_sub(before), Ordering::Relaxed);
-        }
+    /// Adds a subscription whose memory is [reserved](TenantRouter::reserve_subscriptions).
+    pub(crate) fn subscribe(&self, filter: &TopicFilter, target: usize, terms: SubscriptionParameters) {
+        self.inner.write().subscribe(filter, target, terms);
     }
 
     /// Returns whether the filter is new for this target, and the version of the node's retained messages
-    /// after which the subscription receives them as live messages.
-    pub(crate) fn subscribe(
+    /// after which the subscription receives them as live messages. Returns `None` if there is no memory for it.
+    pub(crate) fn try_subscribe(
         &self,
         filter: &TopicFilter,
         target: usize,
         terms: SubscriptionParameters,
-    ) -> (bool, u64) {
+    ) -> Option<(bool, u64)> {
         let mut inner = self.inner.write();
-        (inner.subscribe(filter, target, terms), self.retained.version())
+        let is_new = inner.subscribe(filter, target, terms);
+        if is_new && !self.reserve_subscriptions(std::iter::once(filter)) {
+            inner.unsubscribe(filter, target);
+            return None;
+        }
+        Some((is_new, self.retained.version()))
     }
 
     /// Returns `false` if there was no such subscription.
@@ -662,7 +667,7 @@ impl TenantRouter {
         let now = clock::tick(clock::now());
         let is_queued = has_room && state.handle_delivery(now, delivery, session_config);
         // The queue may have shrunk, if expired messages were removed.
-        self.resize_queued(before, state.queued().1);
+        self.queued.resize(before, state.queued().1);
         if !is_queued {
             metrics.limits.queued.inc();
         }

@@ -67,8 +67,15 @@ impl SessionManager {
             claim = self.log_client.claim(entry, &request).await?;
             resumed = claim.start_delivery().await?;
         }
+        let router = self.router.for_tenant(&entry.tenant);
+        if let Some((subscribed, state)) = &resumed
+            && !router.reserve_subscriptions(subscribed.iter().map(|restored| &restored.filter))
+        {
+            claim.release(request.expiry_s, WillReport::VOID, state.streams_opened());
+            return Err(ClaimError::NoMemory);
+        }
         let (progress, resumed_at) = (SnapshotProgress::new(claim.claim), claim.since);
-        let (router, storage) = (self.router.for_tenant(&entry.tenant), ReplicatedStorage::new(claim));
+        let storage = ReplicatedStorage::new(claim);
         let mut subscriptions = ClientSubscriptions::new(router, &entry.client_id, rights, Box::new(storage));
         subscriptions.snapshots.progress = progress;
         let Some((subscribed, state)) = resumed else { return Ok((subscriptions, None)) };

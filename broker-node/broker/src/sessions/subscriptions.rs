@@ -160,7 +160,9 @@ impl ClientSubscriptions {
 
     fn remove_from_router(&mut self) -> Option<Box<SessionState>> {
         self.withdraw();
-        self.tenant_router.remove_target(self.target.take()?, self.filters())
+        let target = self.target.take()?;
+        self.tenant_router.release_subscriptions(self.filters());
+        self.tenant_router.remove_target(target, self.filters())
     }
 
     /// Withdraws the client's interest from other nodes once it has disconnected.
@@ -205,6 +207,7 @@ impl ClientSubscriptions {
 
     /// Restores subscriptions from the log when the client reconnects. Their remaining retained messages follow
     /// the messages that were queued up to `resumed_at`. The CONNACK must wait for the returned future.
+    /// The caller must have [reserved](TenantRouter::reserve_subscriptions) their memory.
     pub(super) fn restore(
         &mut self,
         entry: &Arc<ConnectionEntry>,
@@ -240,7 +243,10 @@ impl ClientSubscriptions {
             }
             // Copy the filter: a slice would keep the whole SUBSCRIBE packet in memory.
             let filter = filter.detached();
-            let (is_new, version) = self.tenant_router.subscribe(&filter, target, terms);
+            let Some((is_new, version)) = self.tenant_router.try_subscribe(&filter, target, terms) else {
+                reasons.push(ReasonCode::QuotaExceeded);
+                continue;
+            };
             let index = if is_new { None } else { self.filters().position(|other| *other == filter) };
             if index.is_none_or(|index| self.filters[index].terms != terms) {
                 self.begin_changes();
@@ -377,6 +383,7 @@ impl ClientSubscriptions {
             }
             if let Some(index) = self.filters.iter().position(|other| other.filter == *filter) {
                 let terms = self.filters.remove(index).terms;
+                self.tenant_router.release_subscriptions(std::iter::once(filter));
                 let interest = wants(filter, terms, self.has_queue);
                 self.tenant_router.withdraw_filters(std::iter::once((filter, interest)));
             }

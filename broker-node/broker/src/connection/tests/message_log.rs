@@ -91,6 +91,39 @@ async fn a_session_resumes_on_another_node_with_its_queued_messages() {
 }
 
 #[tokio::test]
+async fn the_subscriptions_of_a_tenant_leave_memory_for_another() {
+    let replica = InMemoryReplica::start().await;
+    let (a, b) = (node(&replica), node(&replica));
+    drop(a.persistent_subscriber("resumed", "kept").await);
+    let mut client = b.tcp("client").await;
+    assert_eq!(client.subscribe("old").await, 1);
+    b.node.access.tenancy.set_tenants(2);
+    let [greedy, modest] =
+        ["default", "modest"].map(|name| b.node.router.for_tenant(&name.parse().expect("a name")));
+    let account = &greedy.subscription_bytes;
+    let taken: usize = (0..48).rev().map(|bit| 1 << bit).filter(|bytes| account.try_resize(0, *bytes)).sum();
+
+    assert_eq!(client.subscribe("new").await, 0x97);
+    assert_eq!(client.subscribe("old").await, 1, "a repeated subscription needs no memory");
+    assert_eq!(publish(&mut client, "new", b"-").await, [0, 9, 0x10], "no matching subscribers");
+    let with_will = ConnectOptions { will_delay_s: Some(0), ..PERSISTENT };
+    assert_eq!(b.socket().await.connect_with("resumed", with_will).await, (false, 0x89));
+    assert_eq!(b.node.metrics.limits.subscriptions.get(), 2);
+    assert!(modest.reserve_subscriptions(std::iter::once(&"$share/g/#".parse().expect("a filter"))));
+
+    account.resize(taken, 0);
+    publish(&mut client, "kept", b"1").await;
+    let (mut resumed, is_present) = b.tcp_with("resumed", PERSISTENT).await;
+    assert!(is_present);
+    assert_eq!(take(&mut resumed).await, b"1");
+    client.send(&packet(0xa2, b"\0\x02\0\0\x03old")).await;
+    assert_eq!(client.receive().await, Some((0xb0, vec![0, 2, 0, 0])), "UNSUBACK");
+    drop(resumed);
+    // Only a tenant that holds nothing may take more than nine tenths.
+    b.until("the memory to be returned", |_| account.admits(0, account.capacity() / 100 * 95)).await;
+}
+
+#[tokio::test]
 async fn another_node_takes_a_client_id_over() {
     let replica = InMemoryReplica::start().await;
     let (a, b) = (node(&replica), node(&replica));
