@@ -31,7 +31,7 @@ const EDGES: &[(&str, &[&str])] = &[
     ("transport", &["cache", "clock", "config", "error", "history", "metrics", "overload", "registry"]),
     ("receive_progress", &[]),
     ("mesh", &["clock", "config", "error", "metrics", "pool", "receive_progress"]),
-    ("router", &["clock", "config", "gate", "mailbox", "mesh", "metrics", "registry"]),
+    ("router", &["clock", "config", "gate", "mailbox", "mesh", "metrics", "pool", "registry"]),
     (
         "log_client",
         &[
