@@ -7,14 +7,14 @@ use aws_lc_rs::hmac;
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use futures_util::future::join_all;
-use revoq_mqtt::Version;
+use revoq_mqtt::{Connect, Version};
 use revoq_proto::v1::selector::Selector;
 use revoq_proto::v1::{self, FenceState, Transition};
 use revoq_tests::external::ExternalAuthority;
 use revoq_tests::faketime::FakeClock;
 use revoq_tests::mqtt::login;
 use revoq_tests::wait::now_ms;
-use revoq_tests::{DeviceWithCertificate, FleetConfig, MqttTestClient, ProcessFleet, until};
+use revoq_tests::{DeviceWithCertificate, FleetConfig, MqttTestClient, ProcessFleet, packets, until};
 use serde_json::json;
 use tonic::transport::Channel;
 use tonic::{Code, Status};
@@ -164,6 +164,57 @@ async fn a_tenant_that_fills_the_disk_does_not_stop_a_revocation_with_mounts() -
     wait_refuses(&fleet, 0, false).await?;
     fleet.change(0, Transition::Reactivate, repeated.selector()).await?;
     until("the newcomer is registered", TIMEOUT, || fleet.connect_leaf(0, &newcomer, "newcomer")).await?;
+    Ok(())
+}
+
+/// Connects a persistent client with its tenant's token. Returns `None` if it is rejected.
+async fn persistent(fleet: &ProcessFleet, tenant: &str, id: &str) -> Result<Option<MqttTestClient>> {
+    let connect = Connect { username: Some(token(tenant).parse()?), ..packets::persistent(id, 3600)? };
+    Ok(MqttTestClient::connect_with(fleet.broker(0), fleet.tls(None)?, connect).await?.ok())
+}
+
+fn token(tenant: &str) -> String {
+    format!("token-of-{tenant}-0123456789")
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_tenant_that_adds_ever_new_subscriptions_does_not_stop_the_log_with_mounts() -> Result<()> {
+    let fleet = ProcessFleet::start(FleetConfig { small_disk: Some(0), ..FleetConfig::sized(1, 1) }).await?;
+    fleet.revoqctl_ok(&["tenant", "create", TENANT]).await?;
+    for tenant in [TENANT, "default"] {
+        let request = v1::CreateTokenRequest {
+            tenant: tenant.into(),
+            device: "device".into(),
+            text: token(tenant),
+            ..Default::default()
+        };
+        v1::tokens_client::TokensClient::new(fleet.channel(0)?).create(request).await?;
+    }
+    fleet.set("client_certificate", "optional").await?;
+    fleet.set("sessions", "replicated").await?;
+    until("the session is stored", TIMEOUT, || persistent(&fleet, TENANT, "hoarder")).await?;
+    let mut hoarder = persistent(&fleet, TENANT, "hoarder").await?.context("rejected")?;
+    hoarder.subscribe("own").await?;
+    drop(hoarder);
+    let name = || format!("{:032x}", rand::random::<u128>());
+    until("only the tenant that grew is refused", TIMEOUT, || async {
+        leave_free(&fleet, 2 * RESERVE_MIB + 4)?;
+        let mut hoarder = persistent(&fleet, TENANT, "hoarder").await?.context("cannot resume")?;
+        for _ in 0..50 {
+            if hoarder.subscribe(&name().repeat(30)).await.is_ok() {
+                continue;
+            }
+            let is_stopped = persistent(&fleet, TENANT, &name()).await?.is_none();
+            let Some(mut other) = persistent(&fleet, "default", &name()).await? else { break };
+            return Ok((is_stopped && other.subscribe(&name()).await.is_ok()).then_some(()));
+        }
+        Ok(None)
+    })
+    .await?;
+    let mut hoarder = persistent(&fleet, TENANT, "hoarder").await?.context("cannot resume")?;
+    ensure!(hoarder.is_session_present());
+    hoarder.publish("own", "still delivered").await?;
+    ensure!(hoarder.next_message().await?.payload == "still delivered");
     Ok(())
 }
 

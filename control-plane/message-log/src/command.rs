@@ -376,6 +376,9 @@ pub enum UpgradeRule {
     /// of a device's session with queued messages.
     #[n(8)]
     DeviceOversight = 8,
+    /// The disk space of each tenant's sessions and subscriptions is counted, and [`ClusterQuotas::is_shared`] may be set.
+    #[n(9)]
+    SessionSpace = 9,
 }
 
 /// See [`LogCommand::DecideWills`].

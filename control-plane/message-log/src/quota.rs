@@ -1,6 +1,6 @@
 //! Quotas: the limits in force, and how the leader derives them from the settings and the replicas' disks.
 //!
-//! Three mechanisms bound the message log:
+//! Four mechanisms bound the message log:
 //!
 //! 1. Once a tenant exceeds its quota, the leader evicts from its largest offline or stalled queues
 //!    ([`crate::query::evictions`]). That takes a scan of all queues, so it runs outside `apply`.
@@ -8,6 +8,8 @@
 //!    enforces the `reject` policy, and bounds the overshoot while the leader's evictions are in flight.
 //! 3. `apply` stops the growth of the log when [`ClusterQuotas::disk_room`] is used up, regardless of the
 //!    quotas.
+//! 4. Well before that, `apply` refuses new sessions and subscriptions of a tenant whose
+//!    [`TenantUsage::session_bytes`] exceed its share of that room.
 
 use minicbor::{Decode, Encode};
 use revoq_credentials::settings::quota::{
@@ -51,6 +53,9 @@ pub struct TenantUsage {
     /// Absent until a session is counted, and incomplete until [`crate::query::are_sessions_counted`].
     #[n(7)]
     pub offline: Option<OfflineSessionCounts>,
+    /// The bytes charged for sessions, with their wills and subscriptions. Absent until one is charged.
+    #[n(8)]
+    pub session_bytes: Option<u64>,
 }
 
 /// The offline sessions of a tenant.
@@ -159,6 +164,9 @@ pub struct ClusterQuotas {
     /// `apply` counts it down, and the leader corrects it from measurements.
     #[n(3)]
     pub disk_room: i64,
+    /// `Some(true)` if several tenants share `disk_room`. Needs [`crate::UpgradeRule::SessionSpace`].
+    #[n(4)]
+    pub is_shared: Option<bool>,
 }
 
 /// The disk of one replica.
@@ -192,7 +200,9 @@ impl ClusterQuotas {
         let mut usages: Vec<u64> = tenants.iter().map(TenantUsage::usage).collect();
         let sum = usages.iter().sum();
         // Rows take up to twice their size on disk, and tenants may overshoot their quotas.
-        let space = disks.iter().map(|disk| disk.capacity() / 3).min().unwrap_or(0);
+        let sessions: u64 = tenants.iter().filter_map(|tenant| tenant.session_bytes).sum();
+        let capacity = disks.iter().map(DiskSpace::capacity).min().unwrap_or(0);
+        let space = capacity.saturating_sub(sessions.saturating_mul(2)) / 3;
         let total_bytes = settings.total_bytes.unwrap_or_else(|| {
             automatic(space.max(TOTAL_BYTES_MIN), previous.map(|old| old.total_bytes), sum)
         });
@@ -224,6 +234,7 @@ impl ClusterQuotas {
             total_bytes,
             share_bytes: with_hysteresis(share, previous.map(|old| old.share_bytes)),
             disk_room: disk_room(disks, previous.map(|old| old.disk_room)),
+            is_shared: None,
         }
     }
 

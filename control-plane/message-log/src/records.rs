@@ -50,6 +50,9 @@ pub(crate) struct SessionRow {
     /// session is resumed.
     #[n(12)]
     pub(crate) disconnect: Option<DisconnectRow>,
+    /// Its part of [`TenantUsage::session_bytes`](crate::quota::TenantUsage::session_bytes).
+    #[n(13)]
+    pub(crate) charge: Option<u64>,
 }
 
 impl SessionRow {
@@ -253,6 +256,9 @@ pub(crate) struct SubscriptionRow {
     /// both counts were 0.
     #[n(6)]
     pub(crate) drops_before: Option<(u64, u64)>,
+    /// Its part of [`TenantUsage::session_bytes`](crate::quota::TenantUsage::session_bytes).
+    #[n(7)]
+    pub(crate) charge: Option<u64>,
 }
 
 /// A shared subscription with persistent members.
@@ -431,6 +437,7 @@ mod tests {
     #[test]
     fn session_rows_are_decoded_with_and_without_the_offline_time() {
         let mut session = SessionRow {
+            charge: None,
             number: Position(1),
             claim: Position(2),
             holder: None,

@@ -2,7 +2,9 @@
 
 use revoq_rows::{ReadError, Reader as _, decode_row};
 
-use super::{CommandOrigin, compat, disconnects, events, groups, handovers, progress, sessions, wills};
+use super::{
+    CommandOrigin, compat, disconnects, events, groups, handovers, progress, session_space, sessions, wills,
+};
 use crate::command::{
     ClaimCommand, Client, DetachCommand, Fingerprint, ReplaceCredentialsCommand, Session, WillAuthorization,
 };
@@ -44,17 +46,24 @@ pub(super) fn claim(
     if connected.is_none() && is_device_at_limit(transaction, claim)? {
         return Ok(Outcome::TooManyConnections);
     }
+    if session_space::adds_large_will(&key, claim, stored.as_ref())
+        && session_space::is_used_up(transaction, tenant)?
+    {
+        return Ok(Outcome::Full);
+    }
     let before =
         stored.map(|stored| take_over(transaction, &key, stored, claim.clean_start)).transpose()?.flatten();
     if before.is_none() {
         let limit = transaction.quota(tenant)?.map_or(transaction.limits.sessions, |quota| quota.sessions);
-        let lacks_disk = claim.expiry_s > 0 && !transaction.fits_on_disk(1, 0);
+        let lacks_disk = claim.expiry_s > 0
+            && (!transaction.fits_on_disk(1, 0) || session_space::is_used_up(transaction, tenant)?);
         if transaction.usage(tenant)?.sessions >= limit || lacks_disk {
             return Ok(Outcome::Full);
         }
         transaction.usage(tenant)?.sessions += 1;
     }
     let is_present = before.is_some();
+    session_space::release(transaction, tenant, before.as_ref().and_then(|before| before.charge))?;
     let indexed = before.as_ref().map_or(&[][..], |before| &before.fingerprints);
     sessions::index_credentials(transaction, &key, indexed, &claim.fingerprints)?;
     let taken_over = connected.filter(|_| is_present);
@@ -79,6 +88,7 @@ pub(super) fn claim(
         offline_since: None,
         origin: events::origin(transaction, claim)?,
         disconnect,
+        charge: session_space::charge(transaction, tenant, session_space::of_session(&key, claim))?,
     };
     events::connected(transaction, (&key, &session), if is_present { "resumed" } else { "new_session" })?;
     transaction.put(key, &session);

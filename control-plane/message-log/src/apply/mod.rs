@@ -22,6 +22,7 @@ mod publishing;
 mod queues;
 mod quotas;
 mod rejections;
+mod session_space;
 mod sessions;
 mod set_aside;
 mod subscriptions;

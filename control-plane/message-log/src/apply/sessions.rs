@@ -2,7 +2,7 @@
 
 use revoq_rows::{ReadError, Reader as _};
 
-use super::{compat, disconnects, groups, progress, subscriptions, wills};
+use super::{compat, disconnects, groups, progress, session_space, subscriptions, wills};
 use crate::records::{ExpiredSession, SessionRow};
 use crate::transaction::LogEntryTransaction;
 use crate::{Client, Fingerprint, keys, query};
@@ -96,7 +96,7 @@ pub(super) fn end(
     progress::delete(transaction, (tenant, number))?;
     transaction.delete(key.to_vec());
     transaction.usage(tenant)?.sessions -= 1;
-    Ok(())
+    session_space::release(transaction, tenant, session.charge)
 }
 
 /// Leaves a record for the diagnosis of its device, if a session has expired with queued messages.

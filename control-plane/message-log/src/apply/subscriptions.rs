@@ -5,7 +5,7 @@ use revoq_message::SubscriptionParameters;
 use revoq_mqtt::{QoS, TopicFilter};
 use revoq_rows::{ReadError, Reader as _};
 
-use super::{compat, groups, offline_counts, progress, publishing, queues};
+use super::{compat, groups, offline_counts, progress, publishing, queues, session_space};
 use crate::command::{FETCHED_MAX, FetchRetainedCommand, RetainedRef, Session, SubscribeCommand};
 use crate::keys;
 use crate::query::{DropCounts, retained};
@@ -27,6 +27,9 @@ pub(super) fn subscribe(
     let key = keys::subscription(session.tenant, session.number, filter);
     let before = transaction.row::<SubscriptionRow>(&key)?;
     let is_new = before.is_none();
+    if is_new && session_space::is_used_up(transaction, session.tenant)? {
+        return Ok(Outcome::Full);
+    }
     let has_retained = has_retained_to_read(transaction, subscribe, is_new)?;
     if let Some(SubscriptionRow { filter: filter @ Some(_), terms: stored, since, .. }) = &before
         && is_queued
@@ -55,6 +58,10 @@ pub(super) fn subscribe(
         return Ok(Outcome::Full);
     };
     row.terms = terms.to_vec();
+    if row.charge.is_none() {
+        row.charge =
+            session_space::charge(transaction, session.tenant, session_space::of_subscription(filter))?;
+    }
     if has_retained {
         row.reads_after = Some(String::new());
     }
@@ -82,6 +89,7 @@ pub(super) fn create(
         reads_after: None,
         fetched: None,
         drops_before: None,
+        charge: None,
     };
     if !is_queued {
         return Ok(Some(row));
@@ -211,6 +219,7 @@ fn leave(
     filter: &str,
     subscription: &SubscriptionRow,
 ) -> Result<(), ReadError> {
+    session_space::release(transaction, tenant, subscription.charge)?;
     if let Some(fetched) = subscription.fetched {
         transaction.mark(keys::abandoned(tenant, fetched));
         if transaction.has_quotas() {

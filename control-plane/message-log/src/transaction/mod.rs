@@ -320,6 +320,12 @@ impl<'a> LogEntryTransaction<'a> {
         self.quotas.is_none_or(|quotas| quotas.disk_room.saturating_sub_unsigned(bytes) >= -overdraft)
     }
 
+    /// The remainder of the replicas' disk budget, if several tenants share it.
+    pub(crate) fn shared_disk_room(&self) -> Option<u64> {
+        let quotas = self.quotas.filter(|quotas| quotas.is_shared == Some(true))?;
+        Some(quotas.disk_room.try_into().unwrap_or(0))
+    }
+
     /// Accounts for the disk space of a stored message.
     pub(crate) fn charge_disk(&mut self, bytes: u64) {
         if let Some(quotas) = &mut self.quotas {

@@ -4,9 +4,9 @@ use revoq_credentials::settings::quota::{QueueOverflowPolicy, QuotaSettings};
 use revoq_message_log::query::{self, ConsumerState, DropCounts, STALLED_AFTER_MS, TenantUsage};
 use revoq_message_log::quota::{DiskSpace, MESSAGE_OVERHEAD};
 use revoq_message_log::{
-    ClaimCommand, ClusterQuotas, CopyInFlightCommand, Effect, FetchRetainedCommand, InFlightCopy,
-    InFlightMessage, LogCommand, Outcome, Position, PublishCommand, RetainedRef, Session, SubscribeCommand,
-    UpgradeRule,
+    ClaimCommand, Client, ClusterQuotas, CopyInFlightCommand, DetachCommand, Effect, FetchRetainedCommand,
+    InFlightCopy, InFlightMessage, LogCommand, Outcome, Position, PublishCommand, RetainedRef, Session,
+    SubscribeCommand, UpgradeRule, Will,
 };
 use revoq_mqtt::QoS;
 
@@ -403,4 +403,46 @@ fn copies_of_in_flight_messages_count_against_the_quota() {
         let copy = CopyInFlightCommand { session, copies, cursors: Vec::new() };
         assert_eq!((log.request(A, LogCommand::CopyInFlight(copy)), log.usage().queued), (outcome, stored));
     }
+}
+
+#[test]
+fn the_sessions_of_a_tenant_leave_disk_room_for_another() {
+    let mut log = TestLog::with_quota(QueueOverflowPolicy::DropOldest, GB);
+    let limits = ClusterQuotas { disk_room: 100_000, ..quotas(QueueOverflowPolicy::DropOldest, GB) };
+    log.claim(A, claim("earlier"));
+    assert_eq!(log.usage().session_bytes, None);
+    log.apply_as_leader(LogCommand::Enable(UpgradeRule::SessionSpace));
+    log.set_quotas(limits);
+    let will = |message| Some(Will { message, delay_s: 10 });
+    let large = message("w", QoS::AtLeastOnce, false, &"x".repeat(2_000));
+    let small = message("w", QoS::AtLeastOnce, false, "x");
+    let session = log.claim(A, ClaimCommand { will: will(&large), ..claim("first") });
+    // A cluster's only tenant has no share.
+    for number in 0..500 {
+        log.subscribe(session, &number.to_string(), QoS::AtLeastOnce);
+    }
+
+    log.set_quotas(ClusterQuotas { is_shared: Some(true), ..limits });
+    let terms = terms(QoS::AtLeastOnce);
+    for refused in [
+        LogCommand::Claim(claim("new")),
+        LogCommand::Claim(ClaimCommand { will: will(&large), ..claim("earlier") }),
+        LogCommand::Subscribe(SubscribeCommand { session, filter: "new", terms: &terms, group: None }),
+    ] {
+        assert_eq!(log.request(A, refused), Outcome::Full);
+    }
+    let other =
+        log.claim(A, ClaimCommand { client: Client { tenant: "u", ..client("new") }, ..claim("new") });
+    log.subscribe(other, "new", QoS::AtLeastOnce);
+    log.claim(A, ClaimCommand { will: will(&small), ..claim("earlier") });
+    let session = log.claim(A, ClaimCommand { will: will(&large), ..claim("first") });
+    log.subscribe(session, "0", QoS::AtMostOnce);
+    assert_eq!(log.request(A, LogCommand::Unsubscribe { session, filter: "1" }), Outcome::Unsubscribed(true));
+
+    for id in ["first", "earlier"] {
+        let session = log.claim(A, ClaimCommand { clean_start: true, expiry_s: 0, ..claim(id) });
+        log.request(A, LogCommand::Detach(DetachCommand { expiry_s: 0, ..detach(client(id), &session) }));
+    }
+    assert_eq!(log.usage().session_bytes, Some(0));
+    log.claim(A, claim("new"));
 }

@@ -53,6 +53,8 @@ earlier_behavior! {
     forgets_expired_sessions until DeviceOversight;
     /// Only broker nodes and the census enforce a device's limit on connections.
     ignores_connection_limits until DeviceOversight;
+    /// The disk space of sessions and subscriptions is not counted.
+    ignores_session_space until SessionSpace;
 }
 
 /// Whether a command must be treated as unknown, because another replica may not know it.

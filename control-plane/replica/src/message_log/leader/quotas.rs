@@ -7,7 +7,7 @@ use std::time::Duration;
 use revoq_credentials::settings::quota::QuotaSettings;
 use revoq_message_log::query::{SweepableQueue, TenantUsage};
 use revoq_message_log::quota::DiskSpace;
-use revoq_message_log::{ClusterQuotas, query};
+use revoq_message_log::{ClusterQuotas, UpgradeRule, query};
 use revoq_rows::Reader;
 use revoq_state::query as credentials;
 use tokio::sync::{mpsc, watch};
@@ -113,12 +113,15 @@ fn review(context: &LeaderContext, disks: &[DiskSpace]) -> Result<QuotaCheckResu
     // its own.
     review.changes = tenant_changes(&log, credentials::tenant_quota_settings(&settings)?)?;
     let committed = query::quotas(&log)?;
-    let derived = ClusterQuotas::derive(
+    let mut derived = ClusterQuotas::derive(
         committed.as_ref(),
         &credentials::quota_settings(&settings, None)?,
         disks,
         &tenants,
     );
+    let is_shared =
+        query::is_enabled(&log, UpgradeRule::SessionSpace)? && credentials::counts(&settings)?.tenants > 1;
+    derived.is_shared = is_shared.then_some(true);
     review.used_ratio =
         review.used_ratio.max(ratio(tenants.iter().map(TenantUsage::usage).sum(), derived.total_bytes));
     review.changes.extend((committed != Some(derived)).then_some(LeaderCommand::SetQuotas(derived)));
