@@ -11,6 +11,7 @@ mod archive_metrics;
 mod catch_up;
 mod check;
 mod config;
+mod connections;
 mod discovery;
 mod expiry_metrics;
 mod grpc;

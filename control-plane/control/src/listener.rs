@@ -25,6 +25,7 @@ use tonic::transport::server::Connected;
 use tracing::{debug, warn};
 
 use crate::config::Config;
+use crate::connections::{ConnectionPool, PooledConnection};
 use crate::metrics::{HandshakeOutcome, Metrics};
 
 /// The maximum number of established connections queued for the server.
@@ -44,7 +45,7 @@ pub(crate) struct TlsListener {
     pub(crate) tcp: TcpListener,
     pub(crate) tls: TlsAcceptor,
     pub(crate) handshake_timeout: Duration,
-    /// The maximum number of open connections. More wait in the kernel's backlog.
+    /// The maximum number of open connections. Another one replaces an anonymous one, or else waits.
     pub(crate) connections_max: usize,
     /// The maximum number of concurrent handshakes. More are dropped.
     pub(crate) handshakes_max: usize,
@@ -81,11 +82,8 @@ impl TlsListener {
     async fn run(self, ready: mpsc::Sender<io::Result<TlsConnection>>) {
         let connections = Arc::new(Semaphore::new(self.connections_max.min(Semaphore::MAX_PERMITS)));
         let handshakes = Arc::new(Semaphore::new(self.handshakes_max.min(Semaphore::MAX_PERMITS)));
+        let pool = ConnectionPool::new(self.connections_max, Arc::clone(&self.metrics));
         loop {
-            self.metrics
-                .counts
-                .limit(LimitKind::Connections, usize::from(connections.available_permits() == 0));
-            let Ok(connection) = Arc::clone(&connections).acquire_owned().await else { return };
             let (stream, peer) = match self.tcp.accept().await {
                 Ok(accepted) => accepted,
                 Err(error) => {
@@ -97,13 +95,19 @@ impl TlsListener {
             };
             if !open_files::admits(Peer::Cluster, &stream) {
                 self.metrics.counts.limit(LimitKind::Descriptors, 1);
+                pool.make_room();
                 continue;
             }
             let Ok(handshake) = Arc::clone(&handshakes).try_acquire_owned() else {
                 self.metrics.handshake(HandshakeOutcome::Dropped);
                 continue;
             };
-            let shake = self.perform_handshake(stream, peer, connection, ready.clone());
+            if connections.available_permits() == 0 {
+                self.metrics.counts.limit(LimitKind::Connections, 1);
+                pool.make_room();
+            }
+            let Ok(connection) = Arc::clone(&connections).acquire_owned().await else { return };
+            let shake = self.perform_handshake(stream, peer, connection, &pool, ready.clone());
             tokio::spawn(async move {
                 shake.await;
                 drop(handshake);
@@ -116,21 +120,27 @@ impl TlsListener {
         stream: TcpStream,
         peer: SocketAddr,
         permit: OwnedSemaphorePermit,
+        pool: &Arc<ConnectionPool>,
         ready: mpsc::Sender<io::Result<TlsConnection>>,
     ) -> impl Future<Output = ()> + Send + 'static {
         let (tls, limit, metrics) = (self.tls.clone(), self.handshake_timeout, Arc::clone(&self.metrics));
         // Every read polls the cancellation token, so a token shared by all connections would cause
         // contention.
         let cut = self.cut.child_token();
+        let pooled = pool.add(cut.clone());
         async move {
             // Both options are best effort. Without them, a socket is only slower or stays open longer.
             let _ = stream.set_nodelay(true);
             let _ = rustix::net::sockopt::set_tcp_user_timeout(&stream, UNACKNOWLEDGED_MS_MAX);
             // Every read bypasses a buffer of one byte, so the buffer can be replaced later.
-            let outcome = match timeout(limit, tls.accept(BufReader::with_capacity(1, stream))).await {
+            let handshake = timeout(limit, tls.accept(BufReader::with_capacity(1, stream)));
+            let Some(result) = cut.run_until_cancelled(handshake).await else {
+                return metrics.handshake(HandshakeOutcome::Dropped);
+            };
+            let outcome = match result {
                 Ok(Ok(stream)) => {
                     // Fails only at shutdown, when the server no longer accepts connections.
-                    let _ = ready.send(Ok(TlsConnection::new(stream, peer, permit, cut))).await;
+                    let _ = ready.send(Ok(TlsConnection::new(stream, peer, permit, pooled, cut))).await;
                     HandshakeOutcome::Done
                 }
                 Ok(Err(error)) => {
@@ -145,9 +155,10 @@ impl TlsListener {
 }
 
 /// The identity of the peer, stored in the extensions of each of its requests.
-#[derive(Clone, Debug)]
+#[derive(Clone)]
 pub(crate) struct PeerInfo {
     pub(crate) certificate: Option<Arc<PeerCertificate>>,
+    pub(crate) connection: Arc<PooledConnection>,
 }
 
 /// A connection after its handshake.
@@ -167,6 +178,7 @@ impl TlsConnection {
         stream: TlsStream<BufReader<TcpStream>>,
         peer: SocketAddr,
         permit: OwnedSemaphorePermit,
+        connection: Arc<PooledConnection>,
         cut: CancellationToken,
     ) -> TlsConnection {
         let leaf = stream.get_ref().1.peer_certificates().and_then(|chain| chain.first());
@@ -177,10 +189,22 @@ impl TlsConnection {
             stream,
             peeked: Vec::new(),
             abort,
-            info: PeerInfo { certificate },
+            info: PeerInfo { certificate, connection },
             cut,
             _permit: permit,
         }
+    }
+
+    /// Fails a blocked write of an aborted connection, which its server may not be reading.
+    fn unless_aborted<T>(
+        &mut self,
+        context: &mut Context<'_>,
+        write: Poll<io::Result<T>>,
+    ) -> Poll<io::Result<T>> {
+        if write.is_pending() && self.cut.as_mut().poll(context).is_ready() {
+            return Poll::Ready(Err(io::ErrorKind::ConnectionAborted.into()));
+        }
+        write
     }
 
     /// Fails if the peer has reset the connection.
@@ -267,15 +291,18 @@ impl AsyncWrite for TlsConnection {
         context: &mut Context<'_>,
         bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
-        Pin::new(&mut self.stream).poll_write(context, bytes)
+        let write = Pin::new(&mut self.stream).poll_write(context, bytes);
+        self.unless_aborted(context, write)
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.stream).poll_flush(context)
+        let write = Pin::new(&mut self.stream).poll_flush(context);
+        self.unless_aborted(context, write)
     }
 
     fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.stream).poll_shutdown(context)
+        let write = Pin::new(&mut self.stream).poll_shutdown(context);
+        self.unless_aborted(context, write)
     }
 
     fn poll_write_vectored(
@@ -283,7 +310,8 @@ impl AsyncWrite for TlsConnection {
         context: &mut Context<'_>,
         slices: &[io::IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
-        Pin::new(&mut self.stream).poll_write_vectored(context, slices)
+        let write = Pin::new(&mut self.stream).poll_write_vectored(context, slices);
+        self.unless_aborted(context, write)
     }
 
     fn is_write_vectored(&self) -> bool {

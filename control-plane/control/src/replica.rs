@@ -164,7 +164,7 @@ impl Replica {
         let limited = |tcp, tls| TlsListener::new(config, (tcp, tls), cut.clone(), metrics.clone());
         let api: Api = Arc::new(operations.clone());
         let nodes = NodeOperations::new(operations.clone());
-        let web = WebServer::new(config, &plane, &api, console, shutdown.clone());
+        let web = WebServer::new(config, &plane, &api, console, metrics.clone(), shutdown.clone());
         let (state, secret) = (plane.state.clone(), config.secrets(Sharers::Replicas));
         let access = GrpcAccess { state, majority, access, metrics: metrics.operations.clone(), secret };
         let services = GrpcServices {

@@ -1,5 +1,7 @@
 //! Driver: serves the console and the REST API, with TLS if a certificate is configured.
 
+use std::convert::Infallible;
+use std::future::ready;
 use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
@@ -8,8 +10,11 @@ use std::time::Duration;
 
 use arc_swap::ArcSwap;
 use axum::Router;
+use axum::extract::{ConnectInfo, Request};
 use axum::http::uri::Authority;
-use axum::serve::ListenerExt as _;
+use axum::http::{HeaderValue, header};
+use axum::response::Response;
+use axum::serve::IncomingStream;
 use revoq_api::Api;
 use revoq_credentials::pem;
 use revoq_credentials::x509;
@@ -17,6 +22,7 @@ use revoq_proto::input;
 use revoq_replica::Error;
 use revoq_replica::expiry::NodeCertificateReports;
 use revoq_replica::plane::ControlPlane;
+use revoq_web::ConnectionAdmission;
 use rustls::crypto::aws_lc_rs;
 use rustls::server::{ClientHello, ResolvesServerCert};
 use rustls::sign::CertifiedKey;
@@ -30,9 +36,13 @@ use tokio_rustls::TlsAcceptor;
 use tokio_stream::StreamExt as _;
 use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::sync::CancellationToken;
+use tonic::transport::server::Connected as _;
+use tower::{ServiceExt as _, service_fn};
 
 use crate::config::{Config, ServerFiles};
+use crate::connections::{ConnectionPool, PooledConnection};
 use crate::listener::{TlsConnection, TlsListener};
+use crate::metrics::Metrics;
 
 /// How often the certificate files are reloaded.
 const RELOAD_INTERVAL: Duration = Duration::from_secs(60);
@@ -47,6 +57,8 @@ fn hosts(config: &Config) -> Arc<[String]> {
 /// The REST API and the console, which share one address.
 pub(crate) struct WebServer {
     router: Router,
+    /// The connections of a listener without TLS, which is on loopback and limits only those of tenants.
+    plain: Arc<ConnectionPool>,
     reports: Arc<NodeCertificateReports>,
     /// Receives the address of the console.
     console: Arc<OnceLock<String>>,
@@ -60,11 +72,13 @@ impl WebServer {
         plane: &ControlPlane,
         api: &Api,
         console: Arc<OnceLock<String>>,
+        metrics: Arc<Metrics>,
         shutdown: CancellationToken,
     ) -> WebServer {
         let scheme = if config.web_files.is_some() { "https" } else { "http" };
         WebServer {
             router: revoq_web::router(api.clone(), hosts(config), shutdown),
+            plain: ConnectionPool::new(config.limits.connections, metrics),
             reports: plane.expiry.reports.clone(),
             console,
             origin: (scheme, config.console_hosts.first().cloned()),
@@ -101,13 +115,14 @@ impl WebServer {
         let _ = self.console.set(self.console_address(address));
         let router = self.router;
         let Some(files) = files else {
-            return Ok((spawn(tcp, router, shutdown), address));
+            let pool = self.plain;
+            return Ok((spawn(tcp, move |_| pool.add(CancellationToken::new()), router, shutdown), address));
         };
         let current = Arc::new(ReloadableCertificate { key: ArcSwap::from_pointee(files.read()?) });
         tokio::spawn(reload_certificate(files, Arc::clone(&current), self.reports, shutdown.clone()));
         let listener = limited(tcp, TlsAcceptor::from(Arc::new(tls(current)?)));
         let accepted = AcceptedConnections { connections: listener.incoming(shutdown.clone()), address };
-        Ok((spawn(accepted, router, shutdown), address))
+        Ok((spawn(accepted, |connection| connection.connect_info().connection, router, shutdown), address))
     }
 }
 
@@ -129,19 +144,46 @@ fn tls(certificate: Arc<ReloadableCertificate>) -> Result<ServerConfig, Error> {
     Ok(config)
 }
 
-fn spawn<L>(listener: L, router: Router, shutdown: CancellationToken) -> JoinHandle<()>
+fn spawn<L>(
+    listener: L,
+    pooled: impl Fn(&L::Io) -> Arc<PooledConnection> + Send + 'static,
+    router: Router,
+    shutdown: CancellationToken,
+) -> JoinHandle<()>
 where
     L: axum::serve::Listener<Addr = SocketAddr>,
 {
     tokio::spawn(async move {
-        // axum provides the peer's address for any listener that is wrapped by `tap_io`.
-        let service = router.into_make_service_with_connect_info::<SocketAddr>();
-        let serving =
-            axum::serve(listener.tap_io(|_| ()), service).with_graceful_shutdown(shutdown.cancelled_owned());
+        let connect = service_fn(move |incoming: IncomingStream<'_, L>| {
+            let connection = pooled(incoming.io());
+            let peer = *incoming.remote_addr();
+            let router = router.clone();
+            let service =
+                service_fn(move |request| respond(router.clone(), Arc::clone(&connection), peer, request));
+            ready(Ok::<_, Infallible>(service))
+        });
+        let serving = axum::serve(listener, connect).with_graceful_shutdown(shutdown.cancelled_owned());
         if let Err(error) = serving.await {
             tracing::error!(%error, "the web server failed");
         }
     })
+}
+
+/// Serves a request, and closes its connection if the caller's tenant has too many.
+async fn respond(
+    router: Router,
+    connection: Arc<PooledConnection>,
+    peer: SocketAddr,
+    mut request: Request,
+) -> Result<Response, Infallible> {
+    let admitting = Arc::clone(&connection);
+    request.extensions_mut().insert(ConnectionAdmission(Arc::new(move |caller| admitting.admit(caller))));
+    request.extensions_mut().insert(ConnectInfo(peer));
+    let mut response = router.oneshot(request).await?;
+    if connection.is_refused() {
+        response.headers_mut().insert(header::CONNECTION, HeaderValue::from_static("close"));
+    }
+    Ok(response)
 }
 
 /// Connections that have completed the TLS handshake.

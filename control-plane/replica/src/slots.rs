@@ -73,7 +73,7 @@ impl SharedSlots {
 }
 
 impl Slot {
-    pub(crate) fn holder(&self) -> Option<&TenantName> {
+    pub fn holder(&self) -> Option<&TenantName> {
         self.holder.as_ref()
     }
 }

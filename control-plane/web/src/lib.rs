@@ -9,14 +9,27 @@ use std::sync::Arc;
 
 use axum::Router;
 use axum::extract::Request;
+use axum::http::request::Parts;
 use axum::http::{HeaderValue, header};
 use axum::response::Response;
-use revoq_api::Api;
+use revoq_api::{Api, ApiError, AuthenticatedCaller};
 use tokio_util::sync::CancellationToken;
 use tower::{ServiceExt as _, service_fn};
 
 use console::WebConsoleState;
 use rest::RestState;
+
+type Admit = dyn Fn(&AuthenticatedCaller) -> Result<(), ApiError> + Send + Sync;
+
+/// A request extension with which the server decides whether an authenticated caller may use its connection.
+#[derive(Clone)]
+pub struct ConnectionAdmission(pub Arc<Admit>);
+
+impl ConnectionAdmission {
+    fn check(parts: &Parts, caller: &AuthenticatedCaller) -> Result<(), ApiError> {
+        parts.extensions.get::<ConnectionAdmission>().map_or(Ok(()), |admission| admission.0(caller))
+    }
+}
 
 /// Returns the routes of both. The console accepts the host names in `hosts` besides loopback ones, and ends
 /// its live updates at `shutdown`.

@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use std::sync::LazyLock;
 use std::time::Duration;
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, ensure};
 use bytes::{Buf as _, BufMut as _, Bytes};
 use prost::Message;
 use prost_types::FileDescriptorSet;
@@ -181,6 +181,22 @@ impl HttpClient {
         }
         let is_ok = matches!(received.get("HTTP/1.0 ".len()), Some(b'2' | b'3'));
         Ok((RawResponse { is_ok, sent: sent.into_bytes(), received }, stream))
+    }
+
+    /// Gets `target` from `address`, and returns the idle connection, or `None` if it is refused and closed.
+    pub(super) async fn keep_alive(&self, address: SocketAddr, target: &str) -> Result<Option<TcpStream>> {
+        let sent = format!("GET {target} HTTP/1.1\r\nHost: {address}\r\n{}\r\n\r\n", self.headers);
+        let mut stream = TcpStream::connect(address).await?;
+        stream.write_all(sent.as_bytes()).await?;
+        let mut status = [0; "HTTP/1.1 200".len()];
+        timeout(TIMEOUT, stream.read_exact(&mut status)).await??;
+        if status.ends_with(b"200") {
+            return Ok(Some(stream));
+        }
+        let mut rest = String::new();
+        timeout(TIMEOUT, stream.read_to_string(&mut rest)).await.context("the connection stays open")??;
+        ensure!(status.ends_with(b"429") && rest.contains("share"), "{rest}");
+        Ok(None)
     }
 }
 

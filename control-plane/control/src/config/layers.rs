@@ -107,7 +107,8 @@ const KEYS: &[Key<ExtendedConfig>] = &[
     ),
     without_flag(
         key("limits.connections", |c, text| count(text).map(|n| c.limits.connections = n)),
-        "Maximum gRPC connections. Further ones wait in the listen backlog [default: 8192]",
+        "Maximum gRPC connections, and separately HTTPS connections. A further one replaces the oldest that has not \
+         authenticated, or else waits [default: 8192]",
     ),
     without_flag(
         key("limits.handshakes", |c, text| count(text).map(|n| c.limits.handshakes = n)),

@@ -127,7 +127,7 @@ impl Default for Timings {
 /// Limits of a replica.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Limits {
-    /// The maximum number of open gRPC connections. Further ones wait in the listen backlog.
+    /// The maximum number of open connections of each TLS listener.
     pub connections: usize,
     /// The maximum number of concurrent TLS handshakes. Further connections are dropped.
     pub handshakes: usize,

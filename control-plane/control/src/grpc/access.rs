@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::task::{Context, Poll};
 
+use http_body_util::BodyExt as _;
 use revoq_api::{AdminAction, AuthenticatedCaller, has_role};
 use revoq_consensus::CallerCheck;
 use revoq_credentials::{NodeKind, TenantName};
@@ -16,7 +17,9 @@ use revoq_proto::{TENANT_SCOPE, WATCH_EPOCH};
 use revoq_replica::Error;
 use revoq_replica::cluster::backup::AWAITS_REPLAY;
 use revoq_replica::cluster::bootstrap::InitialMajority;
+use revoq_replica::counts::LimitKind;
 use revoq_replica::peers::UNKNOWN_CALLER;
+use revoq_replica::slots::{SharedSlots, Slot};
 use revoq_replica::state::CredentialState;
 use revoq_rows::Reader;
 use revoq_state::query;
@@ -33,6 +36,8 @@ use crate::listener::PeerInfo;
 
 const RAFT_APPEND: &str = "/revoq.v1.Raft/Append";
 const RECOVERY_REPORT: &str = "/revoq.v1.Recovery/Report";
+/// The maximum number of gRPC calls and streams that tenants have in progress on one replica.
+const TENANT_CALLS_MAX: usize = 4_096; // limit: lists
 
 /// Authenticates and authorizes each gRPC call, before its message is read.
 pub(crate) struct GrpcAccess {
@@ -266,14 +271,21 @@ fn permit(
 /// Wraps a service in access control.
 #[derive(Clone)]
 pub(crate) struct AccessLayer {
-    pub(crate) access: Arc<GrpcAccess>,
+    access: Arc<GrpcAccess>,
+    calls: SharedSlots,
+}
+
+impl AccessLayer {
+    pub(crate) fn new(access: Arc<GrpcAccess>) -> AccessLayer {
+        AccessLayer { access, calls: SharedSlots::new(TENANT_CALLS_MAX) }
+    }
 }
 
 impl<S> Layer<S> for AccessLayer {
     type Service = AccessControlledService<S>;
 
     fn layer(&self, inner: S) -> AccessControlledService<S> {
-        AccessControlledService { access: Arc::clone(&self.access), inner }
+        AccessControlledService { access: Arc::clone(&self.access), calls: self.calls.clone(), inner }
     }
 }
 
@@ -281,7 +293,24 @@ impl<S> Layer<S> for AccessLayer {
 #[derive(Clone)]
 pub(crate) struct AccessControlledService<S> {
     access: Arc<GrpcAccess>,
+    calls: SharedSlots,
     inner: S,
+}
+
+impl<S> AccessControlledService<S> {
+    /// Counts a call and its connection towards the caller's tenant. The slot must be kept until the call ends.
+    fn admit(&self, caller: &AuthenticatedCaller, info: Option<&PeerInfo>) -> Result<Option<Slot>, Status> {
+        if let Some(info) = info {
+            info.connection.admit_or_abort(caller)?;
+        }
+        let Some(tenant) = caller.bound_to() else { return Ok(None) };
+        self.calls.try_take(Some(tenant), 1).map(Some).ok_or_else(|| {
+            self.access.state.counts.limit(LimitKind::Calls, 1);
+            Status::resource_exhausted(
+                "the tenant has used its share of this replica's concurrent calls; end some streams, or use another replica",
+            )
+        })
+    }
 }
 
 impl<S> Service<Request<Body>> for AccessControlledService<S>
@@ -298,10 +327,15 @@ where
     }
 
     fn call(&mut self, mut request: Request<Body>) -> Self::Future {
-        let peer = request.extensions().get::<PeerInfo>().and_then(|info| info.certificate.clone());
+        let info = request.extensions().get::<PeerInfo>();
+        let peer = info.and_then(|info| info.certificate.clone());
         let caller = self.access.authorize(request.uri().path(), peer.as_deref(), request.headers());
-        match caller.and_then(|caller| Ok(caller.limited_to(requested_tenant(request.headers())?))) {
-            Ok(caller) => {
+        let admitted = caller.and_then(|caller| {
+            let slot = self.admit(&caller, info)?;
+            Ok((caller.limited_to(requested_tenant(request.headers())?), slot))
+        });
+        match admitted {
+            Ok((caller, slot)) => {
                 let scope = caller.scope().and_then(|tenant| HeaderValue::from_str(tenant.as_str()).ok());
                 request.extensions_mut().insert(caller);
                 if let Some(peer) = peer.filter(|_| request.uri().path() == RAFT_APPEND) {
@@ -313,7 +347,13 @@ where
                     if let Some(scope) = scope {
                         response.headers_mut().insert(TENANT_SCOPE, scope);
                     }
-                    Ok(response)
+                    let Some(slot) = slot else { return Ok(response) };
+                    // The body owns the slot, because a stream outlasts this future.
+                    let keep_slot = move |error| {
+                        let _kept = &slot;
+                        error
+                    };
+                    Ok(response.map(|body| Body::new(body.map_err(keep_slot))))
                 })
             }
             Err(refused) => Box::pin(async move { Ok(refused.into_http()) }),

@@ -177,7 +177,7 @@ async fn serve_routes(
         .max_concurrent_streams(STREAMS_MAX)
         .initial_stream_window_size(STREAM_WINDOW)
         .initial_connection_window_size(CONNECTION_WINDOW)
-        .layer(AccessLayer { access });
+        .layer(AccessLayer::new(access));
     let router = server.clone().add_routes(routes.clone());
     let bulk = server.max_frame_size(MESSAGE_LOG_FRAME_SIZE);
     let serve_one = move |connection| async move {

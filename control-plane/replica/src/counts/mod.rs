@@ -44,8 +44,10 @@ pub(crate) enum StreamCloseReason {
 /// A limit that rejects or delays work. The replicated state names its own limits.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum LimitKind {
-    /// gRPC connections that waited at `limits.connections`.
+    /// Connections to the API that arrived at `limits.connections`, or were refused beyond their tenant's share.
     Connections,
+    /// gRPC calls that were refused beyond their tenant's share of the calls in progress.
+    Calls,
     /// Connections that would have used the file descriptors reserved for this process.
     Descriptors,
     /// Broker nodes that were sent to another replica.
@@ -200,6 +202,7 @@ impl ReplicaCounters {
     pub fn limit(&self, limit: LimitKind, times: usize) {
         let name = match limit {
             LimitKind::Connections => "connections",
+            LimitKind::Calls => "calls",
             LimitKind::Descriptors => "descriptors",
             LimitKind::Watchers => "watchers",
             LimitKind::Snapshots => "snapshots",

@@ -15,6 +15,7 @@ use serde::Deserialize;
 
 use super::response::{ConsoleFormExtractor, HtmlResult, html_response};
 use super::{Problem, WebConsoleState, guard, layout, link, sso};
+use crate::ConnectionAdmission;
 
 /// The session cookie: host-only, sent only over TLS or to loopback, and hidden from scripts.
 pub(super) const COOKIE: &str = "revoq-console";
@@ -80,6 +81,7 @@ impl FromRequestParts<WebConsoleState> for ConsoleSession {
         })?;
         let browser = console.api.authenticate_browser(secret).await;
         let browser = browser.map_err(|error| Problem::from(error).with_sign_in(console))?;
+        ConnectionAdmission::check(parts, &browser.caller)?;
         let path = parts.extensions.get::<MatchedPath>().map_or("", MatchedPath::as_str);
         // Live updates of an open page do not count as activity.
         if !path.starts_with("/live/") {

@@ -9,6 +9,7 @@ use utoipa::IntoParams;
 
 use super::response::RestQueryExtractor;
 use super::{Problem, RestState};
+use crate::ConnectionAdmission;
 
 /// An authenticated API client. Every route authenticates through this.
 #[derive(Clone)]
@@ -37,6 +38,7 @@ impl FromRequestParts<RestState> for ApiClient {
             return Err(Problem::new(StatusCode::UNAUTHORIZED, text));
         };
         let caller = rest.api.authenticate_token(token.trim()).await?;
+        ConnectionAdmission::check(parts, &caller)?;
         if let Some(path) = parts.extensions.get::<MatchedPath>() {
             rest.api.count_call(&format!("rest/{} {}", parts.method, path.as_str()));
         }

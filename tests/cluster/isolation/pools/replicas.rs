@@ -16,7 +16,7 @@ use tonic::transport::Channel;
 use tonic::{Code, Status};
 
 use crate::isolation::fixture::{
-    ACME, RIVAL, TIMEOUT, administrator, browser, call, call_on, message, start_lab,
+    ACME, RIVAL, TIMEOUT, administrator, api_client, browser, call, call_on, message, start_lab,
 };
 use crate::isolation::transport::{HttpClient, stalled_upload};
 
@@ -30,15 +30,22 @@ enum Pool {
     Followers,
     Traces,
     LiveFragments,
+    GrpcConnections,
+    WebConnections,
+    Calls,
 }
 
 /// Each pool, and the part of it that one tenant gets while the others hold next to nothing.
-const POOLS: [(Pool, RangeInclusive<usize>); 5] = [
+const POOLS: [(Pool, RangeInclusive<usize>); 8] = [
     (Pool::Administrators, 800..=810),
     (Pool::SignIns, 800..=810),
     (Pool::Followers, 26..=26),
     (Pool::Traces, 26..=26),
     (Pool::LiveFragments, 207..=207),
+    // The connections of nodes and of cluster administrators reduce the share.
+    (Pool::GrpcConnections, 280..=324),
+    (Pool::WebConnections, 324..=324),
+    (Pool::Calls, 3_310..=3_318),
 ];
 
 /// An administrator of a tenant, or of the cluster.
@@ -47,30 +54,66 @@ struct Party {
     /// One for each replica.
     channels: Vec<Channel>,
     console: HttpClient,
+    rest: HttpClient,
+    /// The certificate and key of a tenant's administrator.
+    identity: Option<(String, String)>,
+    /// Enough connections to one replica for all the calls that it admits.
+    streams: Vec<Channel>,
+}
+
+/// Returns a channel with its own connection.
+fn connect(
+    lab: &InProcessTestCluster,
+    replica: usize,
+    identity: Option<&(String, String)>,
+) -> Result<Channel> {
+    match identity {
+        Some((certificate, key)) => lab.channel_as(replica, certificate, key),
+        None => lab.channel(replica),
+    }
+}
+
+async fn start_limited(replicas: usize, connections: usize) -> Result<InProcessTestCluster> {
+    let limit = format!("limits.connections = {connections}");
+    InProcessTestCluster::open_with_control(tempfile::tempdir()?, replicas, 1, &limit).await
 }
 
 impl Party {
     /// An empty `tenant` stands for the cluster.
     async fn new(lab: &InProcessTestCluster, tenant: &'static str) -> Result<Party> {
         let mut channels = vec![lab.channel(0)?, lab.channel(1)?, lab.channel(2)?];
+        let mut identity = None;
         if !tenant.is_empty() {
             call::<()>(lab, "Tenants.Create", message!(CreateTenantRequest, name: tenant)).await?;
             let within = message!(RoleWithin, tenant: tenant, role: v1::Role::Administrator);
             let request = message!(IssueAdministratorRequest, name: "olga", within: within);
             let issued: v1::IssueAdministratorResponse = call(lab, "Administrators.Issue", request).await?;
             let key = pem::encode(pem::PRIVATE_KEY, &issued.private_key);
+            identity = Some((pem::encode_certificates(&issued.certificates), key));
             for (replica, channel) in channels.iter_mut().enumerate() {
-                *channel = lab.channel_as(replica, &pem::encode_certificates(&issued.certificates), &key)?;
+                *channel = connect(lab, replica, identity.as_ref())?;
                 let list = async || Ok(call_on::<()>(channel.clone(), "Administrators.List", ()).await.ok());
                 until("the replica knows the administrator", TIMEOUT, list).await?;
             }
         }
-        Ok(Party { tenant, console: browser(lab, channels[0].clone()).await?, channels })
+        Ok(Party {
+            tenant,
+            console: browser(lab, channels[0].clone()).await?,
+            rest: api_client(lab, tenant, &format!("rest-{tenant}0")).await?,
+            streams: (0..4).map(|_| connect(lab, 2, identity.as_ref())).collect::<Result<_>>()?,
+            channels,
+            identity,
+        })
     }
 
     /// Takes one unit of a pool, and returns what keeps it, or `None` if it is refused. A pool of the whole cluster
     /// is used through every replica.
-    async fn take(&self, pool: Pool, number: usize) -> Result<Option<Box<dyn Any + Send>>> {
+    async fn take(
+        &self,
+        lab: &InProcessTestCluster,
+        pool: Pool,
+        number: usize,
+    ) -> Result<Option<Box<dyn Any + Send>>> {
         let mut any = AdministratorsClient::new(self.channels[number % self.channels.len()].clone());
         let first = self.channels[0].clone();
         let tenant = if self.tenant.is_empty() { RIVAL } else { self.tenant };
@@ -97,6 +140,25 @@ impl Party {
                 ensure!(reply.is_ok || reply.to_string().contains("Too many pages"), "{reply}");
                 Ok(reply.is_ok.then(|| Box::new(stream) as _))
             }
+            Pool::GrpcConnections => {
+                let mut client =
+                    v1::tenants_client::TenantsClient::new(connect(lab, 1, self.identity.as_ref())?);
+                let listed = client.list(v1::ListTenantsRequest::default()).await;
+                held(listed.map(|_| client))
+            }
+            Pool::WebConnections => {
+                let (client, target) =
+                    [(&self.rest, "/api/v1/devices"), (&self.console, "/devices")][number % 2];
+                Ok(client.keep_alive(lab.rest(1)?, target).await?.map(|stream| Box::new(stream) as _))
+            }
+            Pool::Calls => {
+                let channel = self.streams[number % self.streams.len()].clone();
+                held(
+                    v1::credentials_client::CredentialsClient::new(channel)
+                        .watch(v1::WatchRequest::default())
+                        .await,
+                )
+            }
         }
     }
 }
@@ -113,7 +175,7 @@ fn held<T: Any + Send>(result: Result<T, Status>) -> Result<Option<Box<dyn Any +
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_tenant_leaves_room_in_each_pool_of_the_replicas() -> Result<()> {
-    let lab = InProcessTestCluster::start(3, 1).await?;
+    let lab = start_limited(3, 400).await?;
     lab.set("message_access", "allow").await?;
     let greedy = Party::new(&lab, RIVAL).await?;
     let others = [Party::new(&lab, ACME).await?, Party::new(&lab, "").await?];
@@ -121,7 +183,7 @@ async fn a_tenant_leaves_room_in_each_pool_of_the_replicas() -> Result<()> {
         let mut kept = Vec::new();
         let mut sent = 0;
         while kept.len() == sent && sent <= *share.end() {
-            for taken in join_all((sent..sent + ROUND).map(|number| greedy.take(pool, number))).await {
+            for taken in join_all((sent..sent + ROUND).map(|number| greedy.take(&lab, pool, number))).await {
                 kept.extend(taken.with_context(|| format!("{pool:?}"))?);
             }
             sent += ROUND;
@@ -130,7 +192,7 @@ async fn a_tenant_leaves_room_in_each_pool_of_the_replicas() -> Result<()> {
         for party in &others {
             kept.push(
                 party
-                    .take(pool, 0)
+                    .take(&lab, pool, 0)
                     .await?
                     .with_context(|| format!("{pool:?}: {:?} is refused", party.tenant))?,
             );
@@ -154,4 +216,18 @@ async fn the_stalled_uploads_of_a_tenant_do_not_block_another() -> Result<()> {
     let status = CrlFilesClient::new(channels[1].clone()).import(request).await.err().context("no CRL")?;
     ensure!(status.code() == Code::FailedPrecondition, "the file was not read: {status}");
     Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn connections_that_do_not_authenticate_are_replaced() -> Result<()> {
+    let lab = start_limited(1, 40).await?;
+    let mut idle = Vec::new();
+    for _ in 0..80 {
+        // Nobody is authenticated for an unknown method.
+        let channel = lab.channel(0)?;
+        let error = call_on::<()>(channel.clone(), "Unknown.Method", ()).await.err().context("no error")?;
+        ensure!(error.to_string().contains("Unimplemented"), "{error}");
+        idle.push(channel);
+    }
+    call(&lab, "Administrators.List", ()).await
 }
