@@ -54,10 +54,7 @@ pub(super) fn claim(
     let before =
         stored.map(|stored| take_over(transaction, &key, stored, claim.clean_start)).transpose()?.flatten();
     if before.is_none() {
-        let limit = transaction.quota(tenant)?.map_or(transaction.limits.sessions, |quota| quota.sessions);
-        let lacks_disk = claim.expiry_s > 0
-            && (!transaction.fits_on_disk(1, 0) || session_space::is_used_up(transaction, tenant)?);
-        if transaction.usage(tenant)?.sessions >= limit || lacks_disk {
+        if lacks_room_for_session(transaction, claim)? {
             return Ok(Outcome::Full);
         }
         transaction.usage(tenant)?.sessions += 1;
@@ -94,6 +91,18 @@ pub(super) fn claim(
     transaction.put(key, &session);
     handovers::report(transaction, client, connected.is_some())?;
     Ok(Outcome::Claimed { session: number, claim: position, is_present })
+}
+
+/// Whether the tenant's quota or the disk prevents a new session.
+fn lacks_room_for_session(
+    transaction: &mut LogEntryTransaction<'_>,
+    claim: &ClaimCommand<'_>,
+) -> Result<bool, ReadError> {
+    let tenant = claim.client.tenant;
+    let limit = transaction.quota(tenant)?.map_or(transaction.limits.sessions, |quota| quota.sessions);
+    let lacks_disk = claim.expiry_s > 0
+        && (!transaction.fits_on_disk(1, 0) || session_space::is_used_up(transaction, tenant)?);
+    Ok(transaction.usage(tenant)?.sessions >= limit || lacks_disk)
 }
 
 /// Whether the device already has as many connections as the claim allows. Without a limit, this reads no row.
