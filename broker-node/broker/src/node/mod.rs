@@ -6,8 +6,8 @@ pub(crate) mod http;
 pub(crate) mod sys_stats;
 pub(crate) mod tunnels;
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
-use std::sync::{Arc, Weak};
 
 use revoq_credentials::NodeId;
 use revoq_proto::client::ControlChannel;
@@ -74,9 +74,9 @@ impl NodeComponents {
         let session_config = Arc::new(session_config(&limits));
         let shedder = LoadShedder::new(limits.lookups_max, metrics.shed.counters.clone());
         let access = Arc::new(access_control(&limits, &channel, &shedder, &metrics));
-        let tenancy = &access.tenancy;
         let epoch = ClusterEpoch::default();
-        let outboxes = OutboxLimit { bytes_max: limits.mesh_queue_bytes_max, tenancy: tenancy.clone() };
+        let outboxes =
+            OutboxLimit { bytes_max: limits.mesh_queue_bytes_max, tenancy: access.tenancy.clone() };
         let mesh = Arc::new(Mesh::new(id, shared_strategy, outboxes, epoch.clone(), metrics.clone()));
         let router = NodeMessageRouter::new(
             &limits,
@@ -87,7 +87,7 @@ impl NodeComponents {
             metrics.clone(),
         );
         let router = Arc::new(router);
-        let offline = sessions::MemorySessionStore::new(limits.sessions_away_max, tenancy.clone());
+        let offline = sessions::MemorySessionStore::new(limits.sessions_away_max, access.tenancy.clone());
         let log_client = Arc::new(LogClient::new(log_client::LogClientDependencies {
             channel: channel.clone(),
             node: id.0,
@@ -100,8 +100,7 @@ impl NodeComponents {
             shedder: shedder.clone(),
             outbound: session_config.backlog.clone(),
         }));
-        let keeper: Weak<LogClient> = Arc::downgrade(&log_client);
-        mesh.set_group_store(keeper);
+        mesh.set_group_store(Arc::<LogClient>::downgrade(&log_client));
         let sessions =
             SessionManager::new(offline, router.clone(), access.clone(), metrics.clone(), log_client.clone());
         let sessions = Arc::new(sessions);
@@ -109,7 +108,7 @@ impl NodeComponents {
         let trust = Arc::new(ClientTrustStore::new(algorithms, limits.identities_cached_max));
         let server = MqttServer {
             limiter: ConnectionLimiter::new(&limits, shedder, access.refusals.clone(), metrics.clone()),
-            shares: ConnectionShares::new(limits.connections_max, tenancy),
+            shares: ConnectionShares::new(limits.connections_max, &access.tenancy),
             handshaker: handshaker(&limits, &trust, &access, &metrics),
             renewals: RenewalClient::new(channel, metrics.limits.renewals.clone()),
             access: access.clone(),
