@@ -372,9 +372,10 @@ async fn claim(
         ClaimError::CredentialsChanged => {
             ConnectRejection::new(ReasonCode::ServerUnavailable, "this node is behind on credential changes")
         }
-        ClaimError::Full => {
-            ConnectRejection::new(ReasonCode::QuotaExceeded, "the tenant has too many sessions")
-        }
+        ClaimError::Full => ConnectRejection::new(
+            ReasonCode::QuotaExceeded,
+            "the tenant has too many sessions for its quota, or for the disks of the replicas",
+        ),
         ClaimError::NoMemory => ConnectRejection::share_used("the memory limit for subscriptions"),
         ClaimError::TooManyConnections => {
             server.metrics.denials.connect.inc();

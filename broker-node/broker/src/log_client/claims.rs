@@ -90,7 +90,7 @@ pub(crate) enum ClaimError {
     NoResponse,
     /// The client's credentials have changed since it was accepted.
     CredentialsChanged,
-    /// The tenant has too many sessions.
+    /// The tenant has too many sessions for its quota, or for the disks.
     Full,
     /// The subscriptions of the session exceed the tenant's share of this node's memory.
     NoMemory,
