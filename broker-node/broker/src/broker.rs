@@ -211,6 +211,7 @@ impl Broker {
         let sampler = crate::router::traffic::run(self.node.router.clone());
         self.spawn(sampler);
         self.spawn(crate::router::quota::run(self.node.router.clone(), self.node.mesh.clone()));
+        self.spawn(crate::router::retained::run_sweeps(self.node.router.clone()));
         if let Some(interval) = config.sys_interval {
             self.spawn(sys_stats::run(self.node.router.clone(), self.node.log_client.clone(), interval));
         }

@@ -120,13 +120,17 @@ impl TenantAccount {
         self.pool.capacity
     }
 
+    pub(crate) fn held(&self) -> usize {
+        self.held.load(Ordering::Relaxed)
+    }
+
     pub(crate) fn is_shared(&self) -> bool {
         self.pool.tenancy.is_shared()
     }
 
     /// Whether the tenant may take `amount`, after `ahead` units that are not counted yet.
     pub(crate) fn admits(&self, ahead: usize, amount: usize) -> bool {
-        let held = self.held.load(Ordering::Relaxed) + ahead;
+        let held = self.held() + ahead;
         self.pool.tenancy.admits(self.pool.capacity, self.pool.used() + ahead, held, amount)
     }
 

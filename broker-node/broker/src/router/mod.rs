@@ -2,7 +2,7 @@
 
 pub(crate) mod quota;
 mod replies;
-mod retained;
+pub(crate) mod retained;
 mod stats;
 mod subscription_memory;
 pub(crate) mod taps;

@@ -2,6 +2,7 @@
 //! `sessions = node`, and otherwise its `$SYS` statistics. They are lost when the node stops.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use parking_lot::RwLock;
 use revoq_message_log::Position;
@@ -10,6 +11,8 @@ use revoq_ordering::{FilterPage, SnapshotPage, SnapshotRead};
 use revoq_routing::RetainedTrie;
 use revoq_session::{Message, MonotonicMillis};
 
+use super::NodeMessageRouter;
+use crate::clock;
 use crate::config::Limits;
 use crate::pool::{AtomicPool, Tenancy, TenantAccount};
 
@@ -22,6 +25,8 @@ const MEMORY_PERCENT_MAX: usize = 25; // limit: storage
 const MESSAGE_BYTES: usize = 256;
 /// The memory of a node of the trie.
 const LEVEL_BYTES: usize = 96;
+/// The time between two searches for messages that nobody can read any more.
+const SWEEP_INTERVAL: Duration = Duration::from_secs(60);
 
 /// A store bounded by `retained_messages_max`, `retained_bytes_max` and the tenant's share of the node's memory.
 pub(crate) struct RetainedStore {
@@ -70,6 +75,28 @@ impl RetainedStore {
         }
     }
 
+    /// Removes the expired messages, one page at a time.
+    async fn sweep(&self, now: MonotonicMillis) {
+        let filter = "#".parse().expect("a valid filter");
+        let mut after = None;
+        loop {
+            let mut room = PAGE_MESSAGES;
+            // No message has version 0, so the page stays empty.
+            after = self.read_filter(&filter, after.as_ref(), 0, now, &mut room).next;
+            if after.is_none() {
+                return;
+            }
+            tokio::task::yield_now().await;
+        }
+    }
+
+    /// Removes all messages.
+    fn clear(&self) {
+        let mut inner = self.inner.write();
+        *inner = RetainedMessages { version: inner.version, ..RetainedMessages::default() };
+        self.memory.resize(self.memory.held(), 0);
+    }
+
     /// Replaces the topic's retained message, or deletes it if the payload is empty. Returns `false`, and changes
     /// nothing, if the message does not fit.
     pub(crate) fn insert(&self, message: &Message) -> bool {
@@ -115,7 +142,7 @@ impl RetainedStore {
         let (mut filters, mut room) = (Vec::new(), PAGE_MESSAGES);
         for filter in &read.filters {
             let after = read.after.as_ref().filter(|_| filters.is_empty());
-            filters.push(self.read_filter((filter, after), version, now, &mut room));
+            filters.push(self.read_filter(filter, after, version, now, &mut room));
             if room == 0 {
                 break;
             }
@@ -125,7 +152,8 @@ impl RetainedStore {
 
     fn read_filter(
         &self,
-        (filter, after): (&TopicFilter, Option<&Topic>),
+        filter: &TopicFilter,
+        after: Option<&Topic>,
         version: u64,
         now: MonotonicMillis,
         room: &mut usize,
@@ -149,6 +177,22 @@ impl RetainedStore {
     pub(crate) fn len(&self) -> (usize, usize) {
         let inner = self.inner.read();
         (inner.messages.len(), inner.bytes)
+    }
+}
+
+/// Returns the memory of expired messages, and of deleted tenants' messages, to the pool until the node stops.
+pub(crate) async fn run_sweeps(router: Arc<NodeMessageRouter>) {
+    loop {
+        tokio::time::sleep(SWEEP_INTERVAL).await;
+        for tenant in router.tenants() {
+            let store = &router.for_tenant(&tenant).retained;
+            if router.view.load().tenant(&tenant).is_some() {
+                store.sweep(clock::tick(clock::now())).await;
+            } else {
+                store.clear();
+            }
+            tokio::task::coop::consume_budget().await;
+        }
     }
 }
 
@@ -181,7 +225,7 @@ mod tests {
     fn read(store: &RetainedStore, filter: &str, version: u64, now: MonotonicMillis) -> Vec<String> {
         let (filter, mut after, mut found) = (filter.parse().expect("a filter"), None, Vec::new());
         loop {
-            let page = store.read_filter((&filter, after.as_ref()), version, now, &mut 2);
+            let page = store.read_filter(&filter, after.as_ref(), version, now, &mut 2);
             let messages = page.messages.iter();
             found.extend(messages.map(|(_, message)| format!("{} {:?}", message.topic(), message.payload())));
             after = page.next;
@@ -243,6 +287,23 @@ mod tests {
             assert!(topics.iter().all(|topic| store.insert(&message(topic, "", None))));
         }
         assert_eq!(pool.used(), 0);
+    }
+
+    #[tokio::test]
+    async fn expired_and_cleared_messages_return_their_memory_without_a_read() {
+        let pool = AtomicPool::new(0, Tenancy::default());
+        let store = RetainedStore::new(&Limits::default(), &pool);
+        assert!(store.insert(&message("kept", "1", None)));
+        let kept = pool.used();
+        assert!((0..3 * PAGE_MESSAGES).all(|number| store.insert(&message(
+            &number.to_string(),
+            "1",
+            Some(1)
+        ))));
+        store.sweep(MonotonicMillis(2_000)).await;
+        assert_eq!((store.len().0, pool.used()), (1, kept));
+        store.clear();
+        assert_eq!((store.len(), pool.used()), ((0, 0), 0));
     }
 
     #[test]
