@@ -43,7 +43,7 @@ async fn an_exhausted_rate_stops_the_audit_log_but_no_denial() -> Result<()> {
         "device revoke d1 --yes --wait",
         "device delete d2 --yes",
         "certificate revoke --from stolen.csv --yes",
-        "certificate revoke --serial 77 --issuer CN=Factory --yes",
+        "certificate revoke --serial 0x77 --issuer CN=Factory --yes",
     ];
     for line in denials {
         let before = audit_entries(&lab).await?;

@@ -56,7 +56,7 @@ async fn every_way_to_create_a_device_names_the_quota() -> Result<()> {
     write(&lab, "secret", SECRET)?;
     write(&lab, "passwords.csv", "username,password\nnew,correct horse\n")?;
     write(&lab, "revoq.toml", "[tenants.default.logins.new]\npassword = { file = \"secret\" }\n")?;
-    trust(&lab, "factory", &factory, &["--registration", "on-first-use"]).await?;
+    trust(&lab, "plant", &factory, &["--registration", "on-first-use"]).await?;
     succeed(&lab, "jwt trust idp --issuer idp --audience mqtt --secret-file secret --create-devices --wait")
         .await?;
     for line in ["renewal enable", "device create only", "setting set quota_devices 1"] {

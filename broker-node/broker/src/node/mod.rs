@@ -87,7 +87,6 @@ impl NodeComponents {
             metrics.clone(),
         );
         let router = Arc::new(router);
-        let offline = sessions::MemorySessionStore::new(limits.sessions_away_max, access.tenancy.clone());
         let log_client = Arc::new(LogClient::new(log_client::LogClientDependencies {
             channel: channel.clone(),
             node: id.0,
@@ -101,11 +100,11 @@ impl NodeComponents {
             outbound: session_config.backlog.clone(),
         }));
         mesh.set_group_store(Arc::<LogClient>::downgrade(&log_client));
+        let offline = sessions::MemorySessionStore::new(limits.sessions_away_max, access.tenancy.clone());
         let sessions =
             SessionManager::new(offline, router.clone(), access.clone(), metrics.clone(), log_client.clone());
         let sessions = Arc::new(sessions);
-        let algorithms = provider().signature_verification_algorithms;
-        let trust = Arc::new(ClientTrustStore::new(algorithms, limits.identities_cached_max));
+        let trust = trust_store(&limits);
         let server = MqttServer {
             limiter: ConnectionLimiter::new(&limits, shedder, access.refusals.clone(), metrics.clone()),
             shares: ConnectionShares::new(limits.connections_max, &access.tenancy),
@@ -120,7 +119,7 @@ impl NodeComponents {
             pending_bytes: AtomicU64::new(0),
             tasks: TaskTracker::new(),
         };
-        let (server, tickets, unopened) = (Arc::new(server), Arc::default(), Arc::default());
+        let tickets = Arc::default();
         NodeComponents {
             id,
             name,
@@ -130,12 +129,12 @@ impl NodeComponents {
             mesh,
             sessions,
             log_client,
-            server,
+            server: Arc::new(server),
             trust,
             session_ids: Arc::new(SessionIdCache::new(limits.identities_cached_max, Arc::clone(&tickets))),
             tickets,
             certificate,
-            unopened,
+            unopened: Arc::default(),
             metrics,
         }
     }
@@ -210,6 +209,13 @@ impl NodeComponents {
         metrics.log.pending_bytes.set(self.server.pending_bytes.load(Ordering::Relaxed));
         metrics.ready.set(u64::from(self.not_ready_reason().is_none()));
     }
+}
+
+fn trust_store(limits: &Limits) -> Arc<ClientTrustStore> {
+    Arc::new(ClientTrustStore::new(
+        provider().signature_verification_algorithms,
+        limits.identities_cached_max,
+    ))
 }
 
 fn handshaker(

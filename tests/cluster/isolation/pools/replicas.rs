@@ -198,6 +198,7 @@ async fn a_tenant_leaves_room_in_each_pool_of_the_replicas() -> Result<()> {
             );
         }
     }
+    lab.cluster.shutdown().await;
     Ok(())
 }
 
@@ -215,6 +216,7 @@ async fn the_stalled_uploads_of_a_tenant_do_not_block_another() -> Result<()> {
     let request = message!(ImportCrlRequest, tenant: ACME, name: "list", crl: vec![1]);
     let status = CrlFilesClient::new(channels[1].clone()).import(request).await.err().context("no CRL")?;
     ensure!(status.code() == Code::FailedPrecondition, "the file was not read: {status}");
+    lab.cluster.shutdown().await;
     Ok(())
 }
 
@@ -229,5 +231,7 @@ async fn connections_that_do_not_authenticate_are_replaced() -> Result<()> {
         ensure!(error.to_string().contains("Unimplemented"), "{error}");
         idle.push(channel);
     }
-    call(&lab, "Administrators.List", ()).await
+    call::<()>(&lab, "Administrators.List", ()).await?;
+    lab.cluster.shutdown().await;
+    Ok(())
 }
