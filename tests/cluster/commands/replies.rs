@@ -2,10 +2,11 @@
 
 use anyhow::{Context, Result, ensure};
 use futures_util::future::try_join_all;
+use revoq_mqtt::{Connect, Version};
 use revoq_proto::v1;
 use revoq_proto::v1::publishing_client::PublishingClient;
 use revoq_tests::process::{OutputFollower, run_with};
-use revoq_tests::{InProcessTestCluster, http, until};
+use revoq_tests::{InProcessTestCluster, MqttTestClient, http, until};
 use serde_json::{Value, json};
 use tokio::process::Command;
 
@@ -48,6 +49,36 @@ async fn a_command_gets_its_reply_or_says_why_not() -> Result<()> {
     check_properties(&lab, &backend, &mut devices[1]).await?;
     check_outcomes(&lab, &backend).await?;
     check_invalid_requests(&backend).await?;
+    lab.cluster.shutdown().await;
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_reply_without_correlation_data_answers_one_request_of_all_replicas() -> Result<()> {
+    let (lab, backend) = start().await?;
+    let tls = lab.tls(Some(&lab.issue("pump").await?.leaf))?;
+    let connect = Connect::new(Version::V311, "pump".parse()?);
+    let device = MqttTestClient::connect_with(lab.broker(0), tls, connect).await?;
+    let mut device = device.ok().context("rejected")?;
+    // A replica may not know yet that a broker node serves it.
+    for replica in 0..3 {
+        backend.at(lab.rest(replica)?).publish(json!({"topic": "none", "payload": ""})).await?;
+    }
+    for topic in ["a", "b", "c", "d"] {
+        device.subscribe(topic).await?;
+        let mut requests = Vec::new();
+        for replica in 0..3 {
+            let backend = backend.at(lab.rest(replica)?);
+            let message = json!({"topic": topic, "payload": "?", "wait": "1m"});
+            requests.push(tokio::spawn(async move { backend.publish(message).await }));
+            device.next_message().await?;
+        }
+        for (replica, request) in requests.into_iter().enumerate() {
+            device.publish_acknowledged(&format!("{topic}/reply"), &replica.to_string()).await?;
+            let response = request.await??;
+            ensure!(response["reply"]["payload"] == replica.to_string(), "{topic}, {replica}: {response}");
+        }
+    }
     lab.cluster.shutdown().await;
     Ok(())
 }

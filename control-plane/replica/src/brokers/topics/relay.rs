@@ -11,6 +11,8 @@ use futures_util::stream::BoxStream;
 use futures_util::{StreamExt as _, TryStreamExt as _};
 use parking_lot::Mutex;
 use revoq_api::AuthenticatedCaller;
+use revoq_consensus::Member;
+use revoq_credentials::Fingerprint;
 use revoq_proto::v1;
 use revoq_proto::v1::publish_relay_client::PublishRelayClient;
 use revoq_proto::v1::publish_relay_server::{PublishRelay, PublishRelayServer};
@@ -65,23 +67,30 @@ impl BrokerNodes {
     ) -> Option<Relayed> {
         let slot = Arc::new(slot);
         let give_up = Instant::now() + MOVE_TIMEOUT;
-        let mut others = None;
-        loop {
-            let mut result = self.relay_here(request, Some(&slot)).await?;
+        if request.wait_ms == 0 {
+            let result = self.relay_here(request, Some(&slot)).await?;
             if !matches!(result, Relayed::Unavailable(_)) {
                 return Some(result);
             }
-            let probed = |address: String| (self.state.peers.probe(&address), address);
-            let others =
-                others.get_or_insert_with(|| Vec::from_iter(self.other_replicas().into_iter().map(probed)));
+        }
+        let probed = |address: String| (self.state.peers.probe(&address), address);
+        let route = Vec::from_iter(self.route(request).into_iter().map(|other| other.map(probed)));
+        loop {
+            let mut result = unsent();
             let mut has_skipped = false;
-            for (probe, address) in others {
-                // A message that was sent to a replica that hangs could not be sent elsewhere.
-                if probe.is_silent().await {
-                    has_skipped = true;
-                    continue;
-                }
-                match send(&self.stream_to(address.clone()), request, Some(&slot)).await? {
+            for replica in &route {
+                let sent = match replica {
+                    None => self.relay_here(request, Some(&slot)).await?,
+                    // A message that was sent to a replica that hangs could not be sent elsewhere.
+                    Some((probe, _)) if probe.is_silent().await => {
+                        has_skipped = true;
+                        continue;
+                    }
+                    Some((_, address)) => {
+                        send(&self.stream_to(address.clone()), request, Some(&slot)).await?
+                    }
+                };
+                match sent {
                     Relayed::Unavailable(why) if why == NO_NODE => {}
                     unavailable @ Relayed::Unavailable(_) => result = unavailable,
                     done => return Some(done),
@@ -115,15 +124,28 @@ impl BrokerNodes {
         Some(result)
     }
 
-    /// The addresses of the other replicas. Those with a stream come first, because the others may be down.
-    fn other_replicas(&self) -> Vec<String> {
+    /// The addresses of the replicas to try in turn, with `None` for this one.
+    ///
+    /// A broker node gives a reply to one of its own requests. So those that wait on one response topic take the same
+    /// route from every replica. For the others, replicas with a stream come first, because the rest may be down.
+    fn route(&self, request: &v1::PublishMessageRequest) -> Vec<Option<String>> {
         let status = self.state.group.status();
-        let others = status.members.into_iter().filter(|member| member.node != status.node);
-        let mut addresses: Vec<_> = others.map(|member| member.address).collect();
+        let mut members = status.members;
         let mut streams = self.relays.replicas.lock();
-        streams.retain(|address, stream| !stream.is_closed() && addresses.contains(address));
-        addresses.sort_by_key(|address| !streams.contains_key(address));
-        addresses
+        streams.retain(|address, stream| {
+            !stream.is_closed() && members.iter().any(|one| one.address == *address)
+        });
+        members.sort_by_key(|member| (member.node != status.node, !streams.contains_key(&member.address)));
+        drop(streams);
+        let response_topic = request.properties.as_ref().and_then(|of| of.response_topic.as_deref());
+        if let Some(topic) = response_topic.filter(|_| request.wait_ms > 0) {
+            members.sort_by_cached_key(|member| {
+                let key = format!("{} {} {topic}", member.node, request.tenant);
+                Fingerprint::of(key.as_bytes()).0
+            });
+        }
+        let address = |member: Member| (member.node != status.node).then_some(member.address);
+        members.into_iter().map(address).collect()
     }
 
     fn stream_to(&self, address: String) -> mpsc::Sender<UnsentRequest> {
