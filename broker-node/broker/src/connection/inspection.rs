@@ -19,8 +19,11 @@ impl MqttConnection {
         if let Some(client) = &self.accepted
             && client.registered.entry().inspections.is_pending()
         {
-            let (activity, unacknowledged) = (self.activity(client), self.session.awaited_acknowledgements());
-            client.registered.entry().inspections.respond(&Inspection { activity, unacknowledged });
+            client.registered.entry().inspections.respond(|levels| Inspection {
+                activity: self.activity(client),
+                unacknowledged: self.session.awaited_acknowledgements(),
+                has_filter_below: levels.is_some_and(|levels| client.subscriptions.has_filter_below(levels)),
+            });
         }
     }
 

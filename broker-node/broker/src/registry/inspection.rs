@@ -1,5 +1,6 @@
 //! Requests for the state that only a connection's own task can read.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use parking_lot::Mutex;
@@ -13,6 +14,14 @@ pub(crate) struct Inspection {
     pub(crate) activity: SessionActivity,
     /// See [`revoq_session::Session::unacknowledged`].
     pub(crate) unacknowledged: Option<(u32, MonotonicMillis)>,
+    /// Whether the client subscribes below the levels that the request names, before topic mapping.
+    pub(crate) has_filter_below: bool,
+}
+
+#[derive(Debug)]
+struct InspectionRequest {
+    levels: Option<Arc<str>>,
+    response: oneshot::Sender<Inspection>,
 }
 
 /// The pending requests for a connection's activity. The replica limits the number of concurrent queries.
@@ -20,16 +29,16 @@ pub(crate) struct Inspection {
 pub(crate) struct InspectionRequests {
     /// Lets the task check for requests without locking.
     is_pending: AtomicBool,
-    waiting: Mutex<Vec<oneshot::Sender<Inspection>>>,
+    waiting: Mutex<Vec<InspectionRequest>>,
 }
 
 impl InspectionRequests {
     /// Adds a request. The caller must then wake the connection's task.
-    pub(crate) fn request(&self) -> oneshot::Receiver<Inspection> {
-        let (sender, receiver) = oneshot::channel();
+    pub(crate) fn request(&self, levels: Option<Arc<str>>) -> oneshot::Receiver<Inspection> {
+        let (response, receiver) = oneshot::channel();
         let mut waiting = self.waiting.lock();
-        waiting.retain(|earlier| !earlier.is_closed());
-        waiting.push(sender);
+        waiting.retain(|earlier| !earlier.response.is_closed());
+        waiting.push(InspectionRequest { levels, response });
         self.is_pending.store(true, Ordering::Release);
         receiver
     }
@@ -40,12 +49,12 @@ impl InspectionRequests {
     }
 
     /// Responds to every pending request.
-    pub(crate) fn respond(&self, inspection: &Inspection) {
+    pub(crate) fn respond(&self, inspect: impl Fn(Option<&str>) -> Inspection) {
         let mut waiting = self.waiting.lock();
         self.is_pending.store(false, Ordering::Release);
-        for sender in std::mem::take(&mut *waiting) {
+        for request in std::mem::take(&mut *waiting) {
             // The request may have timed out.
-            let _ = sender.send(inspection.clone());
+            let _ = request.response.send(inspect(request.levels.as_deref()));
         }
     }
 }

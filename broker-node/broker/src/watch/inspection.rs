@@ -1,4 +1,4 @@
-//! Collects the activity of the clients that are furthest behind.
+//! Collects what only the tasks of connections know, such as the activity of those that are furthest behind.
 
 use std::cmp::Reverse;
 use std::sync::Arc;
@@ -8,7 +8,7 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use revoq_mqtt::{Topic, TopicFilter};
 use revoq_proto::v1::SessionActivity;
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout, timeout_at};
 
 use crate::history::ClientHistory;
 use crate::registry::{ConnectionEntry, Inspection};
@@ -37,6 +37,29 @@ pub(super) async fn slowest<'a>(
     join_all(requests).await
 }
 
+/// Returns the connections that subscribe below these topic levels, or that do not respond in time.
+pub(super) async fn subscribed_below(
+    all: Vec<Arc<ConnectionEntry>>,
+    levels: &str,
+) -> Vec<Arc<ConnectionEntry>> {
+    let deadline = Instant::now() + RESPONSE_TIMEOUT;
+    let levels: Arc<str> = levels.into();
+    let ask = |entry: &Arc<ConnectionEntry>| {
+        let response = entry.inspections.request(Some(levels.clone()));
+        entry.gate.wake();
+        response
+    };
+    let responses: Vec<_> = all.iter().map(ask).collect();
+    let mut found = Vec::new();
+    for (entry, response) in all.into_iter().zip(responses) {
+        if !matches!(timeout_at(deadline, response).await, Ok(Ok(inspection)) if !inspection.has_filter_below)
+        {
+            found.push(entry);
+        }
+    }
+    found
+}
+
 /// Like [`request`], but returns only the activity.
 pub(super) async fn inspect<'a>(
     history: &ClientHistory,
@@ -53,7 +76,7 @@ pub(super) async fn request(
     entry: &ConnectionEntry,
     topic: Option<&Topic>,
 ) -> Option<Inspection> {
-    let response = entry.inspections.request();
+    let response = entry.inspections.request(None);
     entry.gate.wake();
     let mut inspection = timeout(RESPONSE_TIMEOUT, response).await.ok()?.ok()?;
     let subscriptions = &mut inspection.activity.subscriptions;

@@ -35,7 +35,13 @@ pub(super) async fn respond(
         let _ = out.send(v1::BrokerMessage { message: Some(Message::Sessions(reply)) }).await;
         return;
     }
-    let mut found = find(&context, filter);
+    let mut found = match filter {
+        Some(Filter::TopicMap(map)) => {
+            let of_tenant = find(&context, Some(&Filter::Tenant(map.tenant.clone())));
+            inspection::subscribed_below(of_tenant, &map.theirs).await
+        }
+        _ => find(&context, filter),
+    };
     let offline = match query.action() {
         Action::Count => count_offline(&context, filter),
         _ => OfflineSessionTotals::default(),
