@@ -109,6 +109,9 @@ pub const TENANT_SCOPE: &str = "revoq-tenant";
 /// expects the call to revoke or delete. The setting `revocation_threshold` can require it.
 pub const EXPECTED_COUNT: &str = "revoq-expected-count";
 
+/// The `revoq-code` of the error for a [`v1::ConfigurationRun`] that must be planned again.
+pub const CONFIGURATION_CHANGED: &str = "configuration_changed";
+
 /// The largest payload that the API publishes, or returns as a reply, in bytes.
 pub const PUBLISH_PAYLOAD_BYTES_MAX: usize = 256 * 1024; // limit: inspection
 

@@ -11,3 +11,5 @@ pub const SERVICES: &str = "services";
 pub const SERVICES_TEXT: &str = "allow connect\nallow publish,subscribe #\nallow subscribe $SYS/#\n";
 /// The label that marks a device as a service, whatever its value.
 pub const SERVICE_LABEL: &str = "service";
+/// The label that `revoqctl apply` gives to the device of a login that lacks [`SERVICE_LABEL`].
+pub const DECLARED_LABEL: &str = "revoq-apply";

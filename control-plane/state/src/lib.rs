@@ -62,4 +62,5 @@ pub use command::{Command, Operation};
 pub use counts::ClusterRowCounts;
 pub use error::Error;
 pub use logins::{BridgeDevice, NewPassword, NewToken};
+pub use policies::runs::{ConfigurationRun, OVERTAKEN_RUN};
 pub use recovery::{RecalledCertificate, ReplayProgress, RestoreState};

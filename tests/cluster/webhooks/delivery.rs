@@ -155,3 +155,30 @@ async fn a_recorded_publisher_is_a_field() -> Result<()> {
     lab.cluster.shutdown().await;
     Ok(())
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn apply_renames_a_webhook_under_traffic_and_loses_nothing() -> Result<()> {
+    let (lab, receiver, mut publisher) = start().await?;
+    let file = format!(
+        "[tenants.default.webhooks.renamed]\nfilter = 'data/#'\nurl = '{}'\nsecret = {{ file = 'webhook.secret' }}",
+        receiver.url
+    );
+    write(&lab, "revoq.toml", file)?;
+    let mut applying = Box::pin(succeed(&lab, "apply revoq.toml --prune"));
+    let mut sent = 0;
+    let done = loop {
+        publisher.publish_acknowledged("data/a", &sent.to_string()).await?;
+        sent += 1;
+        if let Some(result) = futures_util::FutureExt::now_or_never(applying.as_mut()) {
+            break result?;
+        }
+    };
+    drop(applying);
+    ensure!(done.out.contains("- webhook default/hook"), "{done:?}");
+    publisher.publish_acknowledged("data/a", "last").await?;
+    let messages = receiver.messages_until("last").await?;
+    let received = std::collections::BTreeSet::from_iter(messages.iter().map(payload));
+    ensure!(received.len() == sent + 1, "{} of {sent} messages", received.len() - 1);
+    lab.cluster.shutdown().await;
+    Ok(())
+}

@@ -70,6 +70,15 @@ impl Entry {
     }
 }
 
+/// Whether the first line with content starts a YAML document or mapping, which includes JSON.
+fn is_yaml(text: &str) -> bool {
+    let first = text.lines().map(str::trim).find(|line| !line.is_empty() && !line.starts_with('#'));
+    first.is_some_and(|line| {
+        line.starts_with(['-', '{', '%'])
+            || line.split(['=', '[']).next().is_some_and(|key| key.contains(':'))
+    })
+}
+
 /// Parses a file, and reads the files and variables that it refers to.
 ///
 /// # Errors
@@ -77,7 +86,10 @@ impl Entry {
 pub fn parse(text: &str, references: &dyn References) -> Result<ConfigurationFile, Vec<String>> {
     // This explains syntax errors without quoting the line.
     let root = DeTable::parse(text).map_err(|error| {
-        vec![input::toml::<toml::Table>(text).err().unwrap_or_else(|| error.message().to_owned())]
+        let problem = input::toml::<toml::Table>(text).err().unwrap_or_else(|| error.message().to_owned());
+        let hint =
+            "; this looks like YAML or JSON, but the file must be TOML, as `revoqctl export` writes it";
+        vec![if is_yaml(text) { problem + hint } else { problem }]
     })?;
     let source = Source::new(text, references);
     let file = objects::read(Table::new(&source, root.get_ref(), 1));

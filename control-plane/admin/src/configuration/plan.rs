@@ -79,7 +79,7 @@ impl Kind {
     }
 
     fn is_authorization(self) -> bool {
-        matches!(self, Kind::Device | Kind::Policy)
+        matches!(self, Kind::Device | Kind::Policy | Kind::TopicMap)
     }
 }
 
@@ -122,7 +122,7 @@ pub(crate) fn sort(entries: &mut [Entry]) {
             Kind::TopicMap | Kind::JwtIssuer | Kind::Bridge => remove,
             _ => !remove,
         };
-        // A tenant's devices and policies are consecutive, so that they change together.
+        // A tenant's devices, policies and topic maps are consecutive, so that they change together.
         let group = if kind.is_authorization() { Kind::Device } else { kind };
         let is_last = is_admission && name == "client_certificate";
         (is_admission, group, declaration.tenant.clone(), kind, !is_early, is_last, *line)
@@ -162,7 +162,7 @@ pub(crate) fn batches(changed: Vec<(Entry, bool)>) -> Vec<Vec<Step>> {
     };
     let (mut batches, mut needs_fence) = (Vec::new(), false);
     for run in ordered.chunk_by(is_together) {
-        let restricts = kind(&run[0]).is_authorization() || kind(&run[0]) == Kind::TopicMap;
+        let restricts = kind(&run[0]).is_authorization();
         // A broker node looks up passwords at a replica, which can be ahead of the node's policies.
         if std::mem::replace(&mut needs_fence, restricts) && !restricts {
             batches.push(vec![Step::Fence]);

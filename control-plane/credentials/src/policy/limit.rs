@@ -61,6 +61,17 @@ impl ClientLimits {
         })
     }
 
+    /// Whether `other` certainly allows every address that these limits allow.
+    pub(super) fn has_addresses_within(&self, other: &ClientLimits) -> bool {
+        let Some(outer) = &other.addresses else { return true };
+        let Some(inner) = &self.addresses else { return false };
+        let covers = |wide: &[AddressRange], narrow: &[AddressRange]| {
+            narrow.iter().all(|narrow| wide.iter().any(|wide| wide.covers(narrow)))
+        };
+        (outer.ranges.is_empty() || (!inner.ranges.is_empty() && covers(&outer.ranges, &inner.ranges)))
+            && covers(&inner.exceptions, &outer.exceptions)
+    }
+
     /// The limits on messages and bytes, as policy lines that are joined by `and`. Empty if there are none.
     pub fn rates(&self) -> String {
         ClientLimits { connections: None, addresses: None, ..*self }.lines().join(" and ")

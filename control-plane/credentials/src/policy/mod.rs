@@ -41,6 +41,7 @@
 
 mod address_range;
 mod attachment;
+mod comparison;
 mod events;
 mod filter;
 mod limit;
@@ -58,6 +59,7 @@ use minicbor::{Decode, Decoder, Encode, Encoder, decode, encode};
 
 pub use address_range::AddressRange;
 pub use attachment::Attachment;
+pub use comparison::PolicyMixture;
 pub use events::names_events;
 pub use limit::ClientLimits;
 pub use lint::{PolicyWarning, lint};

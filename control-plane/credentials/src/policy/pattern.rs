@@ -58,6 +58,27 @@ impl Pattern {
         Some(filter)
     }
 
+    /// Returns a filter in which each variable is a literal that only the same variable equals.
+    pub(super) fn with_literals(&self) -> String {
+        let text = |part: &PatternPart| match part {
+            PatternPart::Text(text) => text.clone(),
+            // No pattern has a control character.
+            PatternPart::Variable(variable) => format!("\0{variable}").replace('/', "\0"),
+        };
+        self.0.iter().map(text).collect()
+    }
+
+    /// Returns a filter that matches what the pattern matches for any client.
+    pub(super) fn with_wildcards(&self) -> String {
+        let literal = self.with_literals();
+        Vec::from_iter(literal.split('/').map(|level| if level.contains('\0') { "+" } else { level }))
+            .join("/")
+    }
+
+    pub(super) fn uses_label(&self, key: &LabelKey) -> bool {
+        self.0.contains(&PatternPart::Variable(PolicyVariable::Label(key.clone())))
+    }
+
     pub(super) fn has_escaped_client_id(&self) -> bool {
         self.0.contains(&PatternPart::Variable(PolicyVariable::EscapedClientId))
     }

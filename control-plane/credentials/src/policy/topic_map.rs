@@ -8,7 +8,7 @@ use revoq_mqtt::ClientMap;
 
 use super::{Pattern, Subject};
 use crate::features::Feature;
-use crate::names::NameError;
+use crate::names::{LabelKey, NameError};
 
 /// Maps topics common to all clients of a tenant, such as `v1/devices/me/#`, to per-client topics, such as
 /// `devices/${device}/#`.
@@ -69,7 +69,13 @@ impl TopicMap {
         self.theirs.starts_with('$').then_some(Feature::Format6)
     }
 
-    pub(crate) fn needs_details(&self) -> bool {
+    /// Whether the per-client topic contains the value of this label.
+    pub fn uses_label(&self, key: &LabelKey) -> bool {
+        self.ours.uses_label(key)
+    }
+
+    /// Whether the per-client topic depends on labels or credential fields.
+    pub fn needs_details(&self) -> bool {
         self.ours.needs_details()
     }
 }

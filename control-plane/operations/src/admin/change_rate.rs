@@ -77,9 +77,13 @@ impl AdminOperations {
         original_time: Option<Millis>,
     ) -> Result<Proposed, Error> {
         let actor = permit.caller().to_string();
+        // These accompany a change, and configure nothing.
+        let is_incidental =
+            matches!(operation, Operation::RotateTicketKeys { .. } | Operation::RecordRefusal { .. });
+        let run = self.run.filter(|_| !is_incidental);
         let quota = self.access.change_quota(permit.caller())?;
         let Some(quota) = quota.filter(|_| operation.growth() != Growth::Upkeep) else {
-            return self.cluster.propose_once(&actor, operation, once, original_time).await;
+            return self.cluster.propose_once(&actor, operation, once, original_time, run).await;
         };
         if !operation.is_withdrawal() {
             let changes = match &operation {
@@ -87,7 +91,7 @@ impl AdminOperations {
                 _ => 1,
             };
             self.count_changes(permit, changes).await?;
-            return self.cluster.propose_once(&actor, operation, once, original_time).await;
+            return self.cluster.propose_once(&actor, operation, once, original_time, run).await;
         }
         if self.access.change_rates.is_exhausted(quota)
             && let Some(repeated) = self.result_without_effect(permit, &operation, once).await?
@@ -96,7 +100,7 @@ impl AdminOperations {
             return Ok(repeated);
         }
         let is_only_audited = matches!(operation, Operation::RecordRefusal { .. });
-        let (revision, done) = self.cluster.propose_once(&actor, operation, once, original_time).await?;
+        let (revision, done) = self.cluster.propose_once(&actor, operation, once, original_time, run).await?;
         if is_only_audited || !done.as_ref().is_ok_and(|done| done.changed > 0 || done.unchanged == 0) {
             self.access.change_rates.charge(quota, 1);
         }

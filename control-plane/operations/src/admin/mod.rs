@@ -113,6 +113,8 @@ pub struct AdminOperations {
     expected_count: Option<u64>,
     /// When the transition that is being replayed first took effect.
     original_time: Option<Millis>,
+    /// The run of `revoqctl apply` that the current request belongs to.
+    run: Option<revoq_state::ConfigurationRun>,
 }
 
 impl AdminOperations {
@@ -154,6 +156,7 @@ impl AdminOperations {
             metering: change_rate::Metering::Command,
             expected_count: None,
             original_time: None,
+            run: None,
         }
     }
 

@@ -30,7 +30,7 @@ use revoq_consensus::Status;
 use revoq_credentials::{Feature, Millis, Outcome, Refusal, Revision};
 use revoq_pki::Keyring;
 use revoq_proto::v1;
-use revoq_state::{Command, IdempotentRequest, Operation, query};
+use revoq_state::{Command, ConfigurationRun, IdempotentRequest, Operation, query};
 
 use crate::error::Error;
 use crate::fence::Fencing;
@@ -76,7 +76,7 @@ impl Cluster {
         actor: &str,
         operation: Operation,
     ) -> Result<Result<Outcome, Refusal>, Error> {
-        self.propose_once(actor, operation, None, None).await.map(|(_, done)| done)
+        self.propose_once(actor, operation, None, None, None).await.map(|(_, done)| done)
     }
 
     /// Proposes the command of a request that may be retried, and returns the revision at which it was
@@ -88,6 +88,7 @@ impl Cluster {
         operation: Operation,
         once: Option<IdempotentRequest>,
         original_time: Option<Millis>,
+        run: Option<ConfigurationRun>,
     ) -> Result<(Revision, Result<Outcome, Refusal>), Error> {
         self.state.verify_time().await;
         let time = self.state.clock.stamp();
@@ -98,6 +99,7 @@ impl Cluster {
             operation,
             idempotency: once,
             original_time,
+            run,
         };
         if !self.is_final() && query::needs_migration(&self.state.stale_read()?)? {
             // This fails unless the local state was merely behind.

@@ -6,6 +6,8 @@
 use revoq_api::ApiError;
 use revoq_consensus::Error as Consensus;
 use revoq_credentials::Refusal;
+use revoq_proto::CONFIGURATION_CHANGED;
+use revoq_state::OVERTAKEN_RUN;
 use tonic::{Code, Status};
 use tracing::error;
 
@@ -31,6 +33,9 @@ impl From<Error> for ApiError {
             Error::Refused(Refusal::Illegal { .. }) => plain.with_reason("illegal_transition"),
             Error::Refused(Refusal::Precondition { subject, .. }) if subject == "the idempotency key" => {
                 plain.with_reason("idempotency_key_reused")
+            }
+            Error::Refused(Refusal::Precondition { subject, .. }) if subject == OVERTAKEN_RUN => {
+                plain.with_reason(CONFIGURATION_CHANGED)
             }
             Error::Refused(Refusal::Limit { name, .. }) if name == "requests_kept_max" => {
                 plain.without_room_for_key()

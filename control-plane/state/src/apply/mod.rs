@@ -73,7 +73,14 @@ fn attempt(reader: &dyn Reader, revision: Revision, command: &Command) -> Result
     }
     let mut transaction = CommandTransaction::new(reader, revision, command.time);
     transaction.effective_time = command.original_time.unwrap_or(command.time);
+    let run = command.run.map(|run| (run, command.operation.target().tenant.unwrap_or_default()));
+    if let Some((run, tenant)) = &run {
+        run.refusal(&transaction, tenant)?.map_or(Ok(()), Err)?;
+    }
     let done = perform(&mut transaction, command)?;
+    if let Some((run, tenant)) = &run {
+        policies::runs::store(&mut transaction, tenant, Some(run.id));
+    }
     Ok(finish(transaction, command, &done)?)
 }
 
@@ -114,9 +121,6 @@ fn run(transaction: &mut CommandTransaction<'_>, operation: &Operation) -> Resul
 fn dispatch(txn: &mut CommandTransaction<'_>, operation: &Operation) -> Result<OperationResult, Error> {
     use Operation::*;
     match operation {
-        Initialize { cluster, node, administrator, ticket_keys } => {
-            nodes::initialize(txn, cluster, node, administrator, ticket_keys)
-        }
         CreateTenant { name } => tenants::apply::create_tenant(txn, name),
         CreateAuthority { authority } => lifecycle::authorities::create_authority(txn, authority),
         CreateDevice { tenant, name, labels } => tenants::apply::create_device(txn, tenant, name, labels),
@@ -139,7 +143,7 @@ fn dispatch(txn: &mut CommandTransaction<'_>, operation: &Operation) -> Result<O
         RecordUsage { used, time } => usage::record(txn, used, *time),
         CreateJoinToken { .. } | JoinNode { .. } | RemoveNode { .. } => dispatch_node(txn, operation),
         FenceNode { .. } | SetNodeAddress { .. } | Resize { .. } => dispatch_node(txn, operation),
-        SetDrain { .. } | Rebalance { .. } => dispatch_node(txn, operation),
+        Initialize { .. } | SetDrain { .. } | Rebalance { .. } => dispatch_node(txn, operation),
         AddAdministrator { administrator } => administrators::add(txn, administrator),
         RemoveAdministrator { name } => administrators::remove(txn, name),
         AddAdministratorWithin { administrator } => administrators::add_within(txn, administrator),
@@ -187,6 +191,9 @@ fn dispatch(txn: &mut CommandTransaction<'_>, operation: &Operation) -> Result<O
 fn dispatch_node(txn: &mut CommandTransaction<'_>, operation: &Operation) -> Result<OperationResult, Error> {
     use Operation::*;
     match operation {
+        Initialize { cluster, node, administrator, ticket_keys } => {
+            nodes::initialize(txn, cluster, node, administrator, ticket_keys)
+        }
         CreateJoinToken { token } => nodes::create_token(txn, token),
         JoinNode { token, node } => nodes::join(txn, token, node),
         RemoveNode { node } => nodes::remove(txn, *node),
@@ -204,7 +211,7 @@ fn dispatch_policy(
     operation: &Operation,
 ) -> Result<OperationResult, Error> {
     use Operation::*;
-    match operation {
+    let done = match operation {
         ApplyPolicy { tenant, policy, attachment, beside } => {
             policies::apply::apply(txn, tenant, policy, attachment.as_ref(), beside.as_ref())
         }
@@ -214,7 +221,11 @@ fn dispatch_policy(
         SetTopicMap { tenant, map, set } => policies::apply::set_topic_map(txn, tenant, map, *set),
         DeletePolicy { tenant, policy } => policies::apply::delete(txn, tenant, policy),
         _ => unreachable!("`dispatch` passes only the operations above"),
+    }?;
+    if let Some(tenant) = operation.target().tenant.filter(|_| done.changed > 0) {
+        policies::runs::note_change(txn, &tenant)?;
     }
+    Ok(done)
 }
 
 fn dispatch_restore(

@@ -28,6 +28,7 @@ use crate::cluster::{
     MessageAccessChange, NewNode, Seat, SettingChange, SignInStep, SwitchChange,
 };
 use crate::logins::{JwtStep, NewPassword, NewToken};
+use crate::policies::runs::ConfigurationRun;
 use crate::recovery;
 use crate::recovery::{RecalledCertificate, RecoveryStep, ReplayProgress};
 use crate::revocation::NewCrlEdition;
@@ -60,6 +61,9 @@ pub struct Command {
     /// For a replayed transition, [when it first took effect](crate::compat::replay::original_time).
     #[n(5)]
     pub original_time: Option<Millis>,
+    /// Refuses the command if someone else has configured its tenant since this run was planned.
+    #[n(6)]
+    pub run: Option<ConfigurationRun>,
 }
 
 impl Command {
@@ -72,6 +76,7 @@ impl Command {
             operation,
             idempotency: None,
             original_time: None,
+            run: None,
         }
     }
 
@@ -90,6 +95,7 @@ impl Command {
             .chain(contained)
             .chain(self.idempotency.map(|_| Feature::Access))
             .chain(of_replay)
+            .chain(self.run.map(|_| Feature::Format7))
             // Data that has skipped a release lacks its format.
             .flat_map(|feature| {
                 let formats = Feature::ALL

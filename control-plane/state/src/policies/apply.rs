@@ -172,6 +172,9 @@ pub(crate) fn remove_all_of_tenant(
     if transaction.uses(Feature::FilteredSubscriptions)? {
         transaction.delete(keys::policy_totals(tenant));
     }
+    if transaction.exists(&keys::last_configured(tenant))? {
+        transaction.delete(keys::last_configured(tenant));
+    }
     Ok(())
 }
 

@@ -7,6 +7,7 @@
 //! | `np` | tenant | the number of attachments |
 //! | `nq` | tenant | the number and the total size of the policies |
 //! | `tm` | tenant, client-side topic | [`TopicMap`] |
+//! | `pr` | tenant | the revision and the [run](super::runs) that last configured it |
 
 use revoq_credentials::{Attachment, PolicyName, TenantName, TopicMap};
 
@@ -55,6 +56,10 @@ pub(crate) fn attached(tenant: &TenantName, attachment: &Attachment) -> Vec<u8> 
 
 pub(crate) fn attachment(tenant: &TenantName, attachment: &Attachment, policy: &PolicyName) -> Vec<u8> {
     RowKeyBuilder(attached(tenant, attachment)).text(policy).end()
+}
+
+pub(crate) fn last_configured(tenant: &TenantName) -> Vec<u8> {
+    RowKeyBuilder::of(b"pr").text(tenant).end()
 }
 
 pub(crate) fn policy_totals(tenant: &TenantName) -> Vec<u8> {

@@ -3,3 +3,4 @@
 pub(crate) mod apply;
 pub(crate) mod keys;
 pub(crate) mod query;
+pub(crate) mod runs;

@@ -4,12 +4,15 @@ use std::cell::RefCell;
 use std::ffi::OsString;
 use std::os::unix::ffi::OsStringExt as _;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use clap::Args;
+use revoq_api::ApiError;
 use revoq_credentials::TenantName;
 use revoq_credentials::limits::ITERATIONS_DEFAULT;
 use revoq_proto::v1::declaration::Object;
-use revoq_proto::{input, v1};
+use revoq_proto::{CONFIGURATION_CHANGED, input, v1};
+use tonic::Status;
 
 use super::report::ApplyReport;
 use crate::api::ControlPlaneClient;
@@ -19,10 +22,14 @@ use crate::commands::revocation::transition::{is_interactive, prompt_yes};
 use crate::commands::steps;
 use crate::configuration::plan::{self, Step};
 use crate::configuration::render::subject;
-use crate::configuration::{self, Entry, References};
+use crate::configuration::{self, ConfigurationFile, Entry, References};
 use crate::error::Error;
 use crate::output::OutputFormat;
 use crate::{files, scram};
+
+/// The number of plans that a run makes while others overtake it.
+const ATTEMPTS_MAX: u32 = 6;
+const BACKOFF_MS: u64 = 250;
 
 /// Make the cluster's configuration match a file
 ///
@@ -71,19 +78,55 @@ impl References for LocalReferences<'_> {
 pub async fn apply(app: &mut CommandContext<'_>, arguments: &ApplyArgs) -> Result<(), Error> {
     app.accept_replicas_secret()?;
     let path = arguments.file.as_path();
-    // An object that was added by hand is drift too.
-    let [prune, dry_run] = [arguments.prune, arguments.dry_run].map(|flag| flag || arguments.fail_on_drift);
     let file = configuration::parse(&files::read_list(path)?, &LocalReferences(path));
     let file = file.map_err(|problems| invalid(path, &problems))?;
     check_scope(path, &file.entries, app.scope().await?.as_ref())?;
+    let mut attempts = 1;
+    loop {
+        match plan_and_apply(app, arguments, &file).await {
+            Err(error) if is_overtaken(&error) && attempts < ATTEMPTS_MAX => attempts += 1,
+            result => return result,
+        }
+        app.note("Someone else has changed the configuration meanwhile, so the changes are planned again.");
+        // Two runs that keep overtaking each other must get out of step.
+        tokio::time::sleep(Duration::from_millis(random()? % (BACKOFF_MS << attempts))).await;
+    }
+}
+
+fn is_overtaken(error: &Error) -> bool {
+    match error {
+        Error::BulkInterrupted { source, .. } | Error::Declared { source, .. } => is_overtaken(source),
+        Error::Status(status) => {
+            ApiError::from(Status::clone(status)).details.reason.as_deref() == Some(CONFIGURATION_CHANGED)
+        }
+        _ => false,
+    }
+}
+
+fn random() -> Result<u64, Error> {
+    let mut bytes = [0; 8];
+    aws_lc_rs::rand::fill(&mut bytes).map_err(|_| Status::internal("no random numbers are available"))?;
+    Ok(u64::from_le_bytes(bytes))
+}
+
+async fn plan_and_apply(
+    app: &mut CommandContext<'_>,
+    arguments: &ApplyArgs,
+    file: &ConfigurationFile,
+) -> Result<(), Error> {
+    let path = arguments.file.as_path();
+    // An object that was added by hand is drift too.
+    let [prune, dry_run] = [arguments.prune, arguments.dry_run].map(|flag| flag || arguments.fail_on_drift);
     let api = app.api()?.quiet();
     let existing = match super::read(&api).await {
         // The tenant of the scope is yet to be created.
-        Err(Error::Status(status)) if status.code() == tonic::Code::NotFound => Vec::new(),
-        stored => stored?.declarations,
+        Err(Error::Status(status)) if status.code() == tonic::Code::NotFound => Default::default(),
+        stored => stored?,
     };
-    let mut omitted = plan::removals(&file, existing);
-    let mut entries = file.entries;
+    let run = Some(v1::ConfigurationRun { id: random()?, planned_revision: existing.revision });
+    let options = v1::ApplyConfigurationRequest { prune, run, ..Default::default() };
+    let mut omitted = plan::removals(file, existing.declarations);
+    let mut entries = file.entries.clone();
     if prune {
         entries.append(&mut omitted);
     }
@@ -91,7 +134,8 @@ pub async fn apply(app: &mut CommandContext<'_>, arguments: &ApplyArgs) -> Resul
     for entry in &mut entries {
         derive_verifiers(&api, entry).await?;
     }
-    let mut response = super::send(&api, request(&entries, prune, true)).await?;
+    let rehearsal = v1::ApplyConfigurationRequest { dry_run: true, ..request(&entries, &options) };
+    let mut response = super::send(&api, rehearsal).await?;
     let results: Vec<_> = entries.into_iter().zip(std::mem::take(&mut response.results)).collect();
     check_results(path, &results)?;
     let mut report = ApplyReport::new(dry_run, &results, &omitted, response);
@@ -109,7 +153,8 @@ pub async fn apply(app: &mut CommandContext<'_>, arguments: &ApplyArgs) -> Resul
     let changed = results.into_iter().filter(|(_, result)| result.before.is_some() || result.after.is_some());
     let batches = plan::batches(changed.map(|(entry, result)| (entry, result.before.is_none())).collect());
     let warnings = RefCell::new(Vec::new());
-    let done = steps::run(&batches, async |step: &Step| send_step(&api, step, prune, &warnings).await).await;
+    let done =
+        steps::run(&batches, async |step: &Step| send_step(&api, step, &options, &warnings).await).await;
     let new: Vec<_> =
         warnings.into_inner().into_iter().filter(|text| !report.warnings.contains(text)).collect();
     app.warn(&new);
@@ -166,9 +211,9 @@ async fn derive_verifiers(api: &ControlPlaneClient, entry: &mut Entry) -> Result
     Ok(())
 }
 
-fn request(entries: &[Entry], prune: bool, dry_run: bool) -> v1::ApplyConfigurationRequest {
+fn request(entries: &[Entry], options: &v1::ApplyConfigurationRequest) -> v1::ApplyConfigurationRequest {
     let declarations = entries.iter().map(|entry| entry.declaration.clone()).collect();
-    v1::ApplyConfigurationRequest { declarations, prune, dry_run }
+    v1::ApplyConfigurationRequest { declarations, ..options.clone() }
 }
 
 /// Prints the changes and the sessions that they cut, before any is made.
@@ -189,15 +234,15 @@ fn announce(app: &mut CommandContext<'_>, report: &ApplyReport, is_confirmed: bo
 async fn send_step(
     api: &ControlPlaneClient,
     step: &Step,
-    prune: bool,
+    options: &v1::ApplyConfigurationRequest,
     warnings: &RefCell<Vec<String>>,
 ) -> Result<Option<u64>, Error> {
     let Step::Apply(entries) = step else { return steps::wait(api).await.map(|()| None) };
     let at_line = |error: Error| Error::Declared { place: place(&entries[0], ""), source: error.into() };
-    let response = super::send(api, request(entries, prune, false)).await.map_err(at_line)?;
+    let response = super::send(api, request(entries, options)).await.map_err(at_line)?;
     for (entry, result) in entries.iter().zip(response.results) {
         if !result.withheld.is_empty() {
-            return Err(at_line(tonic::Status::failed_precondition(result.withheld).into()));
+            return Err(at_line(Status::failed_precondition(result.withheld).into()));
         }
         let subject = subject(&entry.declaration);
         warnings.borrow_mut().extend(result.warnings.iter().map(|warning| format!("{subject}: {warning}")));

@@ -3,6 +3,7 @@
 pub mod administrator;
 pub mod api_token;
 pub mod console;
+pub(crate) mod declared;
 pub mod jwt;
 pub mod password;
 mod password_import;

@@ -11,7 +11,7 @@ use revoq_proto::v1::password_updates_client::PasswordUpdatesClient;
 use revoq_proto::v1::passwords_client::PasswordsClient;
 
 use super::password_import::{self, ImportPasswordsArgs};
-use super::prerequisites;
+use super::{declared, prerequisites};
 use crate::api::{ControlPlaneClient, rpc};
 use crate::app::CommandContext;
 use crate::commands::arguments::LimitArg;
@@ -115,7 +115,12 @@ pub async fn run(app: &mut CommandContext<'_>, command: PasswordCommand) -> Resu
         PasswordCommand::Revoke(of) => {
             change(app, of.name, Transition::Revoke(of.how.reason), &of.how.how).await
         }
-        PasswordCommand::Delete(of) => change(app, of.name, Transition::Delete, &of.how).await,
+        PasswordCommand::Delete(of) => {
+            let name = of.name.wire(&app.tenant().await?);
+            let warning = declared::of_password(&app.api()?, name).await;
+            app.warn(warning.as_slice());
+            change(app, of.name, Transition::Delete, &of.how).await
+        }
     }
 }
 
@@ -126,7 +131,9 @@ async fn set(app: &mut CommandContext<'_>, arguments: &SetPasswordArgs) -> Resul
         app.note("The password begins or ends with a space, which is part of the password.");
     }
     let verifier = scram::verifier(&password, arguments.iterations)?;
-    let v1::PasswordName { tenant, username } = arguments.name.wire(&app.tenant().await?);
+    let name = arguments.name.wire(&app.tenant().await?);
+    let warning = declared::of_password(&api, name.clone()).await;
+    let v1::PasswordName { tenant, username } = name;
     let request = v1::SetPasswordRequest {
         tenant,
         username,
@@ -137,6 +144,8 @@ async fn set(app: &mut CommandContext<'_>, arguments: &SetPasswordArgs) -> Resul
     let (answer, is_unchanged) = update(&api, request, &password).await?;
     if is_unchanged {
         app.note("The password is the same as before, so no session was cut.");
+    } else {
+        app.warn(warning.as_slice());
     }
     let password = answer.password.ok_or(Error::IncompleteResponse("the password"))?.into();
     let mut set = SetPasswordResult { revision: answer.revision, text: None, password, fence: None };

@@ -13,6 +13,7 @@ use crate::commands::changed;
 use crate::commands::configuration::RepeatArgs;
 use crate::commands::diagnostics::trace::{self, TraceArgs};
 use crate::commands::diagnostics::{self, DiagnoseArgs, PresenceArgs, TopArgs};
+use crate::commands::logins::declared;
 use crate::commands::pages::{self, FetchedPage};
 use crate::commands::revocation::transition::{self, NamedTransitionArgs, RevocationArgs, TransitionArgs};
 use crate::error::Error;
@@ -179,7 +180,10 @@ async fn set_labels(app: &mut CommandContext<'_>, arguments: &SetLabelsArgs) -> 
         remove: arguments.remove.iter().map(ToString::to_string).collect(),
     };
     let api = app.api()?;
+    let name = v1::DeviceName { tenant: request.tenant.clone(), name: request.name.clone() };
+    let warning = declared::of_device(&api, name).await;
     let change = CommittedChange::from(api.change(request, rpc!(DevicesClient::set_labels)).await?);
+    app.warn(warning.as_slice());
     let text = format!("labels of {} are set; revision {}\n", arguments.name, change.revision);
     changed::show(app, &api, change, arguments.wait, text).await
 }

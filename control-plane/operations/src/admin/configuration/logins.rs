@@ -5,6 +5,7 @@
 
 use std::collections::BTreeSet;
 
+use revoq_api::built_in_policies::{DECLARED_LABEL, SERVICE_LABEL};
 use revoq_api::view::plural;
 use revoq_credentials::settings::table::REVOCATION_THRESHOLD;
 use revoq_credentials::{
@@ -23,8 +24,6 @@ use super::rehearsal::{Commit, Compared, Difference, Obstacle, Rehearsal, Target
 use crate::admin::AdminOperations;
 use crate::admin::logins::passwords::check_is_no_token;
 
-const SERVICE_LABEL: &str = "service";
-const DECLARED_LABEL: &str = "revoq-apply";
 /// The comment in the audit log for a deletion.
 pub(super) const REMOVAL_COMMENT: &str = "removed from the configuration file";
 

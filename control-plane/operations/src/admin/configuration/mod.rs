@@ -8,23 +8,27 @@ mod authorities;
 mod bridges;
 mod export;
 mod jwt_issuers;
+mod leftovers;
 mod logins;
 mod policies;
 mod rehearsal;
+mod rights;
 mod sessions;
 mod settings;
 mod webhooks;
 
+use std::collections::BTreeSet;
 use std::mem::take;
 
 use async_recursion::async_recursion as boxed;
 use revoq_api::{AdminAction, ApiError, AuthenticatedCaller, ErrorCode};
-use revoq_credentials::TenantName;
+use revoq_credentials::{Feature, Revision, State, TenantName};
 use revoq_proto::convert::{ConvertError, parse};
 use revoq_proto::v1;
 use revoq_proto::v1::declaration::Object;
 use revoq_replica::Error;
-use revoq_state::query;
+use revoq_rows::Reader;
+use revoq_state::{ConfigurationRun, query};
 
 use super::AdminOperations;
 use super::tenants::conflicts;
@@ -55,7 +59,7 @@ impl AdminOperations {
         caller: &AuthenticatedCaller,
         request: v1::ApplyConfigurationRequest,
     ) -> Result<v1::ApplyConfigurationResponse, ApiError> {
-        let v1::ApplyConfigurationRequest { mut declarations, prune, dry_run } = request;
+        let v1::ApplyConfigurationRequest { mut declarations, prune, dry_run, run } = request;
         let permit = self.access.permit(caller, AdminAction::ApplyConfiguration)?;
         for declaration in &mut declarations {
             if let Some(scope) = caller.scope().filter(|_| declaration.tenant.is_empty()) {
@@ -67,15 +71,25 @@ impl AdminOperations {
         }
         let current = self.read(permit).await?;
         let mut revision = current.applied();
+        let run = match run {
+            Some(run) => ConfigurationRun { id: run.id, planned: Revision(run.planned_revision) },
+            None => ConfigurationRun { id: random_id()?, planned: Revision(revision) },
+        };
+        let run = query::is_in_use(&current, Feature::Format7).map_err(Error::from)?.then_some(run);
+        if let Some(run) = run {
+            check_not_overtaken(&current, run, &declarations)?;
+        }
+        let within = AdminOperations { run, ..self.clone() };
         let mut rehearsal = Rehearsal::new(current, caller, self.state.clock.stamp(), prune, dry_run);
-        let Plan { mut results, commits } = self.rehearse_all(permit, &mut rehearsal, &declarations).await?;
+        let Plan { mut results, commits } =
+            within.rehearse_all(permit, &mut rehearsal, &declarations).await?;
         if dry_run {
             let cut = self.list_cut_sessions(permit, rehearsal).await;
             return Ok(v1::ApplyConfigurationResponse { results, revision, ..cut });
         }
         drop(rehearsal);
         for (index, commit) in commits {
-            let change = self.commit_declared(permit, commit).await?;
+            let change = within.commit_declared(permit, commit).await?;
             revision = revision.max(change.revision);
             results[index].warnings.extend(change.warnings);
         }
@@ -89,18 +103,22 @@ impl AdminOperations {
         declarations: &[v1::Declaration],
     ) -> Result<Plan<'a>, ApiError> {
         let mut plan = Plan::default();
+        let mut first = 0;
         for (index, declaration) in declarations.iter().enumerate() {
             let compared = self.compare_declared(permit, rehearsal, declaration).await;
             plan.record(permit, rehearsal, declaration, compared)?;
             let is_last = declarations.get(index + 1).is_none_or(|next| {
                 next.tenant != declaration.tenant
-                    || !matches!(next.object, Some(Object::Device(_) | Object::Policy(_)))
+                    || !matches!(
+                        next.object,
+                        Some(Object::Device(_) | Object::Policy(_) | Object::TopicMap(_))
+                    )
             });
             if is_last
                 && let Some(tenant) = tenant_of(declaration)?
                 && rehearsal.has_staged()
             {
-                let finished = self.finish_authorization(rehearsal, &tenant).await;
+                let finished = self.finish_rights(rehearsal, &tenant, &declarations[first..=index]).await;
                 let changed =
                     plan.results.iter().rposition(|one| one.before.is_some() || one.after.is_some());
                 let changed = changed.unwrap_or(index);
@@ -109,6 +127,9 @@ impl AdminOperations {
                     Err(error) => record_problem(permit, rehearsal, &mut plan.results[changed], error)?,
                 }
                 plan.results[changed].warnings.append(&mut rehearsal.warnings);
+            }
+            if is_last {
+                first = index + 1;
             }
             // A long file must not occupy the thread.
             tokio::task::yield_now().await;
@@ -142,8 +163,11 @@ impl AdminOperations {
             Object::Bridge(bridge) => self.compare_bridge(rehearsal, &target, bridge).await,
         };
         let state = query::tenant(&rehearsal.current, &target.tenant)?.map(|found| found.status.state);
+        // The destination of a suspended tenant's webhook or bridge cannot be checked.
+        let is_paused = matches!(declaration.object, Some(Object::Webhook(_) | Object::Bridge(_)))
+            && matches!(compared, Err(Obstacle::Failed(Error::Precondition(_))));
         match state.filter(|state| tenant.is_some() && state.is_denied()) {
-            Some(state) if !matches!(compared, Ok(None)) => {
+            Some(state) if is_paused || (state != State::Suspended && !matches!(compared, Ok(None))) => {
                 rehearsal.forget_tenant();
                 rehearsal.deleted = deleted_before;
                 Err(Obstacle::Withheld(format!("tenant {} is {state}", target.tenant)))
@@ -223,6 +247,24 @@ fn record_problem(
     result.problem = error.message().to_owned();
     result.field = error.details.field.clone().unwrap_or_default();
     Ok(())
+}
+
+/// Fails early, and for the changes that are not committed with the run's condition, such as the import of a CRL.
+fn check_not_overtaken(
+    reader: &dyn Reader,
+    run: ConfigurationRun,
+    declarations: &[v1::Declaration],
+) -> Result<(), Error> {
+    for tenant in declarations.iter().map(tenant_of).collect::<Result<BTreeSet<_>, _>>()? {
+        run.refusal(reader, &tenant.unwrap_or_default())?.map_or(Ok(()), Err)?;
+    }
+    Ok(())
+}
+
+fn random_id() -> Result<u64, Error> {
+    let mut bytes = [0; 8];
+    aws_lc_rs::rand::fill(&mut bytes).map_err(|_| Error::Randomness)?;
+    Ok(u64::from_le_bytes(bytes))
 }
 
 /// Returns `None` for a setting of the cluster.

@@ -1,9 +1,7 @@
 //! Policies with their attachments, and topic maps.
 
 use std::collections::BTreeSet;
-use std::mem::take;
 
-use revoq_credentials::limits::BULK_ENTRIES_MAX;
 use revoq_credentials::policy::lint;
 use revoq_credentials::{Attachment, Feature, Policy, PolicyName, TenantName};
 use revoq_proto::convert::parse;
@@ -18,11 +16,7 @@ use revoq_state::{Operation, query};
 use super::export::TenantExport;
 use super::logins::was_deleted;
 use super::rehearsal::{Attachments, Commit, Compared, Difference, Rehearsal, Target};
-use crate::admin::AdminOperations;
-use crate::admin::cluster::warnings;
 
-/// The size of the policies in one command, whose event must fit in a message to a broker node.
-const BATCH_BYTES_MAX: u64 = 512 * 1024;
 /// The number of a policy's undeclared attachments that are named.
 const KEPT_SHOWN_MAX: usize = 20;
 
@@ -105,74 +99,10 @@ pub(super) fn compare_topic_map<'a>(
     let wanted = if target.remove { None } else { Some(topic_map(&wire)?.1) };
     let Some(map) = wanted.clone().or(stored.clone()).filter(|_| wanted != stored) else { return Ok(None) };
     let filter = SessionFilter::TopicMap(tenant.clone(), map.clone());
-    let commit = rehearsal.propose(vec![Operation::SetTopicMap { tenant, map, set: !target.remove }])?;
+    rehearsal.stage(Operation::SetTopicMap { tenant, map, set: !target.remove })?;
     rehearsal.cuts.push((filter, true));
     let [before, after] = [stored, wanted].map(|map| map.map(|map| Object::TopicMap(map.ours())));
-    Ok(Some(Difference::new(before, after, commit)))
-}
-
-impl AdminOperations {
-    /// Checks the combined effect of the staged operations, and returns the commands that commit them.
-    pub(super) async fn finish_authorization(
-        &self,
-        rehearsal: &mut Rehearsal,
-        tenant: &TenantName,
-    ) -> Result<Vec<Operation>, Error> {
-        let staged = take(&mut rehearsal.staged);
-        if query::are_policies_in_force(&rehearsal.current, tenant)?
-            && !query::are_policies_in_force(rehearsal, tenant)?
-        {
-            return Err(Error::Precondition(format!(
-                "tenant {tenant} would have no policy in force, so every client could do everything; if you \
-                 intend that, run `revoqctl policy detach`"
-            )));
-        }
-        let warning = warnings::of_policies(rehearsal, tenant)?;
-        rehearsal.warnings.extend(warning);
-        if rehearsal.dry_run {
-            self.find_locked_out(rehearsal, tenant).await?;
-        }
-        Ok(commands(tenant, staged))
-    }
-}
-
-/// Combines operations, so that no client is locked out between two of them. If they need several commands, policies
-/// are attached in evaluation order, because the beginning of a client's statements never allows more than all.
-fn commands(tenant: &TenantName, mut staged: Vec<Operation>) -> Vec<Operation> {
-    // Each deletion scans all attachments, so a batch of them would delay other commands.
-    let deletions: Vec<_> =
-        staged.extract_if(.., |one| matches!(one, Operation::DeletePolicy { .. })).collect();
-    let mut attaching: Vec<_> =
-        staged.extract_if(.., |one| matches!(one, Operation::SetAttachment { .. })).collect();
-    attaching.sort_by_cached_key(evaluation_order);
-    let detaching: Vec<_> = attaching
-        .extract_if(.., |one| matches!(one, Operation::SetAttachment { attached: false, .. }))
-        .collect();
-    let (mut batches, mut bytes) = (Vec::<Vec<Operation>>::new(), 0);
-    for operation in staged.into_iter().chain(attaching).chain(detaching.into_iter().rev()) {
-        let size = if let Operation::ApplyPolicy { policy, .. } = &operation { policy.size() } else { 0 };
-        bytes += size;
-        match batches.last_mut().filter(|last| last.len() < BULK_ENTRIES_MAX && bytes <= BATCH_BYTES_MAX) {
-            Some(last) => last.push(operation),
-            None => {
-                batches.push(vec![operation]);
-                bytes = size;
-            }
-        }
-    }
-    let batch = |operations| Operation::Batch { tenant: tenant.clone(), operations };
-    batches.into_iter().map(batch).chain(deletions).collect()
-}
-
-fn evaluation_order(operation: &Operation) -> Option<(Attachment, bool, PolicyName)> {
-    let Operation::SetAttachment { policy, attachment, .. } = operation else { return None };
-    Some(match attachment {
-        // An exact value precedes a match on any value.
-        Attachment::Label(key, value) => {
-            (Attachment::Label(key.clone(), None), value.is_none(), policy.clone())
-        }
-        other => (other.clone(), false, policy.clone()),
-    })
+    Ok(Some(Difference::new(before, after, Commit::Staged)))
 }
 
 /// Enables the feature that raises the limit on policies. Finalizing an upgrade has usually done so.
@@ -199,7 +129,7 @@ fn wanted_attachments(
     Ok(wanted)
 }
 
-fn attachments(reader: &dyn Reader, tenant: &TenantName) -> Result<Attachments, ReadError> {
+pub(super) fn attachments(reader: &dyn Reader, tenant: &TenantName) -> Result<Attachments, ReadError> {
     let mut all = Attachments::new();
     for (attachment, policy) in query::attachments(reader, tenant, None)? {
         all.entry(policy).or_default().insert(attachment);

@@ -42,11 +42,11 @@ pub(super) struct Rehearsal {
     pub(super) cuts: Vec<(SessionFilter, bool)>,
     /// Those of the earlier declarations.
     earlier_cuts: Vec<(SessionFilter, bool)>,
-    /// The sessions that policies cut, which no filter selects.
+    /// The sessions that policies and labels cut, which no filter selects.
     pub(super) locked_out: Vec<v1::Session>,
     /// The number of credentials that the removals delete. Only counted if `revocation_threshold` is set.
     pub(super) deleted: u64,
-    /// The operations on one tenant's devices and policies, which are committed together.
+    /// The operations on one tenant's devices, policies and topic maps, which are committed together.
     pub(super) staged: Vec<Operation>,
     /// Read once for each tenant, because finding the attachments of one policy scans all of them.
     pub(super) attachments: BTreeMap<TenantName, Attachments>,

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use revoq_api::PolicyEffect;
 use revoq_api::view::{plural, uncounted_nodes_warning};
-use revoq_credentials::{DeviceName, Labels, Policy, TenantName, TenantPolicies};
+use revoq_credentials::{DeviceName, Labels, Policy, TenantName, TenantPolicies, TopicMap};
 use revoq_proto::v1;
 use revoq_replica::brokers::sessions::SessionFilter;
 use revoq_rows::{ReadError, Reader};
@@ -62,6 +62,7 @@ impl AdminOperations {
         tenant: &TenantName,
     ) -> Result<(), ReadError> {
         let listed = self.matching_sessions(SessionFilter::Tenant(tenant.clone()), EVALUATED_MAX).await;
+        self.find_remapped(rehearsal, tenant).await?;
         let before = query::policies_in_force(&rehearsal.current, tenant)?;
         let after = query::policies_in_force(rehearsal, tenant)?;
         let (evaluated, mut changed) = (listed.sessions.len() as u64, 0);
@@ -90,6 +91,32 @@ impl AdminOperations {
         rehearsal.warnings.extend(uncounted_nodes_warning(&listed.missing));
         Ok(())
     }
+
+    /// Notes the sessions that subscribe through a topic map, which uses a label of theirs that changes.
+    async fn find_remapped(&self, rehearsal: &mut Rehearsal, tenant: &TenantName) -> Result<(), ReadError> {
+        for map in query::topic_maps(rehearsal, tenant)?.into_iter().filter(TopicMap::needs_details) {
+            let filter = SessionFilter::TopicMap(tenant.clone(), map.clone());
+            for session in self.matching_sessions(filter, EVALUATED_MAX).await.sessions {
+                let device: Option<DeviceName> = session.device.parse().ok();
+                let old = labels_of(&rehearsal.current, tenant, device.as_ref())?;
+                let new = labels_of(rehearsal, tenant, device.as_ref())?;
+                if old.keys().chain(new.keys()).any(|key| old.get(key) != new.get(key) && map.uses_label(key))
+                {
+                    rehearsal.locked_out.push(session);
+                }
+            }
+        }
+        Ok(())
+    }
+}
+
+fn labels_of(
+    reader: &dyn Reader,
+    tenant: &TenantName,
+    device: Option<&DeviceName>,
+) -> Result<Labels, ReadError> {
+    let stored = device.map(|name| query::device(reader, tenant, name)).transpose()?.flatten();
+    Ok(stored.map(|device| device.labels).unwrap_or_default())
 }
 
 /// Returns `None` if the tenant has no policy in force.
@@ -99,8 +126,7 @@ fn policies_of<'a>(
     tenant: &TenantName,
     device: Option<&DeviceName>,
 ) -> Result<Option<Vec<&'a Policy>>, ReadError> {
-    let stored = device.map(|name| query::device(reader, tenant, name)).transpose()?.flatten();
-    let labels: Labels = stored.map(|device| device.labels).unwrap_or_default();
+    let labels = labels_of(reader, tenant, device)?;
     let of_client = policies.of(device, &labels).into_iter().map(|(_, policy)| policy);
     Ok(policies.are_in_force().then(|| of_client.collect()))
 }

@@ -2,7 +2,7 @@
 
 use revoq_api::AdminAction;
 use revoq_credentials::TenantName;
-use revoq_credentials::settings::table::OUTBOUND_ALLOW;
+use revoq_credentials::settings::table::{OUTBOUND_ALLOW, REVOCATION_THRESHOLD};
 use revoq_credentials::settings::{Setting, table};
 use revoq_proto::v1;
 use revoq_proto::v1::declaration::Object;
@@ -11,7 +11,7 @@ use revoq_rows::{ReadError, Reader};
 use revoq_state::{Operation, query};
 
 use super::export::TenantExport;
-use super::rehearsal::{Commit, Compared, Difference, Rehearsal, Target};
+use super::rehearsal::{Commit, Compared, Difference, Obstacle, Rehearsal, Target};
 use crate::access::AccessTarget;
 use crate::admin::AdminOperations;
 use crate::admin::cluster::settings::{all_settings, newly_rejected_sessions, with_all_valid_values};
@@ -81,6 +81,10 @@ impl AdminOperations {
         let value =
             (!target.remove).then(|| setting_values::canonical(setting, value.to_owned())).transpose()?;
         let (before, old) = (value_of(rehearsal, tenant, setting)?, query::settings(rehearsal)?);
+        if target.remove && key == REVOCATION_THRESHOLD.key && before.as_deref() != Some(setting.default) {
+            let reason = "a truncated file must not remove this guard; to do so, declare it as \"none\"";
+            return Err(Obstacle::Withheld(reason.to_owned()));
+        }
         let (reach, operation) = self.setting_change(&caller, setting, value.clone(), None);
         rehearsal
             .perform(&operation)

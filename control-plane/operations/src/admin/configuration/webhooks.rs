@@ -1,5 +1,7 @@
 //! Webhooks.
 
+use std::time::Duration;
+
 use revoq_api::view::plural;
 use revoq_credentials::names::WebhookName;
 use revoq_credentials::{SessionStorageMode, TenantName};
@@ -13,12 +15,17 @@ use revoq_replica::Error;
 use revoq_rows::ReadError;
 use revoq_state::webhooks::{Webhook, WebhookOperation, WebhookOptions, WebhookStep};
 use revoq_state::{Operation, query};
+use tokio::time::{Instant, sleep};
 
 use super::export::TenantExport;
 use super::rehearsal::{Commit, Compared, Difference, Obstacle, Rehearsal, Target};
 use crate::admin::AdminOperations;
 use crate::admin::outbound_queues::{NEEDS_LOG, check_not_paused};
 use crate::admin::webhooks::{BATCH_SIZE_DEFAULT, check_filter};
+
+/// How long the removal of a webhook waits for its queue.
+const DELIVERY_TIMEOUT: Duration = Duration::from_secs(5);
+const DELIVERY_POLL: Duration = Duration::from_millis(50);
 
 pub(super) fn export(export: &mut TenantExport<'_>) -> Result<(), ReadError> {
     for webhook in query::webhooks(export.reader, Some(export.tenant))? {
@@ -148,10 +155,20 @@ impl AdminOperations {
         }))
     }
 
+    /// Waits briefly for the messages that are queued now. Under traffic, there are always later ones, which the file
+    /// sends to a successor or nowhere.
     async fn check_delivered(&self, target: &Target<'_>) -> Result<(), Obstacle> {
         let (caller, tenant) = (target.permit.caller(), target.tenant.to_string());
         let name = v1::WebhookName { tenant: tenant.clone(), name: target.name.clone() };
-        let backlog = self.show_webhook(caller, name).await?.backlog;
+        let deadline = Instant::now() + DELIVERY_TIMEOUT;
+        let mut webhook = self.show_webhook(caller, name.clone()).await?;
+        let awaited = processed(&webhook) + webhook.backlog;
+        let mut backlog = webhook.backlog;
+        while backlog > 0 && webhook.state == "active" && Instant::now() < deadline {
+            sleep(DELIVERY_POLL).await;
+            webhook = self.show_webhook(caller, name.clone()).await?;
+            backlog = webhook.backlog.min(awaited.saturating_sub(processed(&webhook)));
+        }
         let details = self.describe_forwarding(caller, v1::DescribeForwardingRequest { tenant }).await?;
         let set_aside =
             details.webhooks.iter().find(|one| one.name == target.name).map_or(0, |one| one.set_aside);
@@ -163,6 +180,11 @@ impl AdminOperations {
             ))),
         }
     }
+}
+
+/// The number of messages that have left the queue.
+fn processed(webhook: &v1::Webhook) -> u64 {
+    webhook.delivered + webhook.skipped + webhook.dropped
 }
 
 /// Checks that a new webhook or bridge, or one with a new address, may send the tenant's messages to a host.

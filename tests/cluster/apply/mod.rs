@@ -1,5 +1,8 @@
 //! `revoqctl apply` and `revoqctl export`, and the repetition of the commands that they replace.
 
+mod random_files;
+mod rights;
+
 use anyhow::{Context, Result, ensure};
 use rcgen::{KeyPair, PublicKeyData as _, RevocationReason};
 use revoq_credentials::pem;
@@ -12,7 +15,7 @@ use revoq_tests::{ClusterAccess, InProcessTestCluster, MqttTestClient};
 use crate::outbound_allow::serve;
 use crate::revoqctl::{fails, json, run, stdout, succeed};
 
-const GUIDE: &str = include_str!("../../docs/guides/configuration.md");
+const GUIDE: &str = include_str!("../../../docs/guides/configuration.md");
 const PASSWORD: &str = "correct horse";
 /// Valid as the secret of a webhook and as an HMAC key.
 const SECRET: &str = "whsec_MDEyMzQ1Njc4OTAxMjM0NTY3ODkwMTIzNDU2Nzg5";

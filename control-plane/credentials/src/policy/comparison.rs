@@ -1,0 +1,187 @@
+//! Checks that a mixture of two configurations decides each request of a client as one of them does.
+
+use std::collections::HashSet;
+
+use super::filter::SplitTopicFilter;
+use super::{Action, ClientLimits, Effect, Pattern, Policy, Statement};
+
+/// A client's policies in three configurations, each in evaluation order.
+#[derive(Debug)]
+pub struct PolicyMixture<'a> {
+    /// `None` if no policy was in force.
+    pub old: Option<Vec<&'a Policy>>,
+    /// The policies that replace them.
+    pub new: Vec<&'a Policy>,
+    /// The new policies, among some that the client still has.
+    pub mixed: Vec<&'a Policy>,
+}
+
+/// One action of a statement.
+struct Rule<'a> {
+    policy: &'a Policy,
+    statement: &'a Statement,
+    action: Action,
+    /// The filter, with a literal for each variable.
+    exact: Option<String>,
+    /// The filter, with a wildcard for each level that has a variable.
+    widest: Option<String>,
+}
+
+impl<'a> PolicyMixture<'a> {
+    /// An upper bound on the comparisons that [`Self::find_departure`] makes, apart from a constant factor.
+    pub fn cost(&self) -> usize {
+        let count = |policies: &[&Policy]| policies.iter().map(|it| it.statements().len()).sum::<usize>();
+        if self.is_pure() {
+            return 0;
+        }
+        count(&self.mixed) * (count(self.old.as_deref().unwrap_or_default()) + count(&self.new))
+    }
+
+    /// Returns a policy and its line that may allow what both configurations deny, or deny what both allow. It errs
+    /// on the safe side: a line passes only if one statement, or the default, decides the same in one of them.
+    pub fn find_departure(&self) -> Option<(&'a Policy, String)> {
+        if self.is_pure() {
+            return None;
+        }
+        let old = self.old.as_deref().map(rules);
+        let new = rules(&self.new);
+        let mut earlier = HashSet::new();
+        for rule in rules(&self.mixed) {
+            let is_old = match &old {
+                Some(old) => rule.agrees_with(old, &earlier),
+                None => rule.statement.effect == Effect::Allow,
+            };
+            if !is_old && !rule.agrees_with(&new, &earlier) {
+                return Some((rule.policy, rule.statement.to_string()));
+            }
+            earlier.insert((rule.statement, rule.action));
+        }
+        self.find_wider_addresses()
+    }
+
+    fn is_pure(&self) -> bool {
+        self.mixed == self.new || self.old.as_ref() == Some(&self.mixed)
+    }
+
+    fn find_wider_addresses(&self) -> Option<(&'a Policy, String)> {
+        let limits = |policies: &[&Policy]| ClientLimits::of(policies.iter().copied());
+        let mixed = limits(&self.mixed);
+        let old = self.old.as_deref()?;
+        let is_new = !self.new.is_empty() && mixed.has_addresses_within(&limits(&self.new));
+        if is_new || mixed.has_addresses_within(&limits(old)) {
+            return None;
+        }
+        let changed = self.mixed.iter().find(|policy| !old.contains(policy))?;
+        Some((changed, "limit addresses".to_owned()))
+    }
+}
+
+fn rules<'a>(policies: &[&'a Policy]) -> Vec<Rule<'a>> {
+    let mut rules = Vec::new();
+    for &policy in policies {
+        for statement in policy.statements() {
+            for &action in &statement.actions {
+                let filter = statement.filter.as_ref().filter(|_| action.has_topics());
+                let exact = filter.map(Pattern::with_literals);
+                rules.push(Rule {
+                    policy,
+                    statement,
+                    action,
+                    exact,
+                    widest: filter.map(Pattern::with_wildcards),
+                });
+            }
+        }
+    }
+    rules
+}
+
+impl Rule<'_> {
+    /// Whether `others` give this rule's effect to every request that reaches it behind the `earlier` ones.
+    fn agrees_with(&self, others: &[Rule<'_>], earlier: &HashSet<(&Statement, Action)>) -> bool {
+        for other in others.iter().filter(|other| other.action == self.action) {
+            if other.statement.effect == self.statement.effect {
+                if other.covers(self) {
+                    return true;
+                }
+            } else if other.may_overlap(self) && !earlier.contains(&(other.statement, other.action)) {
+                return false;
+            }
+        }
+        self.statement.effect == Effect::Deny
+    }
+
+    /// Whether this rule matches every request that a rule with the same action and effect matches.
+    fn covers(&self, inner: &Rule<'_>) -> bool {
+        let has_qos = match (self.statement.qos, inner.statement.qos, self.statement.effect) {
+            (None, ..) => true,
+            (Some(_), None, _) => false,
+            (Some(own), Some(inner), Effect::Allow) => own >= inner,
+            (Some(own), Some(inner), Effect::Deny) => own <= inner,
+        };
+        let implies = |own: Option<bool>, inner| own.is_none() || own == inner;
+        has_qos
+            && implies(self.statement.retain, inner.statement.retain)
+            && implies(self.statement.anonymous, inner.statement.anonymous)
+            && split(self.exact.as_ref()).zip(split(inner.exact.as_ref())).is_none_or(|(a, b)| a.contains(b))
+    }
+
+    fn may_overlap(&self, other: &Rule<'_>) -> bool {
+        self.statement.anonymous.zip(other.statement.anonymous).is_none_or(|(a, b)| a == b)
+            && split(self.widest.as_ref())
+                .zip(split(other.widest.as_ref()))
+                .is_none_or(|(a, b)| a.overlaps(b))
+    }
+}
+
+fn split(filter: Option<&String>) -> Option<SplitTopicFilter<'_>> {
+    filter.map(|filter| SplitTopicFilter::of(filter.as_bytes()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Each text is one policy, with `;` between its lines.
+    fn departure(old: &str, new: &str, mixed: &str) -> Option<String> {
+        let [old, new, mixed] = [old, new, mixed]
+            .map(|text| Policy::parse("p".parse().expect("a name"), &text.replace(';', "\n")).ok());
+        let mixture = PolicyMixture {
+            old: old.as_ref().map(|old| vec![old]),
+            new: Vec::from_iter(&new),
+            mixed: Vec::from_iter(&mixed),
+        };
+        mixture.find_departure().map(|(_, line)| line)
+    }
+
+    #[test]
+    fn narrowing_and_unions_pass() {
+        for (old, new, mixed) in [
+            ("allow publish a/+/#", "", "allow publish a/${label.x/y}/b qos 1"),
+            ("allow publish #", "", "deny publish a;allow publish #"),
+            (
+                "deny publish a/x;allow publish a/#",
+                "allow publish b",
+                "deny publish a/x;allow publish a/#;allow publish b",
+            ),
+            ("", "allow publish a", "allow publish #"),
+            ("allow connect;limit addresses 10.0.0.0/8", "", "allow connect;limit addresses 10.1.0.0/16"),
+        ] {
+            assert_eq!(departure(old, new, mixed), None, "{mixed}");
+        }
+    }
+
+    #[test]
+    fn the_line_that_neither_configuration_has_the_effect_of_is_found() {
+        for (old, new, mixed, line) in [
+            ("allow publish d/${device}/#", "", "allow publish d/+/#", "allow publish d/+/#"),
+            ("allow publish +/+", "", "allow publish ${label.x/y}", "allow publish ${label.x/y}"),
+            ("allow publish a qos 0", "", "allow publish a qos 1", "allow publish a qos 1"),
+            ("deny publish ${device};allow publish a", "allow connect", "allow publish a", "allow publish a"),
+            ("allow publish a/#", "allow publish #", "deny publish a/b;allow publish #", "deny publish a/b"),
+            ("allow connect;limit addresses 10.0.0.0/8", "", "allow connect", "limit addresses"),
+        ] {
+            assert_eq!(departure(old, new, mixed).as_deref(), Some(line));
+        }
+    }
+}

@@ -1,0 +1,204 @@
+//! Commits what decides the rights of a tenant's clients: policies, attachments, labels and topic maps.
+//!
+//! A state between two such changes can allow more than both ends, or less, so each client's changes are one command.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::mem::take;
+
+use revoq_credentials::limits::BULK_ENTRIES_MAX;
+use revoq_credentials::{Attachment, DeviceName, PolicyName, TenantName};
+use revoq_proto::v1;
+use revoq_replica::Error;
+use revoq_state::{Operation, query};
+
+use super::leftovers;
+use super::policies::attachments;
+use super::rehearsal::{Attachments, Rehearsal};
+use crate::admin::AdminOperations;
+use crate::admin::cluster::warnings;
+
+/// The size of the policies in one command, whose event must fit in a message to a broker node.
+const BATCH_BYTES_MAX: u64 = 512 * 1024;
+
+/// The clients whose rights an operation changes.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
+enum Reach {
+    Nobody,
+    Device(DeviceName),
+    Several,
+}
+
+impl AdminOperations {
+    /// Checks the combined effect of the operations that `declarations` have staged, and returns their commands.
+    pub(super) async fn finish_rights(
+        &self,
+        rehearsal: &mut Rehearsal,
+        tenant: &TenantName,
+        declarations: &[v1::Declaration],
+    ) -> Result<Vec<Operation>, Error> {
+        let mut staged = take(&mut rehearsal.staged);
+        let were_in_force = query::are_policies_in_force(&rehearsal.current, tenant)?;
+        if were_in_force && !query::are_policies_in_force(rehearsal, tenant)? {
+            return Err(Error::Precondition(format!(
+                "tenant {tenant} would have no policy in force, so every client could do everything; if you \
+                 intend that, run `revoqctl policy detach`"
+            )));
+        }
+        let warning = warnings::of_policies(rehearsal, tenant)?;
+        rehearsal.warnings.extend(warning);
+        if rehearsal.dry_run {
+            if !rehearsal.prune {
+                leftovers::check(rehearsal, tenant, declarations).await?;
+            }
+            self.find_locked_out(rehearsal, tenant).await?;
+        }
+        // Each deletion scans all attachments, so a batch of them would delay other commands.
+        let deletions: Vec<_> =
+            staged.extract_if(.., |one| matches!(one, Operation::DeletePolicy { .. })).collect();
+        let staged = in_safe_order(staged);
+        let units = if fits(&staged) {
+            vec![staged]
+        } else if were_in_force {
+            by_client(&attachments(&rehearsal.current, tenant)?, staged)
+        } else {
+            let text =
+                "the first policies take several revisions, between which clients may be cut or denied";
+            rehearsal.warnings.push(text.to_owned());
+            staged.into_iter().map(|operation| vec![operation]).collect()
+        };
+        let batch = |operations| Operation::Batch { tenant: tenant.clone(), operations };
+        Ok(pack(units)?.into_iter().map(batch).chain(deletions).collect())
+    }
+}
+
+fn size(operations: &[Operation]) -> u64 {
+    let size =
+        |one: &Operation| if let Operation::ApplyPolicy { policy, .. } = one { policy.size() } else { 0 };
+    operations.iter().map(size).sum()
+}
+
+fn fits(operations: &[Operation]) -> bool {
+    operations.len() <= BULK_ENTRIES_MAX && size(operations) <= BATCH_BYTES_MAX
+}
+
+/// Attaches policies in evaluation order, because the beginning of a client's statements never allows more than all.
+fn in_safe_order(mut staged: Vec<Operation>) -> Vec<Operation> {
+    let mut attaching: Vec<_> =
+        staged.extract_if(.., |one| matches!(one, Operation::SetAttachment { .. })).collect();
+    attaching.sort_by_cached_key(evaluation_order);
+    let detaching: Vec<_> = attaching
+        .extract_if(.., |one| matches!(one, Operation::SetAttachment { attached: false, .. }))
+        .collect();
+    staged.into_iter().chain(attaching).chain(detaching.into_iter().rev()).collect()
+}
+
+fn evaluation_order(operation: &Operation) -> Option<(Attachment, bool, PolicyName)> {
+    let Operation::SetAttachment { policy, attachment, .. } = operation else { return None };
+    Some(match attachment {
+        // An exact value precedes a match on any value.
+        Attachment::Label(key, value) => {
+            (Attachment::Label(key.clone(), None), value.is_none(), policy.clone())
+        }
+        other => (other.clone(), false, policy.clone()),
+    })
+}
+
+/// Groups operations so that the rights of each client change in only one group. `old` are the stored attachments.
+fn by_client(old: &Attachments, staged: Vec<Operation>) -> Vec<Vec<Operation>> {
+    let mut clients = old.clone();
+    for operation in &staged {
+        if let Operation::SetAttachment { policy, attachment, .. } = operation
+            && let Some(known) = clients.get_mut(policy)
+        {
+            known.insert(attachment.clone());
+        }
+    }
+    let reaches: Vec<_> = staged.iter().map(|operation| reach(&clients, operation)).collect();
+    let is_joint = reaches.contains(&Reach::Several);
+    let mut units = Vec::new();
+    let mut groups = BTreeMap::<Reach, Vec<Operation>>::new();
+    for (reach, operation) in reaches.into_iter().zip(staged) {
+        match reach {
+            Reach::Nobody => units.push(vec![operation]),
+            _ if is_joint => groups.entry(Reach::Several).or_default().push(operation),
+            device => groups.entry(device).or_default().push(operation),
+        }
+    }
+    units.extend(groups.into_values());
+    units
+}
+
+/// `clients` has the old and new attachments of each policy that is attached already.
+fn reach(clients: &Attachments, operation: &Operation) -> Reach {
+    let of = |attachment: &Attachment| match attachment {
+        Attachment::Device(device) => Reach::Device(device.clone()),
+        _ => Reach::Several,
+    };
+    match operation {
+        Operation::CreateDevice { .. } | Operation::UseFeature { .. } => Reach::Nobody,
+        Operation::SetLabels { name, .. } => Reach::Device(name.clone()),
+        Operation::SetAttachment { attachment, .. } => of(attachment),
+        Operation::ApplyPolicy { policy, .. } => match clients.get(&policy.name).map_or(0, BTreeSet::len) {
+            0 => Reach::Nobody,
+            1 => clients[&policy.name].first().map_or(Reach::Nobody, of),
+            _ => Reach::Several,
+        },
+        _ => Reach::Several,
+    }
+}
+
+/// Joins units into as few commands as their order allows.
+fn pack(units: Vec<Vec<Operation>>) -> Result<Vec<Vec<Operation>>, Error> {
+    let mut batches = Vec::<Vec<Operation>>::new();
+    let mut bytes = 0;
+    for mut unit in units.into_iter().filter(|unit| !unit.is_empty()) {
+        if !fits(&unit) {
+            return Err(Error::Precondition(format!(
+                "{} changes to policies, labels and topic maps may affect the same clients, but one revision holds \
+                 at most {BULK_ENTRIES_MAX}, and {} KiB of policies; make them in several runs",
+                unit.len(),
+                BATCH_BYTES_MAX / 1024
+            )));
+        }
+        let added = size(&unit);
+        bytes += added;
+        let has_room =
+            |last: &&mut Vec<_>| last.len() + unit.len() <= BULK_ENTRIES_MAX && bytes <= BATCH_BYTES_MAX;
+        if let Some(last) = batches.last_mut().filter(has_room) {
+            last.append(&mut unit);
+        } else {
+            batches.push(unit);
+            bytes = added;
+        }
+    }
+    Ok(batches)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn attach(policy: &str, attachment: Attachment, attached: bool) -> Operation {
+        let policy = policy.parse().expect("a name");
+        Operation::SetAttachment { tenant: TenantName::default(), policy, attachment, attached }
+    }
+
+    #[test]
+    fn a_large_change_is_split_between_devices_or_else_refused() {
+        let devices = || (0..700).map(|n| Attachment::Device(format!("d{n}").parse().expect("a name")));
+        let swaps =
+            devices().flat_map(|device| [attach("new", device.clone(), true), attach("old", device, false)]);
+        let mut staged = in_safe_order(swaps.collect());
+        let old = Attachments::from([("old".parse().expect("a name"), devices().collect())]);
+        let batches = pack(by_client(&old, staged.clone())).expect("each device fits");
+        assert_eq!(Vec::from_iter(batches.iter().map(Vec::len)), [1_000, 400]);
+        assert!(
+            batches
+                .iter()
+                .flat_map(|batch| batch.chunks(2))
+                .all(|pair| reach(&old, &pair[0]) == reach(&old, &pair[1]))
+        );
+        staged.push(attach("other", Attachment::Tenant, true));
+        assert!(pack(by_client(&old, staged)).is_err_and(|error| error.to_string().contains("several runs")));
+    }
+}
