@@ -3,22 +3,22 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use bytes::Bytes;
 use revoq_control::{Config, Join, NodeKind, Replica};
-use revoq_credentials::NodeId;
+use revoq_credentials::{Fingerprint, Millis, NodeId};
 use revoq_message::{ClockEpoch, Message, MonotonicMillis, StreamId, SubscriptionParameters};
 use revoq_message_log::{
     ClaimCommand, Client, CommandBatch, DetachCommand, LogCommand, MessageLogEntry, Process, PublishCommand,
     Session, SubscribeCommand, TenantLimits, query,
 };
 use revoq_mqtt::{Publish as Packet, PublishProperties, QoS, SubscribeOptions};
-use revoq_state::Operation;
+use revoq_state::{JoinToken, NewNode, Operation};
 use serde_json::{Value, json};
 use tempfile::TempDir;
 use tokio::time::{Instant, sleep};
 
 use super::CliTestEnv;
 
-/// A broker node that never joined. The tests propose its commands directly to the log.
-const PROCESS: Process = Process { node: 42, incarnation: [1; 16] };
+/// A broker node that does not run. The tests propose its commands directly to the log.
+const PROCESS: Process = Process { node: 2, incarnation: [1; 16] };
 
 const LIMITS: TenantLimits = TenantLimits {
     queue_messages: 10_000,
@@ -84,6 +84,23 @@ impl MessageLogCluster {
     async fn bootstrap_message_log(&self) {
         self.replica.commit(Operation::FoundMessages { replica: NodeId(1) }).await.expect("the first log");
         serves_messages(&self.replica).await;
+    }
+
+    /// Registers the node of [`PROCESS`] with a long lease. Otherwise the log soon marks its clients offline.
+    async fn keep_clients_connected(&self) {
+        self.env.prints("setting set lease 5m", &[]).await;
+        let token = JoinToken {
+            hash: [1; 32],
+            kind: NodeKind::Broker,
+            uses_left: None,
+            expires: Millis(now() + 60_000),
+        };
+        self.replica.commit(Operation::CreateJoinToken { token }).await.expect("a token");
+        let name = "silent".parse().expect("a name");
+        let node = NewNode { name, kind: NodeKind::Broker, address: None, fingerprint: Fingerprint([2; 32]) };
+        let joined =
+            self.replica.commit(Operation::JoinNode { token: [1; 32], node }).await.expect("the node joins");
+        assert_eq!(joined.node, Some(NodeId(PROCESS.node)));
     }
 
     async fn add_replica(&self) -> Replica {
@@ -220,6 +237,7 @@ async fn session_show_explains_queued_messages() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn purge_removes_one_session_and_requires_it_to_be_offline() {
     let mut cluster = MessageLogCluster::start().await;
+    cluster.keep_clients_connected().await;
     cluster.bootstrap_message_log().await;
     let (pump, valve) = (client("default", "pump", "c"), client("default", "valve", "c"));
     let session = cluster.connect(pump).await;
@@ -228,15 +246,15 @@ async fn purge_removes_one_session_and_requires_it_to_be_offline() {
     cluster.publish(&[message("a", false, b"1")]).await;
     cluster.env.prints("session purge c --dry-run", &["device default/pump would end", "1 message, "]).await;
     cluster.connect(valve).await;
-    cluster.env.prints("session show c", &["connected to:", "node 42"]).await;
+    cluster.env.prints("session show c", &["connected to:", "silent"]).await;
     cluster.env.fails("session purge c", 2, "--device with one of \"pump\", \"valve\"").await;
-    cluster.env.fails("session purge c --device valve", 4, "connected to node 42").await;
+    cluster.env.fails("session purge c --device valve", 4, "connected to silent").await;
     cluster.env.fails("session purge c --device valve --dry-run", 4, "add --disconnect").await;
     cluster.env.fails("session purge c --tenant acme", 3, "--tenant").await;
     cluster.env.prints("session purge c --device pump", &["has ended", "1 message, "]).await;
-    cluster.env.fails("session purge c", 4, "connected to node 42").await;
+    cluster.env.fails("session purge c", 4, "connected to silent").await;
     let json = cluster.env.json("session purge c --disconnect").await;
-    assert_eq!((&json["dry_run"], &json["session"]["node"]), (&false.into(), &42.into()));
+    assert_eq!((&json["dry_run"], &json["session"]["node"]), (&false.into(), &2.into()));
     cluster.env.fails("session purge c", 3, "persistent session of client").await;
     let expected = ["sessions of device default/pump", "sessions of device default/valve"];
     let audit = cluster.env.prints("audit list --tenant default", &expected).await;
