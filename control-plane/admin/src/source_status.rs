@@ -14,6 +14,9 @@ const STATES: [(SourceStatus, &str); 3] = [
     ),
     (SourceStatus::Revoked, "revoked r deleted"),
 ];
+/// The values that tell of a denial even in a field of unknown meaning, in lower case and without punctuation.
+const DENIALS: &str = "inactive deactivated disabled suspended blocked banned locked onhold certificatehold expired \
+                       pendingactivation pendingtransfer registerinactive revoked deleted";
 /// How AWS spells a denial. The case tells these from ordinary words.
 const AWS_DENIALS: [&str; 5] =
     ["INACTIVE", "REVOKED", "PENDING_ACTIVATION", "PENDING_TRANSFER", "REGISTER_INACTIVE"];
@@ -128,16 +131,44 @@ pub(crate) fn visit(value: &Value, outer: ParsedStatus, each: &mut dyn FnMut(&Va
     }
 }
 
+/// Returns the error for an accepted record that has this value in an ignored field, if the value tells of a denial.
+/// No list of titles is complete.
+pub(crate) fn ignored_denial(value: &str) -> Option<String> {
+    let word = Some(plain(value)).filter(|word| is_among(word, DENIALS))?;
+    Some(format!(
+        "an ignored field says `{word}`: if that field is the credential's status, rename it to `status`, and \
+         otherwise remove it"
+    ))
+}
+
+/// Like [`ignored_denial`], for the fields of a JSON record that [`visit`] applies to no credential.
+pub(crate) fn ignored_json_denial(record: &Value, is_credential: &dyn Fn(&Value) -> bool) -> Option<String> {
+    let mut has_credential = false;
+    visit(record, Ok(SourceStatus::Accepted), &mut |value, _| has_credential |= is_credential(value));
+    let inner = |value| ignored_json_denial(value, is_credential);
+    match record {
+        Value::String(text) => ignored_denial(text),
+        Value::Array(items) => items.iter().find_map(inner),
+        Value::Object(fields) => {
+            let ignored = fields.iter().filter(|(key, _)| !has_credential || StatusField::of(key).is_none());
+            ignored.map(|(_, value)| value).find_map(inner)
+        }
+        _ => None,
+    }
+}
+
 /// Returns the first line that marks a PEM certificate as denied, for a reader that cannot import a status. That is
 /// a record of JSON, or a line of other text around the certificates, such as YAML.
 pub(crate) fn denying_line(text: &str) -> Option<usize> {
     if let Some(Ok(records)) = json_records::is_json(text).then(|| json_records::parse(text)) {
         let denies = |(_, record): &(usize, Value)| {
-            let mut is_denied = false;
+            let is_pem = |value: &Value| value.as_str().is_some_and(has_pem);
+            let mut statuses = Vec::new();
             visit(record, Ok(SourceStatus::Accepted), &mut |value, status| {
-                is_denied |= status != Ok(SourceStatus::Accepted) && value.as_str().is_some_and(has_pem);
+                statuses.extend(is_pem(value).then_some(status));
             });
-            is_denied
+            statuses.iter().any(|status| *status != Ok(SourceStatus::Accepted))
+                || (!statuses.is_empty() && ignored_json_denial(record, &is_pem).is_some())
         };
         return records.into_iter().find(denies).map(|(line, _)| line);
     }
@@ -145,7 +176,9 @@ pub(crate) fn denying_line(text: &str) -> Option<usize> {
         let (title, value) = line.split_once([':', '=']).unwrap_or_default();
         let status = StatusField::of(title).and_then(|field| field.read(value).ok());
         let mut words = line.split(|character: char| character.is_whitespace() || "\",|".contains(character));
-        status > Some(SourceStatus::Accepted) || words.any(|word| AWS_DENIALS.contains(&word))
+        status > Some(SourceStatus::Accepted)
+            || line.split([':', '=', ',', ';', '|', '\t']).skip(1).any(|cell| ignored_denial(cell).is_some())
+            || words.any(|word| AWS_DENIALS.contains(&word))
     };
     has_pem(text).then(|| text.lines().position(denies)).flatten().map(|index| index + 1)
 }

@@ -80,15 +80,16 @@ impl<'a> Bundle<'a> {
     /// Adds a manifest entry, or the PEM at any depth of another record. Returns whether it concerns a certificate.
     pub(super) fn add_json(&mut self, location: &Location, record: &Value, findings: &mut Findings) -> bool {
         let mut is_relevant = false;
+        let mut is_accepted = false;
         source_status::visit(record, Ok(SourceStatus::Accepted), &mut |value, status| {
             let (element, text) =
                 (SignedSecureElement::of(value), value.as_str().filter(|text| source_status::has_pem(text)));
-            // AWS identifies a certificate by its fingerprint, and `list-certificates` gives nothing else.
-            let id = value["certificateId"].as_str().and_then(|id| id.parse::<Fingerprint>().ok());
+            let id = aws_id(value);
             if element.is_none() && text.is_none() && id.is_none() {
                 return;
             }
             is_relevant = true;
+            is_accepted |= status == Ok(SourceStatus::Accepted);
             let status = match status {
                 Ok(status) => status,
                 Err(_) if findings.errors.last().is_some_and(|(last, _)| last == location) => return,
@@ -102,6 +103,14 @@ impl<'a> Bundle<'a> {
                 self.denials.add(id, status);
             }
         });
+        let is_certificate = |value: &Value| {
+            value.as_str().is_some_and(source_status::has_pem)
+                || SignedSecureElement::of(value).is_some()
+                || aws_id(value).is_some()
+        };
+        if is_accepted && let Some(reason) = source_status::ignored_json_denial(record, &is_certificate) {
+            findings.reject(location.clone(), reason);
+        }
         is_relevant
     }
 
@@ -232,4 +241,9 @@ fn intermediates(
         }
     }
     Some(found.into())
+}
+
+/// AWS identifies a certificate by its fingerprint, and `list-certificates` gives nothing else.
+fn aws_id(value: &Value) -> Option<Fingerprint> {
+    value["certificateId"].as_str()?.parse().ok()
 }

@@ -11,7 +11,7 @@ use revoq_proto::input;
 use serde_json::Value;
 
 use super::bundle::{Bundle, NOT_A_MANIFEST};
-use super::table::{self, DEVICE_TITLES, Table};
+use super::table::{self, DEVICE_TITLES, Row, Table};
 use super::{Findings, Location};
 use crate::error::Error;
 use crate::source_status::{self, SourceStatus, StatusField};
@@ -204,12 +204,17 @@ fn from_table(path: &Path, text: &str, findings: &mut Findings) -> Vec<ListedCer
     };
     let (mut listed, mut seen, mut duplicates) =
         (Vec::<ListedCertificate>::new(), HashMap::new(), Vec::new());
-    for (location, [certificate, device, cells @ ..]) in table.rows(&file, text, findings) {
+    for Row { location, cells: [certificate, device, cells @ ..], ignored_denial } in
+        table.rows(&file, text, findings)
+    {
         let fields = StatusField::ALL.into_iter().zip(cells).zip(2..);
         let status =
             source_status::worst(fields.filter_map(|(field, column)| table.title(column).map(|_| field)));
         let entry = status
             .map_err(str::to_owned)
+            .and_then(|status| {
+                ignored_denial.filter(|_| status == SourceStatus::Accepted).map_or(Ok(status), Err)
+            })
             .and_then(|status| from_row(location.clone(), &certificate, &device, status));
         match entry {
             Err(reason) => findings.reject(location, reason),

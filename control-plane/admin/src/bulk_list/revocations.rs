@@ -68,7 +68,8 @@ pub fn parse_revocations(
         Ok(format) => options.serial_format = format,
         Err(reason) => findings.reject(file.clone(), reason),
     }
-    let rows = table.rows(file, text, findings);
+    let rows =
+        Vec::from_iter(table.rows(file, text, findings).into_iter().map(|row| (row.location, row.cells)));
     check_precision(&rows, findings);
     // In an inventory, the device column only describes the certificate.
     let is_inventory = rows.iter().any(|(_, [fingerprint, serial, _, device])| {

@@ -5,7 +5,7 @@ use revoq_credentials::DeviceName;
 
 use super::{Findings, Location};
 use crate::password_list::fields::{self, CsvDialect, NumberedLine, UNCLOSED};
-use crate::source_status::plain;
+use crate::source_status::{ignored_denial, plain};
 
 /// The number of rows to search for a header. Exports put a title and a few details above it.
 const SEARCHED_ROWS: usize = 20;
@@ -21,6 +21,15 @@ pub(super) struct Table<const N: usize> {
     header_line: usize,
     titles: Vec<String>,
     positions: [Vec<usize>; N],
+}
+
+/// A row of a [`Table`].
+pub(super) struct Row<const N: usize> {
+    pub(super) location: Location,
+    /// Those of absent columns are empty.
+    pub(super) cells: [String; N],
+    /// See [`ignored_denial`].
+    pub(super) ignored_denial: Option<String>,
 }
 
 impl<const N: usize> Table<N> {
@@ -66,13 +75,8 @@ impl<const N: usize> Table<N> {
         self.positions[column].first().map(|at| plain(&self.titles[*at]))
     }
 
-    /// Reads the rows. The cells of absent columns are empty.
-    pub(super) fn rows(
-        &self,
-        file: &Location,
-        text: &str,
-        findings: &mut Findings,
-    ) -> Vec<(Location, [String; N])> {
+    /// Reads the rows.
+    pub(super) fn rows(&self, file: &Location, text: &str, findings: &mut Findings) -> Vec<Row<N>> {
         if let Some([first, second, ..]) =
             self.positions.iter().map(Vec::as_slice).find(|found| found.len() > 1)
         {
@@ -96,8 +100,8 @@ impl<const N: usize> Table<N> {
                     "this could be an entry, but it is above the header: move or remove it",
                 );
             } else {
-                match self.cells(&self.whole_row(line.text, &mut lines)) {
-                    Ok(Some(cells)) => rows.push((location, cells)),
+                match self.row(&location, &self.whole_row(line.text, &mut lines)) {
+                    Ok(Some(row)) => rows.push(row),
                     Ok(None) if line.number == self.header_line => {}
                     Ok(None) => skipped.push(location),
                     Err(reason) => findings.reject(location, reason),
@@ -108,10 +112,12 @@ impl<const N: usize> Table<N> {
         rows
     }
 
+    fn is_read(&self, at: usize) -> bool {
+        self.positions.iter().any(|found| found.contains(&at))
+    }
+
     fn note_ignored_columns(&self, findings: &mut Findings) {
-        let is_ignored = |at: &usize| {
-            !self.titles[*at].is_empty() && !self.positions.iter().any(|found| found.contains(at))
-        };
+        let is_ignored = |at: &usize| !self.titles[*at].is_empty() && !self.is_read(*at);
         let ignored: Vec<_> =
             (0..self.titles.len()).filter(is_ignored).map(|at| self.titles[at].as_str()).collect();
         if !ignored.is_empty() {
@@ -148,7 +154,7 @@ impl<const N: usize> Table<N> {
     }
 
     /// Returns `None` for an empty row and for the header, which concatenated files repeat.
-    fn cells(&self, row: &str) -> Result<Option<[String; N]>, &'static str> {
+    fn row(&self, location: &Location, row: &str) -> Result<Option<Row<N>>, &'static str> {
         let fields =
             self.dialect.quotable_fields(row.trim_start_matches('\u{feff}').trim_end_matches(' '))?;
         let cells: Vec<_> = fields.iter().map(|field| cell(field)).collect();
@@ -163,7 +169,13 @@ impl<const N: usize> Table<N> {
         let value = |found: &Vec<usize>| {
             found.first().and_then(|at| cells.get(*at).copied()).unwrap_or_default().to_owned()
         };
-        Ok(Some(self.positions.each_ref().map(value)))
+        let ignored_denial =
+            (0..cells.len()).filter(|at| !self.is_read(*at)).find_map(|at| ignored_denial(cells[at]));
+        Ok(Some(Row {
+            location: location.clone(),
+            cells: self.positions.each_ref().map(value),
+            ignored_denial,
+        }))
     }
 }
 

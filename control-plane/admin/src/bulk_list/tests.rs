@@ -160,6 +160,7 @@ fn a_status_is_kept_or_is_an_error() {
         (r#"{"enabled": false, "credentials": [{"certificate": <json>}]}"#, Suspended),
         ("certificate,Revoked at,status\n\"<pem>\",0001-01-01 00:00:00,good\n", Accepted),
         ("certificate,revoked\n\"<pem>\",\n\"<pem>\",x\n", Revoked),
+        ("certificate,status,reason\n\"<pem>\",revoked,expired\n", Revoked),
         ("certificate;Is active\n\"<pem>\";FALSE\n", Suspended),
     ] {
         assert_eq!(read(text), (vec![expected], String::new()), "{text}");
@@ -175,10 +176,26 @@ fn a_status_is_kept_or_is_an_error() {
         ("certificate,status\n\"<pem>\",0\n", "line 2: the status is not understood"),
         ("{\"pem\": <json>,\n\"status\": \"REV", "line 2: the JSON is not valid"),
         ("certificatePem: |\n<pem>status: INACTIVE\n", "marks a certificate as denied"),
+        ("pem: |\n<pem>certState: revoked\n", "marks a certificate as denied"),
+        ("certificate,Cert State\n\"<pem>\",Revoked\n", "marks a certificate as denied"),
+        ("device,certificate,Cert State\na,\"<pem>\",Revoked\n", "line 2: an ignored field says `revoked`"),
         ("CERTIFICATEDESCRIPTION\t<pem>\t1\tREVOKED\n", "marks a certificate as denied"),
     ] {
         let (listed, errors) = read(text);
         assert!(listed.is_empty() && errors.contains(expected), "{text}: {errors}");
+    }
+    for field in [
+        r#""certState": "REVOKED""#,
+        r#""provisioningStatus": "disabled""#,
+        r#""twin": {"status": "disabled"}"#,
+    ] {
+        let text = format!(r#"{{"pem": <json>, {field}}}"#);
+        assert!(read(&text).1.contains("line 1: an ignored field says"), "{text}");
+        assert_eq!(
+            crate::source_status::denying_line(&text.replace("<json>", "\"BEGIN\"")),
+            Some(1),
+            "{text}"
+        );
     }
 }
 

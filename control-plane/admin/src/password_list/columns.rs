@@ -39,6 +39,8 @@ pub(super) struct ColumnLayout {
     pub(super) is_hashed: bool,
     /// The titles of the header, if there is one.
     titles: Vec<ColumnTitle>,
+    /// Whether the user has named the columns, and so knows which are ignored.
+    is_given: bool,
 }
 
 /// The values of a row.
@@ -61,7 +63,8 @@ impl ColumnLayout {
         let is_hashed =
             matches!(password, Some((_, ColumnTitle::Hash))) || header.titles.contains(&ColumnTitle::Salt);
         let (width, titles) = (header.width.max(order.len()), header.titles.clone());
-        ColumnLayout { dialect: header.dialect, width, order, is_hashed, titles }.checked()
+        ColumnLayout { dialect: header.dialect, width, order, is_hashed, titles, is_given: !given.is_empty() }
+            .checked()
     }
 
     /// Uses the `given` columns, or else the default order. The first row shows whether there is a device
@@ -80,6 +83,7 @@ impl ColumnLayout {
             width: order.len(),
             is_hashed: false,
             titles: Vec::new(),
+            is_given: !given.is_empty(),
         }
         .checked()
     }
@@ -133,6 +137,11 @@ impl ColumnLayout {
                 _ => (StatusField::State, value),
             }
         }))?;
+        if status == SourceStatus::Accepted && !self.is_given {
+            let mut ignored =
+                self.order.iter().zip(&fields).filter(|(column, _)| **column == ColumnRole::Ignore);
+            ignored.find_map(|(_, value)| source_status::ignored_denial(value)).map_or(Ok(()), Err)?;
+        }
         let mut field = |column| {
             let at = self.order.iter().position(|other| *other == column)?;
             fields.get_mut(at).map(take)

@@ -139,6 +139,8 @@ fn denied_logins_are_left_out() {
         assert_eq!(read(text).expect(text), ["a 1 a"]);
     }
     for (text, expected) in [
+        ("username,password,Login State\na,SECRET,Locked", "line 2: an ignored field says `locked`"),
+        (r#"{"user": "a", "password": "SECRET", "access": "disabled"}"#, "line 1: an ignored field says"),
         ("username,password,state\na,1,SECRET", "line 2: the status is not understood"),
         (r#"{"user": "a", "password": "1", "status": ["SECRET"]}"#, "line 1: the status is not understood"),
         ("{\"data\": \"SECRET\", \"meta\": \"SECRET\"}", "line 1: expected JSON objects"),
