@@ -217,3 +217,14 @@ async fn give_to_another_device(
     .await?;
     Ok(fleet)
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_expiry_at_the_epoch_does_not_mean_never() -> Result<()> {
+    let lab = InProcessTestCluster::start(1, 0).await?;
+    let backend = crate::commands::Backend::with_role(&lab, "operator", &[]).await?;
+    let token = serde_json::json!({"device": "pump", "not_after": "1970-01-01T00:00:00Z"});
+    let (status, body) = backend.call("POST", "tokens", token).await?;
+    ensure!(status == 400 && body.to_string().contains("has passed"), "{status}: {body}");
+    lab.cluster.shutdown().await;
+    Ok(())
+}

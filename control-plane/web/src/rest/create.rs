@@ -109,7 +109,9 @@ pub(super) async fn create_token(
     ApiClient { api, caller, tenant }: ApiClient,
     JsonBodyExtractor(NewToken { device: DeviceText(device), not_after, text }): JsonBodyExtractor<NewToken>,
 ) -> Result<Created<TokenCreated>, Problem> {
-    let (not_after_ms, text) = (not_after.0.unwrap_or_default().0, text.unwrap_or_default().0);
+    // The API reads 0 as "never".
+    let not_after_ms = not_after.0.map_or(0, |time| time.0.max(1));
+    let text = text.unwrap_or_default().0;
     let message = v1::CreateTokenRequest { tenant, device, not_after_ms, text };
     TokenCreated::new(api.create_token(caller, message).await?).map(Created).ok_or_else(Problem::gone)
 }
