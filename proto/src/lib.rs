@@ -112,6 +112,10 @@ pub const EXPECTED_COUNT: &str = "revoq-expected-count";
 /// The `revoq-code` of the error for a [`v1::ConfigurationRun`] that must be planned again.
 pub const CONFIGURATION_CHANGED: &str = "configuration_changed";
 
+/// The value of `rejected` in a [`v1::RelayedResult`] whose tenant is beyond its rate quota. It is frozen, because
+/// replicas compare it.
+pub const OVER_RATE_QUOTA: &str = "the tenant exceeds its `quota_message_rate` or `quota_byte_rate`";
+
 /// The largest payload that the API publishes, or returns as a reply, in bytes.
 pub const PUBLISH_PAYLOAD_BYTES_MAX: usize = 256 * 1024; // limit: inspection
 

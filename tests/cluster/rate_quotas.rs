@@ -4,6 +4,8 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
 use revoq_mqtt::{Connect, Packet, Publish, QoS, Version};
+use revoq_proto::v1;
+use revoq_proto::v1::publishing_client::PublishingClient;
 use revoq_tests::mqtt::message;
 use revoq_tests::{
     ClusterAccess, DeviceWithCertificate, FleetConfig, MqttTestClient, ProcessFleet, packets, until,
@@ -123,8 +125,15 @@ async fn a_tenant_in_debt_waits_alone_until_its_quota_is_lifted() -> Result<()> 
     let mut suspended = fleet.connect(0, &fleet.issue_in("acme", "factory", "valve").await?, "valve").await?;
     suspended.publish("data", "never").await?;
     until_throttled(&fleet).await?;
-    let rejected = fleet.revoqctl(&["message", "publish", "data", "never", "--tenant", "acme"]).await?;
-    ensure!(rejected.code != 0 && rejected.err.contains("quota_byte_rate"), "{rejected:?}");
+    let request =
+        v1::PublishMessageRequest { tenant: "acme".into(), topic: "data".into(), ..Default::default() };
+    let rejected = PublishingClient::new(fleet.channel(0)?).publish(request).await;
+    ensure!(
+        rejected.as_ref().is_err_and(|status| status.code() == tonic::Code::ResourceExhausted),
+        "{rejected:?}"
+    );
+    let refusals = fleet.metric(0, "revoq_broker_limit_refusals_total", "publish_rate").await?;
+    ensure!(refusals == 0.0, "a plan must not raise the alert for limits");
 
     subscribers[0].ping().await?;
     let mut neighbour = fleet.connect(0, &fleet.issue("neighbour").await?, "neighbour").await?;

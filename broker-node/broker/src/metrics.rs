@@ -215,8 +215,8 @@ pub(crate) struct LimitCounters {
     /// Subscriptions and resumed sessions rejected because the tenant has used its share of the node's memory for
     /// subscriptions.
     pub(crate) subscriptions: Counter,
-    /// Times that reading from a client was paused at `publish_rate_max`, `publish_bytes_rate_max`, a policy's
-    /// `limit` or a tenant's rate quota.
+    /// Times that reading from a client was paused at `publish_rate_max`, `publish_bytes_rate_max` or a policy's
+    /// `limit`.
     pub(crate) publish_rate: Counter,
     /// Messages not retained at `retained_messages_max`, `retained_bytes_max` or the tenant's share of the node's memory.
     pub(crate) retained: Counter,

@@ -69,14 +69,14 @@ impl MqttConnection {
             metrics.expired.inc_by(lost.dropped_expired);
             metrics.oversized.inc_by(lost.dropped_too_large);
             metrics.limits.filters.inc_by(lost.filters_refused);
-            metrics.limits.publish_rate.inc_by(lost.paused);
+            metrics.limits.publish_rate.inc_by(lost.paused - lost.paused_for_turn);
         }
         if let Some(accepted) = &mut self.accepted {
             accepted.count_traffic(now.boot, self.session.take_traffic(), lost.paused > 0);
             lost.dropped_queue_full = accepted.take_drops();
             if lost != LimitCounters::default() {
                 let rates = if lost.paused > 0 {
-                    accepted.note_pause(now.boot, self.session.awaits_turn())
+                    accepted.note_pause(now.boot, lost.paused_for_turn > 0)
                 } else {
                     String::new()
                 };

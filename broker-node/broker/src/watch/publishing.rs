@@ -14,7 +14,7 @@ use revoq_mqtt::{
 use revoq_proto::v1::PublishOutcome;
 use revoq_proto::v1::publish_relay_client::PublishRelayClient;
 use revoq_proto::v1::relayed_result::Result as Relayed;
-use revoq_proto::{PUBLISH_PAYLOAD_BYTES_MAX, PUBLISH_PROPERTIES_BYTES_MAX, v1};
+use revoq_proto::{OVER_RATE_QUOTA, PUBLISH_PAYLOAD_BYTES_MAX, PUBLISH_PROPERTIES_BYTES_MAX, v1};
 use tokio::sync::mpsc;
 use tokio::time::{Instant, timeout, timeout_at};
 use tokio_stream::wrappers::ReceiverStream;
@@ -28,8 +28,6 @@ use crate::router::ReplySubscription;
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 /// How long a message from the API waits for its turn under the tenant's rate quota. It is then rejected.
 const QUOTA_TIMEOUT: Duration = Duration::from_secs(2); // limit: client-input
-const OVER_QUOTA: &str = "the tenant exceeds its `quota_message_rate` or `quota_byte_rate`; try again later, or \
-     ask a cluster administrator for a higher quota";
 /// The capacity of the queues from and to the stream.
 const QUEUED_MAX: usize = 32;
 /// The encoding of a user property adds an identifier and two lengths.
@@ -76,7 +74,7 @@ pub(super) async fn publish(context: &WatchContext, request: v1::PublishMessageR
     };
     let (router, topic) = (context.router.for_tenant(&tenant), publish.topic.clone());
     if timeout(QUOTA_TIMEOUT, router.until_turn()).await.is_err() {
-        return Some(Relayed::Rejected(OVER_QUOTA.to_owned()));
+        return Some(Relayed::Rejected(OVER_RATE_QUOTA.to_owned()));
     }
     let subscription = match response_topic {
         Some(response_topic) => Some(ReplySubscription::open(router.clone(), response_topic).await),

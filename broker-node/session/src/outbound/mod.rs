@@ -43,6 +43,8 @@ pub struct LimitCounters {
     pub dropped_too_large: u64,
     /// The number of times that reading paused because the client exceeded its publish rate.
     pub paused: u64,
+    /// Those of the pauses that waited for a [turn](crate::PublishTurns).
+    pub paused_for_turn: u64,
     /// Filters rejected because the session has too many, or because they have too many levels.
     pub filters_refused: u64,
 }
@@ -273,8 +275,9 @@ impl OutboundState {
     }
 
     /// Counts a pause in reading caused by a rate limit.
-    pub(crate) fn count_pause(&mut self) {
+    pub(crate) fn count_pause(&mut self, is_for_turn: bool) {
         self.counters.paused += 1;
+        self.counters.paused_for_turn += u64::from(is_for_turn);
     }
 
     /// Counts a filter rejected because of a limit.

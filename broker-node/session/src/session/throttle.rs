@@ -99,7 +99,7 @@ impl ConnectedState {
         throttle.wait = Some(BudgetWait { since, recheck_at, is_for_turn: overdrawn_until.is_none() });
         // The pause does not count towards the keep-alive.
         self.last_activity = recheck_at;
-        core.outbound.count_pause();
+        core.outbound.count_pause(overdrawn_until.is_none());
         true
     }
 
@@ -119,7 +119,7 @@ impl ConnectedState {
             budget.charge(core.now, bytes as u64);
         }
         if self.paused_until(core.now).is_some() {
-            core.outbound.count_pause();
+            core.outbound.count_pause(false);
         }
     }
 

@@ -4,11 +4,11 @@ use std::time::Duration;
 
 use async_recursion::async_recursion as boxed;
 use prost::Message as _;
-use revoq_api::ApiError;
+use revoq_api::{ApiError, ErrorCode};
 use revoq_credentials::{Feature, TenantName};
 use revoq_proto::client::is_unsent;
-use revoq_proto::v1;
 use revoq_proto::v1::relayed_result::Result as Relayed;
+use revoq_proto::{OVER_RATE_QUOTA, v1};
 use tokio::time::timeout;
 use tonic::Status;
 
@@ -30,6 +30,11 @@ impl BrokerNodes {
         let limit = RESPONSE_TIMEOUT + Duration::from_millis(request.wait_ms);
         match timeout(limit, self.relay(&request, slot)).await.ok().flatten().ok_or_else(unknown)? {
             Relayed::Response(response) => Ok(response),
+            Relayed::Rejected(problem) if problem == OVER_RATE_QUOTA => {
+                let text =
+                    format!("{problem}; try again later, or ask a cluster administrator for a higher quota");
+                Err(ApiError::new(ErrorCode::ResourceExhausted, text).with_retry_after(1))
+            }
             Relayed::Rejected(problem) => Err(rejected(&problem).into()),
             Relayed::Unavailable(why) if self.state.is_in_use(Feature::Format6) => {
                 Err(Status::unavailable(why).into())
