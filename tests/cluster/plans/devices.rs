@@ -39,6 +39,9 @@ async fn concurrent_requests_to_all_replicas_fill_the_quota_exactly() -> Result<
             .await?;
     }
     succeed(&lab, "setting set quota_devices 1 --tenant acme").await?;
+    write(&lab, "revoq.toml", "[tenants.acme]")?;
+    succeed(&lab, &format!("{OLGA} apply revoq.toml --prune")).await?;
+    succeed(&lab, &format!("{OLGA} apply revoq.toml --fail-on-drift")).await?;
     ensure!(usage_of(&lab, "acme").await?["devices"] == 10, "a lower quota removes nothing");
     succeed(&lab, &format!("{OLGA} token create earlier")).await?;
     fails(&lab, &format!("{OLGA} device create later"), REFUSAL).await?;

@@ -74,7 +74,10 @@ impl ChangeRates {
             buckets.retain(|_, bucket| bucket.level_at(quota.now) > 0);
         }
         let bucket = buckets.entry(quota.tenant.clone()).or_default();
-        bucket.per_minute = quota.per_minute;
+        // Changes that a higher quota allowed must not become a long debt.
+        if bucket.per_minute != quota.per_minute {
+            *bucket = Bucket { per_minute: quota.per_minute, ..Bucket::default() };
+        }
         bucket.level = bucket.level_at(quota.now);
         bucket.updated = bucket.updated.max(quota.now);
         update(bucket)
@@ -132,8 +135,8 @@ mod tests {
         let quota = |tenant, per_minute| ChangeQuota { tenant, per_minute, now: 0 };
         rates.charge(quota(&acme, 10), 10);
         assert!(rates.is_exhausted(quota(&acme, 10)));
-        assert!(!rates.is_exhausted(quota(&acme, 11)) && !rates.is_exhausted(quota(&acme, u64::MAX)));
         assert!(!rates.is_exhausted(quota(&other, 10)));
+        assert!(!rates.is_exhausted(quota(&acme, 2)) && !rates.is_exhausted(quota(&acme, u64::MAX)));
     }
 
     #[test]

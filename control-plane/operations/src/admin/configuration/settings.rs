@@ -78,6 +78,10 @@ impl AdminOperations {
         } else if !setting.is_per_tenant() {
             return Err(Error::invalid("setting", key, "it can only be set for the whole cluster").into());
         }
+        // A tenant's file need not repeat the plan that its provider has set.
+        if target.remove && caller.bound_to().is_some() && !setting.is_chosen_by_tenant() {
+            return Ok(None);
+        }
         let value =
             (!target.remove).then(|| setting_values::canonical(setting, value.to_owned())).transpose()?;
         let (before, old) = (value_of(rehearsal, tenant, setting)?, query::settings(rehearsal)?);
