@@ -133,6 +133,19 @@ async fn a_wider_policy_does_not_reach_the_clients_that_the_file_omits() -> Resu
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn more_than_a_thousand_changes_are_split_only_if_that_is_safe() -> Result<()> {
+    let lab = start(1, 0).await?;
+    let devices = format!("devices = {:?}", Vec::from_iter((0..1_100).map(|number| format!("d{number}"))));
+    expect(&lab, &MAPPED.replace("all = true", &devices), &[], 0, &["several revisions"]).await?;
+    let wider = MAPPED.replace("allow connect", "allow connect\nallow publish news");
+    expect(&lab, &wider, &["--prune"], 2, &["make them in several runs"]).await?;
+    expect(&lab, MAPPED, &["--prune"], 0, &["~ policy default/own"]).await?;
+    expect(&lab, &wider, &["--prune"], 0, &["1 changed"]).await?;
+    lab.cluster.shutdown().await;
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_password_is_rotated_while_its_tenant_is_suspended() -> Result<()> {
     let lab = start(1, 1).await?;
     expect(&lab, BACKEND, &[], 0, &[]).await?;

@@ -6,7 +6,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::mem::take;
 
 use revoq_credentials::limits::BULK_ENTRIES_MAX;
-use revoq_credentials::{Attachment, DeviceName, PolicyName, TenantName};
+use revoq_credentials::policy::Effect;
+use revoq_credentials::{Attachment, DeviceName, Policy, PolicyName, TenantName, TenantPolicies};
 use revoq_proto::v1;
 use revoq_replica::Error;
 use revoq_state::{Operation, query};
@@ -59,12 +60,17 @@ impl AdminOperations {
         let units = if fits(&staged) {
             vec![staged]
         } else if were_in_force {
-            by_client(&attachments(&rehearsal.current, tenant)?, staged)
+            let old = attachments(&rehearsal.current, tenant)?;
+            if adds_up(&query::policies_in_force(rehearsal, tenant)?, &old, &staged) {
+                one_by_one(staged)
+            } else {
+                by_client(&old, staged)
+            }
         } else {
             let text =
                 "the first policies take several revisions, between which clients may be cut or denied";
             rehearsal.warnings.push(text.to_owned());
-            staged.into_iter().map(|operation| vec![operation]).collect()
+            one_by_one(staged)
         };
         let batch = |operations| Operation::Batch { tenant: tenant.clone(), operations };
         Ok(pack(units)?.into_iter().map(batch).chain(deletions).collect())
@@ -100,6 +106,20 @@ fn evaluation_order(operation: &Operation) -> Option<(Attachment, bool, PolicyNa
             (Attachment::Label(key.clone(), None), value.is_none(), policy.clone())
         }
         other => (other.clone(), false, policy.clone()),
+    })
+}
+
+fn one_by_one(staged: Vec<Operation>) -> Vec<Vec<Operation>> {
+    staged.into_iter().map(|operation| vec![operation]).collect()
+}
+
+/// Whether the operations only attach and detach policies that deny nothing. In their [safe order](in_safe_order), a
+/// client then has all of its old or all of its new rights, and none from neither.
+fn adds_up(policies: &TenantPolicies, old: &Attachments, staged: &[Operation]) -> bool {
+    let only_allows = |policy: &Policy| policy.statements().iter().all(|one| one.effect == Effect::Allow);
+    staged.iter().all(|operation| match operation {
+        Operation::SetAttachment { policy, .. } => policies.get(policy).is_some_and(only_allows),
+        other => reach(old, other) == Reach::Nobody,
     })
 }
 
@@ -155,7 +175,8 @@ fn pack(units: Vec<Vec<Operation>>) -> Result<Vec<Vec<Operation>>, Error> {
         if !fits(&unit) {
             return Err(Error::Precondition(format!(
                 "{} changes to policies, labels and topic maps may affect the same clients, but one revision holds \
-                 at most {BULK_ENTRIES_MAX}, and {} KiB of policies; make them in several runs",
+                 at most {BULK_ENTRIES_MAX}, and {} KiB of policies; make them in several runs, \
+                 such as one for the policies and attachments that are new, and one for the rest",
                 unit.len(),
                 BATCH_BYTES_MAX / 1024
             )));

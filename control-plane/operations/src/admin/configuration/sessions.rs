@@ -79,7 +79,7 @@ impl AdminOperations {
         if changed > 0 {
             rehearsal.warnings.push(format!(
                 "the statements change for {} of tenant {tenant}; subscriptions that they do not allow are removed",
-                plural(changed, "more session")
+                plural(changed, "session")
             ));
         }
         if listed.total > evaluated {
