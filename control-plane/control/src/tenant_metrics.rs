@@ -31,7 +31,7 @@ type SampleGetter = fn(&v1::UsageReport) -> Vec<Sample<'_>>;
 /// The name, help text and source of each gauge.
 const GAUGES: [(&str, &str, SampleGetter); 4] = [
     ("tenant_devices", "Devices, by `tenant`", |report| vec![(None, report.devices)]),
-    ("tenant_sessions", "Persistent sessions, by `tenant`", |report| {
+    ("tenant_sessions", "Persistent and connected sessions, by `tenant`", |report| {
         report.message_log.iter().map(|log| (None, log.sessions)).collect()
     }),
     (

@@ -76,7 +76,10 @@ async fn a_reply_without_correlation_data_answers_one_request_of_all_replicas() 
         for (replica, request) in requests.into_iter().enumerate() {
             device.publish_acknowledged(&format!("{topic}/reply"), &replica.to_string()).await?;
             let response = request.await??;
-            ensure!(response["reply"]["payload"] == replica.to_string(), "{topic}, {replica}: {response}");
+            ensure!(
+                response["reply"]["payload"].as_str() == Some(&replica.to_string()),
+                "{topic}, {replica}: {response}"
+            );
         }
     }
     lab.cluster.shutdown().await;

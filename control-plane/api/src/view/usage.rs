@@ -28,7 +28,7 @@ pub struct UsageReport {
     pub devices: u64,
     /// The connected clients.
     pub connections: u64,
-    /// The persistent sessions, or null while the message log is unavailable.
+    /// The persistent and the connected sessions, or null while the message log is unavailable.
     pub sessions: Option<u64>,
     /// An estimate of the size of the devices and their credentials.
     pub device_bytes: u64,
