@@ -153,9 +153,16 @@ class Chart(unittest.TestCase):
         for name in ["no", "2026"]:
             self.assertEqual(manifests(name), manifests("placeholder").replace("placeholder", name))
 
-    def test_uninstall_keeps_the_generated_secret(self) -> None:
+    def test_the_generated_secret_survives_uninstall_and_rollback(self) -> None:
         annotations = render({})["Secret/revoq-secret"]["metadata"]["annotations"]
         self.assertEqual(annotations["helm.sh/resource-policy"], "keep")
+        self.assertEqual(annotations["helm.sh/hook"], "pre-install,pre-upgrade")
+
+    def test_every_container_takes_the_pull_policy(self) -> None:
+        for image, expected in [({}, None), ({"pullPolicy": "Always"}, "Always")]:
+            for component, pod in pods({"image": image, "apply": {"file": "#"}}).items():
+                self.assertEqual(container(pod).get("imagePullPolicy"), expected, component)
+        self.assert_rejected({"image": {"pullPolicy": "always"}}, "pullPolicy")
 
     def test_the_secrets_of_a_rotation_are_optional(self) -> None:
         pod = pods({"existingSecret": "own"})["control"]
@@ -273,6 +280,7 @@ class Chart(unittest.TestCase):
             "archive", "apply", "hooks", "nameOverride", "fullnameOverride", "clusterDomain", "control.quorumWaitSeconds",
             "control.service", "control.web.service", "control.extraEnv", "broker.listeners", "broker.quicService",
             "broker.omitReplicas", "broker.service.nodePorts", "broker.proxyService.nodePorts", "broker.extraVolumes",
+            "image.pullPolicy",
         ]:
             *parents, key = path.split(".")
             del functools.reduce(dict.get, parents, values)[key]
@@ -426,7 +434,9 @@ class Chart(unittest.TestCase):
         spec = manifests["StatefulSet/revoq-control"]["spec"]
         claim = {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "10Gi"}}}
         self.assertEqual((spec["serviceName"], spec["podManagementPolicy"]), ("revoq-control", "Parallel"))
-        self.assertEqual(spec["volumeClaimTemplates"], [{"metadata": {"name": "data"}, "spec": claim}])
+        # The server adds the type, so server-side apply sees a difference if it is missing.
+        kind = {"apiVersion": "v1", "kind": "PersistentVolumeClaim"}
+        self.assertEqual(spec["volumeClaimTemplates"], [{**kind, "metadata": {"name": "data"}, "spec": claim}])
 
     def test_a_replica_may_wait_for_the_quorum_unless_it_hangs(self) -> None:
         pod = pods({})["control"]
@@ -461,16 +471,40 @@ class Chart(unittest.TestCase):
 
     def test_the_apply_job_gets_the_file_and_only_it_gets_the_secrets(self) -> None:
         variable = {"name": "PASSWORD", "valueFrom": {"secretKeyRef": {"name": "backend", "key": "password"}}}
-        files = {"apply.toml": '[tenants.acme]\n# {{ "not a template" }} \n', "ca.pem": "text"}
-        values = {"apply": {"file": files["apply.toml"], "files": {"ca.pem": "text"}, "extraEnv": [variable]}}
-        manifests = render(values)
-        self.assertEqual(manifests["ConfigMap/revoq-apply"]["data"], files)
-        self.assertIn("post-install,post-upgrade", manifests["Job/revoq-apply"]["metadata"]["annotations"]["helm.sh/hook"])
+        text = '[tenants.acme]\n# {{ "not a template" }} \n'
+        values = {"apply": {"file": text, "files": {"ca.pem": "text"}, "extraEnv": [variable]}}
         found = pods(values)
         self.assertEqual([name for name, pod in found.items() if variables(pod, "PASSWORD")], ["apply"])
-        self.assertEqual(container(found["apply"])["command"][-2:], ["apply", "/etc/revoq/apply.toml"])
-        self.assertEqual(mounted(found["apply"], "/etc/revoq")["configMap"], {"name": "revoq-apply"})
+        path = Path(container(found["apply"])["command"][-1])
+        self.assertEqual(mounted(found["apply"], str(path.parent))["configMap"], {"name": "revoq-apply"})
+        self.assertEqual(render(values)["ConfigMap/revoq-apply"]["data"], {path.name: text, "ca.pem": "text"})
+        self.assertNotIn(path.name, render({"apply": {"file": "#"}})["ConfigMap/revoq-apply"]["data"])
         self.assert_rejected({"apply": {"prune": True}}, "apply.file is needed")
+
+    def test_the_apply_job_is_no_hook_and_keeps_its_log(self) -> None:
+        job = jobs({"apply": {"file": "#"}})["apply"]
+        self.assertNotRegex(json.dumps(job), "helm.sh/hook|HookSucceeded")
+        self.assertEqual(job["spec"]["ttlSecondsAfterFinished"], 3600)
+
+    def test_an_invalid_file_is_not_retried(self) -> None:
+        spec = jobs({"apply": {"file": "#"}})["apply"]["spec"]
+        rule = {"action": "Ignore", "onExitCodes": {"containerName": "apply", "operator": "NotIn", "values": [2]}}
+        self.assertEqual(spec["backoffLimit"], 0)
+        self.assertIn(rule, spec["podFailurePolicy"]["rules"])
+
+    def test_a_rollback_does_not_prune(self) -> None:
+        own = {"secretRef": {"name": "own"}}
+        values = {"apply": {"file": "#", "prune": True, "extraEnvFrom": [own]}}
+        manifests = render(values)
+        job = container(jobs(values)["apply"]["spec"]["template"])
+        *sources, last = job["envFrom"]
+        self.assertEqual(last, own)
+        self.assertNotIn("--prune", job["command"])
+        variable = job["command"][-1].strip("$()")
+        hooks = [manifests[f"ConfigMap/{source['configMapRef']['name']}"] for source in sources]
+        arguments = [(hook["metadata"]["annotations"]["helm.sh/hook"], hook["data"][variable]) for hook in hooks]
+        self.assertEqual(arguments, [("pre-install,pre-upgrade", "--prune"), ("pre-rollback", "--yes")])
+        self.assertIn("--prune", container(pods({**values, **RENDERED_ONLY})["apply"])["command"])
 
     def test_udp_on_a_tcp_port_has_its_own_service(self) -> None:
         spec = {"clusterIP": "10.0.0.1", "loadBalancerSourceRanges": ["10.0.0.0/8"]}
@@ -532,7 +566,9 @@ class Chart(unittest.TestCase):
 
     def test_a_name_override_is_like_another_release_name(self) -> None:
         def renamed(values: Object) -> str:
-            return json.dumps(render({**EVERYTHING, "existingSecret": "own", **values}), sort_keys=True)
+            text = json.dumps(render({**EVERYTHING, "existingSecret": "own", **values}), sort_keys=True)
+            # These suffixes are random.
+            return re.sub(r'(-apply|_HOOKS)[-_]\w{8}"', r'\1"', text)
 
         other = renamed({"fullnameOverride": "other"})
         self.assertNotRegex(other, r'/revoq-\w+"|revoq-control[-.]|instance": "revoq"')

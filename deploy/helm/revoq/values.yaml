@@ -5,8 +5,8 @@ fullnameOverride: ""
 nameOverride: ""
 # The DNS domain of Kubernetes, for the server certificate.
 clusterDomain: cluster.local
-# Set it to `false` with tools that only render the chart, such as Argo CD. The resize and apply Jobs are then no Helm hooks,
-# and there is no test pod.
+# Set it to `false` with tools that only render the chart, such as Argo CD. The chart then has no Helm hooks
+# and no test pod.
 hooks: true
 
 image:
@@ -14,6 +14,8 @@ image:
   repository: revoq
   # Default: the chart's appVersion.
   tag: ""
+  # Always, IfNotPresent or Never. Default: Kubernetes chooses by the tag.
+  pullPolicy: ""
   # Names of Secrets.
   pullSecrets: []
 
@@ -186,13 +188,13 @@ broker:
   # As `control.podSpec`.
   podSpec: {}
 
-# The cluster's configuration, which the Job RELEASE-apply applies after every installation, upgrade and rollback.
+# The cluster's configuration, which a Job applies with every installation, upgrade and rollback.
 apply:
   # The text of a file for `revoqctl apply`. It is stored in a ConfigMap, so refer to secrets by variable or file.
   file: ""
   # Files in the same directory, such as certificates, by name.
   files: {}
-  # Removes what the file does not list.
+  # Removes what the file does not list, except in a `helm rollback`.
   prune: false
   # As `control.extraEnv`.
   extraEnv: []

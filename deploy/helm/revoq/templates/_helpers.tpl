@@ -115,12 +115,13 @@ component's own YAML.
 {{- with $spec.Error }}{{ fail . }}{{ end -}}
 {{- $values := index . 2 | default dict -}}
 {{- $container := first $spec.containers -}}
+{{- with (index . 0).Values.image.pullPolicy }}{{ $_ := set $container "imagePullPolicy" . }}{{ end -}}
 {{- range $variable := $values.extraEnv -}}
 {{- $others := list -}}
 {{- range $container.env }}{{ if ne .name $variable.name }}{{ $others = append $others . }}{{ end }}{{ end -}}
 {{- $_ := set $container "env" (append $others $variable) -}}
 {{- end -}}
-{{- with $values.extraEnvFrom }}{{ $_ := set $container "envFrom" . }}{{ end -}}
+{{- with $values.extraEnvFrom }}{{ $_ := set $container "envFrom" (concat ($container.envFrom | default list) .) }}{{ end -}}
 {{- with $values.extraVolumeMounts }}{{ $_ := set $container "volumeMounts" (concat ($container.volumeMounts | default list) .) }}{{ end -}}
 {{- with $values.extraVolumes }}{{ $_ := set $spec "volumes" (concat ($spec.volumes | default list) .) }}{{ end -}}
 {{- range $key, $value := $values.podSpec -}}
@@ -212,40 +213,39 @@ spec:
     {{- end }}
 {{ end }}
 
-{{/* Whether the Jobs are Helm hooks. Empty if not. */}}
+{{/* Whether the Jobs can rely on Helm hooks. Empty if not. */}}
 {{- define "revoq.has-hooks" -}}
 {{- if and .Values.control.resize (ne (toString .Values.hooks) "false") }}true{{ end -}}
 {{- end }}
 
 {{/*
-A Job that belongs to an installation or upgrade. Takes (list $ COMPONENT VALUES FIELDS HOOKS DEADLINE_SECONDS).
+A Job that belongs to an installation or upgrade. Takes (list $ COMPONENT VALUES FIELDS HOOKS SPEC).
 
-Without hooks, it is applied with the other manifests. A Job is immutable and runs once, so each rendering then gives it a new
+If HOOKS is empty, it is applied with the other manifests. A Job is immutable and runs once, so each rendering then gives it a new
 name. A name derived from the values would skip the Job on a return to earlier values. Argo CD does not compare hooks.
 */}}
 {{- define "revoq.release-job" -}}
 {{- $root := index . 0 -}}
-{{- $hasHooks := include "revoq.has-hooks" $root -}}
+{{- $hooks := index . 4 -}}
 ---
 apiVersion: batch/v1
 kind: Job
 metadata:
-  name: {{ include "revoq.name" $root }}-{{ index . 1 }}{{ if not $hasHooks }}-{{ randAlphaNum 8 | lower }}{{ end }}
+  name: {{ include "revoq.name" $root }}-{{ index . 1 }}{{ if not $hooks }}-{{ randAlphaNum 8 | lower }}{{ end }}
   namespace: {{ $root.Release.Namespace | quote }}
   labels: {{- include "revoq.labels" . | nindent 4 }}
   annotations:
-    {{- if $hasHooks }}
-    helm.sh/hook: {{ index . 4 }}
+    {{- if $hooks }}
+    helm.sh/hook: {{ $hooks }}
     helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
     {{- else }}
     argocd.argoproj.io/hook: Sync
-    argocd.argoproj.io/hook-delete-policy: BeforeHookCreation,HookSucceeded
+    argocd.argoproj.io/hook-delete-policy: BeforeHookCreation
     helm.toolkit.fluxcd.io/driftDetection: disabled
     {{- end }}
 spec:
-  backoffLimit: 5
-  activeDeadlineSeconds: {{ index . 5 }}
-  {{- if not $hasHooks }}
+  {{- index . 5 | trim | nindent 2 }}
+  {{- if not $hooks }}
   ttlSecondsAfterFinished: 3600
   {{- end }}
   template:

@@ -38,7 +38,9 @@ spec:
     metadata: {{- include "revoq.pod-metadata" (list . "control" .Values.control) | nindent 6 }}
     spec: {{- include "revoq.pod" (list . "control" .Values.control (include "revoq.control-pod" .)) | nindent 6 }}
   volumeClaimTemplates:
-    - metadata:
+    - apiVersion: v1
+      kind: PersistentVolumeClaim
+      metadata:
         name: data
       spec:
         accessModes: [ReadWriteOnce]

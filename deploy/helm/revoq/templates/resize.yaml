@@ -28,4 +28,6 @@ again for it.
 {{- $replicas := include "revoq.replicas" (list . "named") }}
 {{- $deployed := lookup "v1" "ConfigMap" .Release.Namespace $name | dig "data" "replicas" "" }}
 {{- $hooks := eq $deployed $replicas | ternary "pre-rollback" "pre-upgrade,pre-rollback" }}
-{{ include "revoq.release-job" (list . "resize" .Values.jobs (include "revoq.resize-pod" .) $hooks 180) }}
+{{- if not (include "revoq.has-hooks" .) }}{{ $hooks = "" }}{{ end }}
+{{- $limits := toYaml (dict "backoffLimit" 5 "activeDeadlineSeconds" 180) }}
+{{ include "revoq.release-job" (list . "resize" .Values.jobs (include "revoq.resize-pod" .) $hooks $limits) }}
