@@ -490,7 +490,7 @@ class Chart(unittest.TestCase):
         spec = jobs({"apply": {"file": "#"}})["apply"]["spec"]
         rule = {"action": "Ignore", "onExitCodes": {"containerName": "apply", "operator": "NotIn", "values": [2]}}
         self.assertEqual(spec["backoffLimit"], 0)
-        self.assertIn(rule, spec["podFailurePolicy"]["rules"])
+        self.assertIn({**rule, "onPodConditions": []}, spec["podFailurePolicy"]["rules"])
 
     def test_a_rollback_does_not_prune(self) -> None:
         own = {"secretRef": {"name": "own"}}

@@ -50,7 +50,8 @@ backoffLimit: 0
 podFailurePolicy:
   rules:
     - {action: Ignore, onPodConditions: [{type: DisruptionTarget, status: "True"}]}
-    - {action: Ignore, onExitCodes: {containerName: apply, operator: NotIn, values: [2]}}
+    {{- /* The schemas of older Kubernetes versions require `onPodConditions`. */}}
+    - {action: Ignore, onExitCodes: {containerName: apply, operator: NotIn, values: [2]}, onPodConditions: []}
 {{- else }}
 backoffLimit: 5
 {{- end }}
