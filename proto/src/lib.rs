@@ -51,6 +51,8 @@ pub mod session_cursor;
 #[doc(hidden)]
 pub mod session_search;
 pub mod token;
+#[doc(hidden)]
+pub mod traffic_inquiry;
 #[cfg(feature = "grpc")]
 #[doc(hidden)]
 pub mod tunnel;

@@ -77,14 +77,16 @@ impl Responder {
             Query::Tally(keys) => reply.tallies = spawn_blocking(move || self.tallies(&keys)).await.ok()?,
             Query::Conclusions(conclusions) => self.conclude(&conclusions),
             Query::Report(query) => reply.reports = self.reports(&query).await,
-            Query::Top(query) => reply.keys = spawn_blocking(move || self.top(&query)).await.ok()?,
+            Query::Top(query) => match revoq_proto::traffic_inquiry::tenants(&query) {
+                Some(tenants) => reply = self.traffic(tenants),
+                None => reply.keys = spawn_blocking(move || self.top(&query)).await.ok()?,
+            },
             Query::Findings(query) => {
                 reply.findings = spawn_blocking(move || self.findings(&query)).await.ok()?;
             }
             Query::Subscribers(query) => {
                 reply.subscribers = self.subscribers(&query).await.unwrap_or_default();
             }
-            Query::Traffic(query) => reply.traffic = self.traffic(query),
             Query::Trace(trace) => {
                 (reply.events, reply.events_count) = traces.poll(trace, self.now)?;
                 reply.events.iter_mut().for_each(|event| event.time_ms += self.epoch);
