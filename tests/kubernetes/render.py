@@ -486,6 +486,9 @@ class Chart(unittest.TestCase):
         self.assertNotRegex(json.dumps(job), "helm.sh/hook|HookSucceeded")
         self.assertEqual(job["spec"]["ttlSecondsAfterFinished"], 3600)
 
+    def test_the_file_is_not_applied_during_a_restore(self) -> None:
+        self.assertNotIn("apply", jobs({"apply": {"file": "#"}, "archive": {"restoreFrom": "s3://backups/revoq"}}))
+
     def test_an_invalid_file_is_not_retried(self) -> None:
         spec = jobs({"apply": {"file": "#"}})["apply"]["spec"]
         rule = {"action": "Ignore", "onExitCodes": {"containerName": "apply", "operator": "NotIn", "values": [2]}}

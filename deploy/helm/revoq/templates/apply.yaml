@@ -42,6 +42,11 @@ volumes:
 {{- end }}
 {{- end }}
 
+{{- /* Empty if not. The Job's credential could change a restored cluster before its lost changes are repeated. */}}
+{{- define "revoq.is-restoring" -}}
+{{- if or .Values.control.restore (.Values.archive | default dict).restoreFrom }}true{{ end -}}
+{{- end }}
+
 {{- define "revoq.apply-limits" -}}
 activeDeadlineSeconds: 600
 {{- if semverCompare ">=1.26-0" .Capabilities.KubeVersion.Version }}
@@ -96,7 +101,9 @@ data:
 {{- range list "extraEnv" "extraEnvFrom" "extraVolumes" "extraVolumeMounts" }}
 {{- $_ := set $values . (concat (get $values . | default list) (get $apply . | default list)) }}
 {{- end }}
+{{- if not (include "revoq.is-restoring" .) }}
 {{ include "revoq.release-job" (list . "apply" $values (include "revoq.apply-pod" (list . $variable)) "" (include "revoq.apply-limits" .)) }}
+{{- end }}
 {{- else if or $apply.files $apply.prune }}
 {{- fail "apply.file is needed with apply.files and apply.prune" }}
 {{- end }}
