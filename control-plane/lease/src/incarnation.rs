@@ -16,6 +16,10 @@ const PENDING_MAX: usize = 4;
 /// acknowledgements that cut sessions.
 const ACKS_MAX: usize = 64;
 
+/// The number of revisions whose cuts are kept. While a node is down no fence is stored, so this must cover the batches
+/// of a large suspension.
+const CUTS_MAX: usize = 2_048;
+
 /// A random id that each broker process generates at startup.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct IncarnationId(pub [u8; 16]);
@@ -91,8 +95,8 @@ pub(crate) struct BrokerIncarnation {
     leases: VecDeque<TrackedLease>,
     pending: VecDeque<PendingRenewal>,
     acks: VecDeque<RevisionAckRecord>,
-    /// The cuts of each recent acknowledgement that cut any sessions.
-    cuts: VecDeque<Vec<SessionCutReport>>,
+    /// The latest revisions that cut any sessions, in order.
+    cuts: VecDeque<SessionCutReport>,
 }
 
 impl BrokerIncarnation {
@@ -164,10 +168,18 @@ impl BrokerIncarnation {
     /// Records that the process has enforced `revision`.
     pub(crate) fn acknowledge(&mut self, now: MonotonicTime, revision: u64, cuts: Vec<SessionCutReport>) {
         if revision > self.acknowledged || !cuts.is_empty() {
-            push_bounded(&mut self.acks, RevisionAckRecord { revision, received: now });
+            if self.acks.len() == ACKS_MAX {
+                self.acks.pop_front();
+            }
+            self.acks.push_back(RevisionAckRecord { revision, received: now });
         }
-        if !cuts.is_empty() {
-            push_bounded(&mut self.cuts, cuts);
+        for cut in cuts {
+            if let Err(index) = self.find_cut(cut.revision) {
+                self.cuts.insert(index, cut);
+            }
+            if self.cuts.len() > CUTS_MAX {
+                self.cuts.pop_front();
+            }
         }
         if revision > self.acknowledged {
             self.acknowledged = revision;
@@ -224,13 +236,10 @@ impl BrokerIncarnation {
 
     /// Returns the sessions that `revision` cut.
     pub(crate) fn cut(&self, revision: u64) -> Option<SessionCutReport> {
-        self.cuts.iter().flatten().find(|cut| cut.revision == revision).copied()
+        self.find_cut(revision).ok().map(|index| self.cuts[index])
     }
-}
 
-fn push_bounded<T>(recent: &mut VecDeque<T>, next: T) {
-    if recent.len() == ACKS_MAX {
-        recent.pop_front();
+    fn find_cut(&self, revision: u64) -> Result<usize, usize> {
+        self.cuts.binary_search_by_key(&revision, |cut| cut.revision)
     }
-    recent.push_back(next);
 }
