@@ -44,6 +44,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         "inquiries",
         "notices",
         "usage",
+        "suspensions",
     ]
     .map(|f| format!("revoq/v1/{f}.proto"));
     let set = protox::compile(files, ["proto"])?;

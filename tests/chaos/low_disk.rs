@@ -102,9 +102,13 @@ async fn expect_repeats_store_nothing(fleet: &ProcessFleet, device: &DeviceWithC
     let label = Some(v1::Label { key: "site".into(), value: "north".into() });
     let label = v1::DeviceLabel { tenant: "default".into(), label };
     fleet.change(0, Transition::Suspend, Selector::Label(label.clone())).await?;
+    let suspend = async |selector| fleet.transition(0, Transition::Suspend, selector, false).await;
+    // The first `suspension_holders_max` repetitions are stored, so that no undo lifts them.
+    for _ in 0..8 {
+        suspend(Selector::Label(label.clone())).await?;
+    }
     let before = audited_suspensions(fleet).await?;
     ensure!(before > 0, "the audit log lists no suspension");
-    let suspend = async |selector| fleet.transition(0, Transition::Suspend, selector, false).await;
     for _ in 0..100 {
         ensure!(is_refused(fleet.transition(0, Transition::Reactivate, device.selector(), false).await)?);
         let again = suspend(device.selector()).await;

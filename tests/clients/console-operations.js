@@ -249,6 +249,14 @@ const scenarios = {
     await commit("Approve", /1 of 3/);
     await connect("chip", chip);
     await assert.rejects(connect("pump", pump), "an approval lifts no suspension");
+    await select("all");
+    await follow("Suspend");
+    await commit("Suspend", /1 of 3/);
+    await follow("Undo this suspension");
+    assert.equal(await text("#effect"), "1 suspension will be lifted.");
+    await commit("Undo", /1 of 3/);
+    await connect("chip", chip);
+    await assert.rejects(connect("pump", pump), "an undo lifts no earlier suspension");
 
     await open("/devices/default/valve");
     await page.getByRole("link", { name: "reactivation page" }).waitFor();

@@ -258,6 +258,13 @@ pub(crate) fn expecting<M>(count: Option<u64>, mut request: Request<M>) -> Reque
     request
 }
 
+/// Returns a random number that identifies a change.
+pub(crate) fn random_id() -> Result<u64, Error> {
+    let mut bytes = [0; 8];
+    aws_lc_rs::rand::fill(&mut bytes).map_err(|_| Status::internal("no random numbers are available"))?;
+    Ok(u64::from_le_bytes(bytes))
+}
+
 /// Whether a read-only stream that failed should be retried on another replica.
 pub(crate) fn is_transient(status: &Status) -> bool {
     let code = status.code();

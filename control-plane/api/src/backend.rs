@@ -102,6 +102,13 @@ pub trait WebBackend: DeviceQueries + OperatorQueries + SsoBackend + Send + Sync
         revision: Revision,
     ) -> Result<Vec<v1::AuditEntry>, ApiError>;
 
+    /// Returns the tenant in which the command at `revision` has requested a suspension, if it has.
+    async fn suspended_at(
+        &self,
+        caller: &AuthenticatedCaller,
+        revision: Revision,
+    ) -> Result<Option<TenantName>, ApiError>;
+
     /// Verifies at most `limit` of the newest audit entries.
     async fn verify_audit(
         &self,

@@ -191,6 +191,11 @@ macro_rules! for_each_operation {
                 rpc DeleteToken as DeleteEnrolmentToken(DeleteEnrolmentTokenRequest) -> ChangeResponse
                     [Operator, Tenant(tenant), DELETE "/devices/{name}/enrolment-token"];
             }
+            Suspensions {
+                // An undo needs the role that its suspension needed.
+                rpc Change as ChangeSuspensions(ChangeSuspensionsRequest) -> ChangeSuspensionsResponse
+                    [Operator, Tenant(tenant), POST "/suspensions"] dry_run;
+            }
             Bulk {
                 rpc Import as ImportCertificates(ImportCertificatesRequest) -> ImportCertificatesResponse
                     [Operator, Tenant(tenant), POST "/certificates/import"] dry_run;

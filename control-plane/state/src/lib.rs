@@ -51,6 +51,7 @@ pub mod tenants;
 mod transaction;
 pub mod webhooks;
 
+pub use admission::select::SELECTOR_LIMIT;
 pub use apply::{AppliedCommand, apply};
 pub use certificates::query::SELECTOR_MATCH_MAX;
 pub use certificates::{Companion, NewCertificate, Registration};

@@ -25,6 +25,8 @@ pub(crate) struct CommandTransaction<'a> {
     pub(crate) consequences: Vec<(Command, Vec<AuditEntryDraft>)>,
     /// The tenant in which the operation has created a device, and whose quota must therefore be checked.
     pub(crate) grown_tenant: Option<TenantName>,
+    /// The change that the current batch is part of.
+    pub(crate) part_of: Option<u64>,
 }
 
 /// The operation's part of an audit entry. The command supplies the rest. The wording of every field is
@@ -75,6 +77,7 @@ impl<'a> CommandTransaction<'a> {
             entries: Vec::new(),
             consequences: Vec::new(),
             grown_tenant: None,
+            part_of: None,
         }
     }
 

@@ -26,6 +26,7 @@ fn table(&RequestTarget { tenant, of, fresh, spare }: &RequestTarget<'_>) -> Vec
         case("POST /selection/apply", Harmless, "/selection/apply".to_owned(), &selection("Approve")),
         case("POST /selection/apply", Harmless, "/selection/apply".to_owned(), &selection("Suspend")),
         case("POST /selection/apply", Harmless, "/selection/apply".to_owned(), &selection("Reactivate")),
+        case("POST /undo", Harmless, "/undo".to_owned(), &format!("tenant={tenant}&revision=1&comment=")),
         case("GET /new-device", Harmless, of_tenant("new-device"), ""),
         case("POST /new-device", OwnOnly, of_tenant("new-device"), &format!("tenant={tenant}&name={fresh}")),
         case("GET /labels/{tenant}/{name}", OwnOnly, of_pump("labels"), ""),

@@ -298,6 +298,8 @@ fn bulk(RequestTarget { of, spare, .. }: &RequestTarget<'_>) -> Vec<RouteTableRo
     let fingerprint = revoq_credentials::Fingerprint::of(&of.pump.leaf.chain[0]).to_string();
     let all = [
         ("POST /certificates/import", json!({"entries": [{"certificate": spare.leaf_pem}]})),
+        ("POST /suspensions", json!({"suspend": {"names": ["pump"]}})),
+        ("POST /suspensions", json!({"reactivate": {"all": true}})),
         ("POST /revocations", json!({"entries": [{"fingerprint": fingerprint}]})),
         ("POST /revocations", json!({"issuer": ISSUER, "entries": [{"serial": "7"}, {"device": "pump"}]})),
     ];

@@ -543,6 +543,7 @@ fn messages(&RequestTarget { tenant, .. }: &RequestTarget<'_>) -> Vec<RpcCase> {
 fn bulk(&RequestTarget { tenant, of, spare, .. }: &RequestTarget<'_>, dry_run: bool) -> Vec<RpcCase> {
     use v1::bulk_revoke_request::entry::Target;
     use v1::bulk_revoke_request::{Entry, Issuer, Serial};
+    use v1::change_suspensions_request::Action;
     let leaf = v1::import_certificates_request::Entry {
         certificate: spare.leaf_pem.clone().into(),
         ..Default::default()
@@ -557,7 +558,16 @@ fn bulk(&RequestTarget { tenant, of, spare, .. }: &RequestTarget<'_>, dry_run: b
             message!(BulkRevokeRequest, tenant: tenant, entries: entries, issuers: issuers, dry_run: dry_run);
         rpc("Bulk.Revoke", OwnOnly, request)
     };
+    let change = |action| {
+        let request = v1::ChangeSuspensionsRequest {
+            action: Some(action),
+            ..message!(ChangeSuspensionsRequest, tenant: tenant, dry_run: dry_run)
+        };
+        rpc("Suspensions.Change", OwnOnly, request)
+    };
     vec![
+        change(Action::Suspend(message!(DeviceFilter, names: vec!["pump".to_owned()]))),
+        change(Action::Reactivate(message!(DeviceFilter, all: true))),
         rpc("Bulk.Import", OwnOnly, import),
         rpc("CertificateImports.Import", OwnOnly, with_states),
         revoke(Target::Fingerprint(of.registered.fingerprint.clone())),

@@ -6,6 +6,7 @@ pub(crate) mod restore;
 mod serials;
 mod tenants;
 mod threshold;
+mod undo;
 mod upgrade;
 
 use std::time::Duration;

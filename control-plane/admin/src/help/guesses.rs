@@ -60,7 +60,7 @@ pub const GUESSES: &[Guess] = &[
         "certificate approve --all --dry-run",
     ),
     (
-        DEVICE_TRANSITIONS,
+        "device revoke|device delete",
         "--label",
         "* the credentials of all devices with a label",
         "certificate * --label KEY=VALUE",

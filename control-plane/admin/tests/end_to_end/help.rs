@@ -99,7 +99,7 @@ fn wrong_guesses_point_to_the_right_command() {
     for (typed, expected) in [
         ("status", "`revoqctl cluster status`"),
         ("--tenant device -o json status", "`revoqctl cluster status`"),
-        ("device suspend --label a=b", "`revoqctl certificate suspend --label KEY=VALUE`"),
+        ("device delete --label a=b", "`revoqctl certificate delete --label KEY=VALUE`"),
         ("device revoke --label=a=b", "`revoqctl certificate revoke --label KEY=VALUE`"),
         ("revoke pump", "`revoqctl device revoke`"),
         ("backup", "`revoqctl cluster backup`"),

@@ -32,6 +32,7 @@ mod retained;
 mod sessions;
 mod sso;
 mod states;
+mod suspensions;
 mod tabular;
 mod target;
 mod times;
@@ -82,6 +83,7 @@ pub use sso::{SsoMapping, SsoProvider, SsoSession};
 pub use states::{
     AdministratorCredential, AuthorityKind, ChangeKind, NodeState, QueueState, RegistrationMode, Reported,
 };
+pub use suspensions::SuspensionsChanged;
 pub use tabular::Tabular;
 pub use target::{CommandTarget, IssuerName};
 pub use times::parse_time;

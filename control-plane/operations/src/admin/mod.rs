@@ -300,6 +300,12 @@ fn ensure_tenant_exists(reader: &dyn Reader, tenant: &TenantName) -> Result<(), 
     }
 }
 
+fn random_id() -> Result<u64, Error> {
+    let mut bytes = [0; 8];
+    aws_lc_rs::rand::fill(&mut bytes).map_err(|_| Error::Randomness)?;
+    Ok(u64::from_le_bytes(bytes))
+}
+
 fn changed(Outcome { revision, .. }: Outcome) -> v1::ChangeResponse {
     v1::ChangeResponse { revision: revision.0, warnings: Vec::new() }
 }

@@ -78,7 +78,7 @@ impl NodeOperations {
         if operations.len() > 1 {
             match self
                 .operations
-                .change(permit, Operation::Batch { tenant, operations: operations.clone() })
+                .change(permit, Operation::Batch { tenant, operations: operations.clone(), part_of: None })
                 .await
             {
                 // A concurrent change conflicts with one operation, a node lacks a feature, or the disks are low.

@@ -15,8 +15,14 @@ use crate::error::Error;
 use crate::limits::count;
 use crate::logins::query::{jwt, password, passwords_of_device, token_by_id, tokens_of_device};
 use crate::read::{expect_found, row, successor};
+use crate::revocation::suspension::SelectorRange;
 use crate::tenants::query::{device, tenant};
 use crate::{certificates, tenants};
+
+/// The name of [`SELECTOR_MATCH_MAX`] in a refusal.
+pub const SELECTOR_LIMIT: &str = "selector_match_max";
+/// The number of index entries in one scan.
+const ENTRIES_AT_ONCE: usize = count!(1_000, model: 2);
 
 /// The objects that a selector matches.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -69,33 +75,82 @@ pub fn select(reader: &dyn Reader, selector: &Selector) -> Result<SelectorMatche
 
 /// The credentials that a selector matches. Refuses a selector that matches none, or too many.
 fn credentials(reader: &dyn Reader, selector: &Selector) -> Result<Vec<DeviceCredential>, Error> {
-    let found = find(reader, selector)?;
+    let found = select_range(reader, selector, &SelectorRange::ALL)?;
     if found.is_empty() {
         return Err(not_found_refusal(selector).into());
-    }
-    if found.len() > SELECTOR_MATCH_MAX {
-        let remedy = "it names more credentials than one command may change; narrow it, for example by an earlier \
-                      time, or name the authority or the tenant, which are changed as such";
-        return Err(Refusal::limit("selector_match_max", SELECTOR_MATCH_MAX as u64, remedy).into());
     }
     Ok(found)
 }
 
-fn find(reader: &dyn Reader, selector: &Selector) -> Result<Vec<DeviceCredential>, ReadError> {
+/// The credentials in a part of a selection. Refuses more than [`SELECTOR_MATCH_MAX`].
+pub fn select_range(
+    reader: &dyn Reader,
+    selector: &Selector,
+    range: &SelectorRange,
+) -> Result<Vec<DeviceCredential>, Error> {
+    let found = find(reader, selector, range)?;
+    if found.len() > SELECTOR_MATCH_MAX {
+        let remedy = "it names more credentials than one command may change; narrow it, for example by an earlier \
+                      time, or name the authority or the tenant, which are changed as such";
+        return Err(Refusal::limit(SELECTOR_LIMIT, SELECTOR_MATCH_MAX as u64, remedy).into());
+    }
+    Ok(found)
+}
+
+/// Divides a selection into parts of about a tenth of [`SELECTOR_MATCH_MAX`], which leaves room for it to grow.
+pub fn selector_ranges(reader: &dyn Reader, selector: &Selector) -> Result<Vec<SelectorRange>, ReadError> {
+    let Some((mut from, to)) = index_range(selector) else { return Ok(vec![SelectorRange::ALL]) };
+    let (mut ranges, mut start, mut count) = (Vec::new(), Vec::new(), 0);
+    while let entries @ [.., (last, _)] = &reader.scan(&from, &to, ENTRIES_AT_ONCE)?[..] {
+        for (key, bytes) in entries {
+            if count > SELECTOR_MATCH_MAX / 10 {
+                let from = std::mem::replace(&mut start, key.clone());
+                ranges.push(SelectorRange { from, to: Some(key.clone()) });
+                count = 0;
+            }
+            count += match selector {
+                Selector::Label { tenant, .. } => {
+                    credentials_of_device(reader, tenant, &decode_row(key, bytes)?)?.len()
+                }
+                _ => 1,
+            };
+        }
+        from = successor(last);
+    }
+    ranges.push(SelectorRange { from: start, to: None });
+    Ok(ranges)
+}
+
+/// The index keys of a selector by label or time.
+fn index_range(selector: &Selector) -> Option<(Vec<u8>, Vec<u8>)> {
+    match selector {
+        Selector::Label { tenant, key, value } => {
+            Some(revoq_rows::prefix(tenants::keys::labelled(tenant, key, value)))
+        }
+        Selector::IssuedBefore { tenant, authority, time } => {
+            let prefix = time_index(tenant, authority.as_ref());
+            Some((prefix.clone(), certificates::keys::issued(prefix, *time)))
+        }
+        _ => None,
+    }
+}
+
+fn find(
+    reader: &dyn Reader,
+    selector: &Selector,
+    range: &SelectorRange,
+) -> Result<Vec<DeviceCredential>, ReadError> {
+    let keys = range.narrow(index_range(selector).unwrap_or_default());
     let certificates = match selector {
         Selector::Id(id) => row(reader, &certificates::keys::certificate(id))?.into_iter().collect(),
         Selector::Fingerprint(fingerprint) => row_by_fingerprint(reader, fingerprint)?.into_iter().collect(),
         Selector::Serial { issuer, serial } => rows_by_serial(reader, issuer, serial)?,
         Selector::IssuedBefore { tenant, authority, time } => {
-            let prefix = time_index(tenant, authority.as_ref());
-            let to = certificates::keys::issued(prefix.clone(), *time);
-            let mut found = rows_of_index(reader, (prefix, to), SELECTOR_MATCH_MAX + 1)?;
-            found.extend(deleted_predecessors(
-                reader,
-                (tenant, authority.as_ref()),
-                Millis(0)..*time,
-                SELECTOR_MATCH_MAX,
-            )?);
+            let mut found = rows_of_index(reader, keys, SELECTOR_MATCH_MAX + 1)?;
+            if range.is_first() {
+                let of = (tenant, authority.as_ref());
+                found.extend(deleted_predecessors(reader, of, Millis(0)..*time, SELECTOR_MATCH_MAX)?);
+            }
             found
         }
         Selector::Password { tenant, username } => {
@@ -114,9 +169,7 @@ fn find(reader: &dyn Reader, selector: &Selector) -> Result<Vec<DeviceCredential
             let tokens = tokens_of_device(reader, tenant, name)?.into_iter();
             return Ok(tokens.map(|token| DeviceCredential::Token(Box::new(token))).collect());
         }
-        Selector::Label { tenant, key, value } => {
-            return with_label(reader, tenant, tenants::keys::labelled(tenant, key, value));
-        }
+        Selector::Label { tenant, .. } => return with_label(reader, tenant, keys),
         Selector::Tenant(_) | Selector::Authority { .. } => Vec::new(),
     };
     Ok(into_credentials(certificates).collect())
@@ -145,14 +198,12 @@ fn credentials_of_device(
 fn with_label(
     reader: &dyn Reader,
     tenant: &TenantName,
-    prefix: Vec<u8>,
+    (mut from, to): (Vec<u8>, Vec<u8>),
 ) -> Result<Vec<DeviceCredential>, ReadError> {
-    const DEVICES_AT_ONCE: usize = count!(1_000, model: 2);
-    let (mut from, to) = revoq_rows::prefix(prefix);
     let mut found = Vec::new();
     loop {
-        let entries = reader.scan(&from, &to, DEVICES_AT_ONCE)?;
-        let exhausted = entries.len() < DEVICES_AT_ONCE;
+        let entries = reader.scan(&from, &to, ENTRIES_AT_ONCE)?;
+        let exhausted = entries.len() < ENTRIES_AT_ONCE;
         for (key, bytes) in entries {
             let device: DeviceName = decode_row(&key, &bytes)?;
             found.extend(credentials_of_device(reader, tenant, &device)?);

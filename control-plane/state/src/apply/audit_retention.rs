@@ -4,6 +4,7 @@ use revoq_credentials::records::AuditHead;
 use revoq_credentials::{AuditEntry, Feature, Refusal, audit};
 
 use crate::error::Error;
+use crate::lifecycle::revocation::suspensions;
 use crate::limits::AUDIT_PRUNE_MAX;
 use crate::read::expect_found;
 use crate::transaction::{CommandTransaction, OperationResult};
@@ -28,7 +29,9 @@ pub(crate) fn prune(transaction: &mut CommandTransaction<'_>, until: u64) -> Res
         return Ok(OperationResult::default());
     }
     let last: Option<AuditEntry> = read::row(transaction, &crate::audit::keys::audit(number))?;
-    let last = AuditHead { number, hash: expect_found(last, "audit entry", &number.to_string())?.hash };
+    let last = expect_found(last, "audit entry", &number.to_string())?;
+    suspensions::prune_parts(transaction, last.revision)?;
+    let last = AuditHead { number, hash: last.hash };
     for number in pruned + 1..=number {
         transaction.delete(crate::audit::keys::audit(number));
     }

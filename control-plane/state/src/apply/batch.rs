@@ -6,7 +6,7 @@
 use revoq_credentials::{Millis, Refusal, Revision};
 use revoq_rows::{ReadError, Reader, Rows, WriteBuffer};
 
-use super::run;
+use super::{note_repeat, run};
 use crate::command::{Command, Operation, audit_entries};
 use crate::error::Error;
 use crate::lifecycle::revocation::denials;
@@ -45,10 +45,16 @@ pub(super) fn apply(
 fn step(transaction: &mut CommandTransaction<'_>, operation: &Operation) -> Result<OperationResult, Error> {
     // Both refusals occur before the operation writes anything.
     match (operation, run(transaction, operation)) {
-        (Operation::Transition { .. }, Err(Error::Refused(Refusal::Illegal { .. })))
-        | (Operation::CreateDevice { .. }, Err(Error::Refused(Refusal::Exists { .. }))) => {
+        (Operation::Transition { .. }, Err(Error::Refused(refusal @ Refusal::Illegal { .. })))
+        | (Operation::CreateDevice { .. }, Err(Error::Refused(refusal @ Refusal::Exists { .. }))) => {
+            note_repeat(transaction, operation, &refusal)?;
             Ok(OperationResult::one_if(false))
         }
+        // A change of devices counts devices, and skips those that were deleted since it listed them.
+        (Operation::Transition { .. }, done) if transaction.part_of.is_some() => match done {
+            Err(Error::Refused(Refusal::NotFound { .. })) => Ok(OperationResult::one_if(false)),
+            done => done.map(|_| OperationResult::one()),
+        },
         (_, done) => done,
     }
 }

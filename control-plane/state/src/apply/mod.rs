@@ -2,7 +2,7 @@
 //!
 //! [`apply`] is a pure function of the rows, the revision and the command, so all replicas produce the same
 //! rows. It reads no clock: the command carries the proposer's time. One call yields the rows, the audit
-//! entries and the event. A refusal writes only an audit entry. A retry of a completed request writes
+//! entries and the event. A refusal changes no state, but is audited. A retry of a completed request writes
 //! nothing.
 //!
 //! The wording of refusals and audit entries in these modules is frozen. It enters the hash-chained audit
@@ -17,7 +17,7 @@ mod audit_retention;
 mod batch;
 mod key_rotation;
 
-use revoq_credentials::{Event, Outcome, Refusal, Revision};
+use revoq_credentials::{Event, Outcome, Refusal, Revision, Transition};
 use revoq_rows::{ReadError, Reader, Write};
 
 use crate::admission::device_quota;
@@ -32,7 +32,9 @@ use crate::error::Error;
 use crate::lifecycle::authorities::{first_use, links, subordinates};
 use crate::lifecycle::certificates::{expiry, renewals, usage};
 use crate::lifecycle::logins::{jwt, passwords, tokens};
-use crate::lifecycle::revocation::{crl_discovery, crls, denials, publication, serials, transitions};
+use crate::lifecycle::revocation::{
+    crl_discovery, crls, denials, publication, serials, suspensions, transitions, undo,
+};
 use crate::limits::{ACTOR_BYTES_MAX, PRUNE_MAX};
 use crate::recovery::apply::{lost_certificates, restore};
 use crate::tenants::apply::labels;
@@ -97,7 +99,14 @@ fn perform(transaction: &mut CommandTransaction<'_>, command: &Command) -> Resul
         lifecycle::administrators::make_room(transaction)?;
     }
     let mut done = match &command.operation {
-        Operation::Batch { operations, .. } => batch::apply(transaction, command, operations)?,
+        Operation::Batch { tenant, operations, part_of } => {
+            transaction.part_of = *part_of;
+            let done = batch::apply(transaction, command, operations)?;
+            if let Some(id) = part_of {
+                suspensions::note_part(transaction, tenant, *id, done.announce);
+            }
+            done
+        }
         operation => run(transaction, operation)?,
     };
     if is_about_credentials(&command.operation) {
@@ -126,7 +135,7 @@ fn dispatch(txn: &mut CommandTransaction<'_>, operation: &Operation) -> Result<O
         CreateDevice { tenant, name, labels } => tenants::apply::create_device(txn, tenant, name, labels),
         SetLabels { tenant, name, set, remove } => labels::set(txn, tenant, name, set, remove),
         AddCertificate { certificate } => lifecycle::certificates::add(txn, certificate),
-        Transition { selector, transition: to, comment } => transitions::change(txn, selector, *to, comment),
+        Transition { .. } | TransitionRange { .. } | UndoSuspension { .. } => dispatch_state(txn, operation),
         ChangeSetting(change) => match change.released_operation() {
             Some(released) => released_settings::dispatch(txn, &released),
             None => settings::store(txn, change),
@@ -185,6 +194,20 @@ fn dispatch(txn: &mut CommandTransaction<'_>, operation: &Operation) -> Result<O
         FinishLinking { tenant, authority, scanned } => links::finish(txn, tenant, authority, *scanned),
         RevokeSerial { serial, comment } => serials::revoke(txn, serial, comment),
         UseFeature { .. } => Ok(OperationResult::default()),
+    }
+}
+
+fn dispatch_state(txn: &mut CommandTransaction<'_>, operation: &Operation) -> Result<OperationResult, Error> {
+    use Operation::*;
+    match operation {
+        Transition { selector, transition: to, comment } => transitions::change(txn, selector, *to, comment),
+        TransitionRange { selector, range, transition: to, comment } => {
+            transitions::change_range(txn, (selector, range), *to, comment)
+        }
+        UndoSuspension { tenant, target, change, comment } => {
+            undo::apply(txn, (tenant, target), *change, comment)
+        }
+        _ => unreachable!("`dispatch` passes only the operations above"),
     }
 }
 
@@ -299,7 +322,22 @@ fn finish(
     Ok(AppliedCommand { writes: transaction.into_writes(), result: Ok(outcome), event })
 }
 
-/// Writes only the audit entry of a refusal, in a new transaction.
+/// Keeps a later undo from lifting a suspension that this refused operation has repeated.
+fn note_repeat(
+    transaction: &mut CommandTransaction<'_>,
+    operation: &Operation,
+    refusal: &Refusal,
+) -> Result<(), ReadError> {
+    match (operation, refusal) {
+        (
+            Operation::Transition { selector, transition: Transition::Suspend, .. },
+            Refusal::Illegal { .. },
+        ) => suspensions::note_refused(transaction, selector),
+        _ => Ok(()),
+    }
+}
+
+/// Records a refusal, in a new transaction.
 fn refuse(
     reader: &dyn Reader,
     revision: Revision,
@@ -313,6 +351,7 @@ fn refuse(
         outcome: refusal.code().to_owned(),
         ..AuditEntryDraft::default()
     });
+    note_repeat(&mut transaction, &command.operation, &refusal)?;
     mark_features_in_use(&mut transaction, command)?;
     audit_entries::append(&mut transaction, command)?;
     Ok(AppliedCommand { writes: transaction.into_writes(), result: Err(refusal), event: None })

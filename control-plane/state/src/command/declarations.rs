@@ -21,6 +21,7 @@ use crate::cluster::key_rotation::KeyRotationStep;
 use crate::cluster::{SignInStep, authority, key_rotation};
 use crate::recovery::RecoveryStep;
 use crate::revocation::crl;
+use crate::revocation::suspension::SuspensionTarget;
 use crate::sso::SsoStep;
 use crate::webhooks::{WebhookOperation, WebhookStep};
 
@@ -110,9 +111,9 @@ declare! {
         ],
         Itself;
     Self::RecordCertificate { certificate } => "recall", certificate.subject(), [DerivedDenials], Itself;
-    Self::Batch { tenant, operations } =>
+    Self::Batch { tenant, operations, part_of } =>
         operations.last().map_or("batch", Self::action), format!("certificates of tenant {tenant}"),
-        [Batches], Never;
+        [Batches, part_of.and(Some(Format7))], Never;
     Self::RecordUsage { used, .. } => "activate", format!("{} credentials", used.len()), [], Never;
     Self::Expiry(ExpiryCommand::BuildIndex) => "expiry.index", "cluster", [ExpiryIndex], Never;
     Self::Expiry(ExpiryCommand::RenewReplica { node, .. }) =>
@@ -135,13 +136,13 @@ declare! {
     Self::Renewal { command: RenewalCommand::Supersede { tenant, device, certificate, .. } } =>
         "revoke", certificate_subject(*certificate, tenant, device), [Renewal],
         // Unconditional, so that the certificate stays revoked even if its successor cannot be restored.
-        As(denial(Transition::Revoke(RevocationReason::Superseded), Selector::Id(*certificate)));
+        As(transition_of(Transition::Revoke(RevocationReason::Superseded), Selector::Id(*certificate)));
 
     // Logins
     Self::SetPassword { password: new } =>
         "password.set", new, [new.verifier.feature(), new.device.feature(), new.username.feature()],
         // The previous password must stay invalid, and the new one is secret.
-        IfReplacing(denial(
+        IfReplacing(transition_of(
             Transition::Delete,
             Selector::Password { tenant: new.tenant.clone(), username: new.username.clone() },
         ));
@@ -157,6 +158,11 @@ declare! {
     // Revocation
     Self::Transition { selector, transition, .. } =>
         transition_action(*transition), selector, [for_selector(selector)], Itself;
+    Self::TransitionRange { selector, transition, .. } => transition_action(*transition), selector, [Format7], Itself;
+    Self::UndoSuspension { target: SuspensionTarget::Selected(selector), .. } =>
+        "reactivate", selector, [Format7], As(transition_of(Transition::Reactivate, selector.clone()));
+    Self::UndoSuspension { tenant, target: SuspensionTarget::Jwt(device), .. } =>
+        "reactivate", format!("JWT identity of device {tenant}/{device}"), [Format7], Never;
     Self::RevokeSerial { serial, .. } => "revoke", serial, [DurableRevocation], Itself;
     Self::RevokeUnseenSerial { serial, .. } => "revoke", serial, [Batches], Itself;
     Self::Crl { tenant, source, step } =>
@@ -313,7 +319,7 @@ declare! {
     Self::MigrateToFormat4 { .. } => "repair", "cluster", [DerivedDenials], Never;
 }
 
-fn denial(transition: Transition, selector: Selector) -> Operation {
+fn transition_of(transition: Transition, selector: Selector) -> Operation {
     Operation::Transition { selector, transition, comment: String::new() }
 }
 

@@ -49,7 +49,8 @@ impl Operation {
             Expiry(ExpiryCommand::ReissueAdministrator(of)) => in_tenant(of.tenant.as_ref(), Repeatable),
             Renewal { command } => of_renewal(command),
             Jwt { step, .. } => of_jwt(step),
-            Transition { transition, .. } => of_transition(*transition),
+            Transition { transition, .. } | TransitionRange { transition, .. } => of_transition(*transition),
+            UndoSuspension { .. } => Addition,
             // A tenant has a limited number of these.
             RevokeSerial { .. } => Removal,
             RevokeUnseenSerial { .. } => Repeatable,

@@ -33,6 +33,7 @@ use crate::recovery;
 use crate::recovery::{RecalledCertificate, RecoveryStep, ReplayProgress};
 use crate::revocation::NewCrlEdition;
 use crate::revocation::crl::CrlStep;
+use crate::revocation::suspension::{ChangeId, SelectorRange, SuspensionTarget};
 use crate::sso::SsoStep;
 use crate::webhooks::WebhookOperation;
 pub use growth::Growth;
@@ -244,6 +245,9 @@ pub enum Operation {
         /// At most [`BULK_ENTRIES_MAX`](revoq_credentials::limits::BULK_ENTRIES_MAX) operations.
         #[n(1)]
         operations: Vec<Operation>,
+        /// A random number that the batches of one change share. They have one fence, and are undone together.
+        #[n(2)]
+        part_of: Option<u64>,
     },
     /// Records successful authentications, and activates inactive credentials. Unknown credentials are
     /// skipped.
@@ -308,6 +312,38 @@ pub enum Operation {
         transition: Transition,
         /// For the audit log; at most 256 bytes.
         #[n(2)]
+        comment: String,
+    },
+    /// Suspends or reactivates a part of a selection that is too large for [`Operation::Transition`].
+    #[n(701)]
+    TransitionRange {
+        /// A selector by label or time.
+        #[n(0)]
+        selector: Selector,
+        /// The part.
+        #[n(1)]
+        range: SelectorRange,
+        /// The transition to apply.
+        #[n(2)]
+        transition: Transition,
+        /// For the audit log; at most 256 bytes.
+        #[n(3)]
+        comment: String,
+    },
+    /// Undoes a change's suspension of one object, which stays suspended if anything else holds it.
+    #[n(702)]
+    UndoSuspension {
+        /// The tenant.
+        #[n(0)]
+        tenant: TenantName,
+        /// The object.
+        #[n(1)]
+        target: SuspensionTarget,
+        /// The change.
+        #[n(2)]
+        change: ChangeId,
+        /// For the audit log; at most 256 bytes.
+        #[n(3)]
         comment: String,
     },
     /// Revokes a serial number that no registered certificate has.

@@ -1,7 +1,7 @@
 //! Declares the tenant and device of every operation, for its audit entries.
 
-use revoq_credentials::TenantName;
 use revoq_credentials::records::AuditTarget;
+use revoq_credentials::{Selector, TenantName};
 
 use super::Operation;
 use crate::authorities::{AuthorityRequest, SubordinateOperation};
@@ -12,6 +12,7 @@ use crate::cluster::authority::AuthorityStep;
 use crate::cluster::{EventSettingChange, MessageAccessChange, NewNode, SettingChange, SwitchChange};
 use crate::logins::JwtStep;
 use crate::recovery::RecoveryStep;
+use crate::revocation::suspension::SuspensionTarget;
 use crate::sso::{SsoMapping, SsoStep};
 use crate::webhooks::WebhookOperation;
 
@@ -43,7 +44,10 @@ impl Operation {
                 JwtStep::FirstUse { device } => AuditTarget::device(tenant, device),
                 _ => AuditTarget::tenant(tenant),
             },
-            Transition { selector, .. } => selector.into(),
+            Transition { selector, .. } | TransitionRange { selector, .. } => selector.into(),
+            UndoSuspension {
+                target: SuspensionTarget::Selected(selector @ Selector::Device { .. }), ..
+            } => selector.into(),
             RecordRefusal { target, .. } => target.clone().unwrap_or_default(),
             JoinNode { node: NewNode { fingerprint, .. }, .. }
             | ClusterAuthority(AuthorityStep::RenewBroker { renewed: fingerprint, .. })
@@ -64,6 +68,7 @@ impl Operation {
             | LinkCertificates { tenant, .. }
             | FinishLinking { tenant, .. }
             | Batch { tenant, .. }
+            | UndoSuspension { tenant, .. }
             | Crl { tenant, .. }
             | SetCrlDiscovery { tenant, .. }
             | ApplyPolicy { tenant, .. }

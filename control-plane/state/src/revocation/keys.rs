@@ -24,6 +24,9 @@
 //! | `da` | fingerprint | that fingerprint, and the revision that registered it again after its deletion |
 //! | `dh` | | the pruning horizon |
 //! | `sd` | tenant | –; tenants that follow the CRL distribution points in their certificates |
+//! | `uh` | tenant, encoded target | [`Suspension`](super::suspension::Suspension) |
+//! | `ur` | revision | the tenant and the change of a batch |
+//! | `uc` | tenant, change, revision | that revision; the change's batches that have an event |
 
 use revoq_credentials::{
     AuthorityName, CertificateId, CrlSourceName, DeviceName, Fingerprint, Millis, Revision, RevokedSerial,
@@ -31,7 +34,28 @@ use revoq_credentials::{
 };
 use sha2::{Digest, Sha256};
 
+use super::suspension::SuspensionTarget;
 use crate::keys::{RowKeyBuilder, name_hashes, table};
+
+pub(crate) fn suspensions(tenant: &TenantName) -> Vec<u8> {
+    RowKeyBuilder::of(b"uh").text(tenant).end()
+}
+
+pub(crate) fn suspension(tenant: &TenantName, target: &SuspensionTarget) -> Vec<u8> {
+    RowKeyBuilder(suspensions(tenant)).bytes(&revoq_rows::encode(target)).end()
+}
+
+pub(crate) fn batch_change(revision: Revision) -> Vec<u8> {
+    RowKeyBuilder::of(b"ur").number(revision.0).end()
+}
+
+pub(crate) fn change_batches(tenant: &TenantName, id: u64) -> Vec<u8> {
+    RowKeyBuilder::of(b"uc").text(tenant).number(id).end()
+}
+
+pub(crate) fn change_batch(tenant: &TenantName, id: u64, revision: Revision) -> Vec<u8> {
+    RowKeyBuilder(change_batches(tenant, id)).number(revision.0).end()
+}
 
 pub(crate) fn crl_edition(tenant: &TenantName, authority: &AuthorityName) -> Vec<u8> {
     RowKeyBuilder::of(b"pc").text(tenant).text(authority).end()

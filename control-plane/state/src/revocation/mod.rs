@@ -4,5 +4,6 @@ pub mod crl;
 pub(crate) mod keys;
 pub(crate) mod query;
 mod rows;
+pub mod suspension;
 
 pub use rows::{CRL_VALIDITY_MS, CrlEdition, NewCrlEdition, Revocation};

@@ -5,6 +5,7 @@ use revoq_credentials::*;
 use revoq_state::*;
 
 use crate::support::*;
+use crate::undo;
 
 /// Runs operations until one hits a limit. Returns the number that succeeded and the limit's name.
 fn fill(plane: &mut TestControlPlane, operations: impl Iterator<Item = Operation>) -> (u64, String) {
@@ -136,12 +137,30 @@ fn matches_of_a_selector() {
         let refusal = plane.run_unchecked(suspend(selector)).expect_err("one too many");
         assert!(refusal.to_string().contains("narrow it"), "{refusal}");
     }
+    for selector in [&label, &before] {
+        suspend_and_undo_in_ranges(&plane, selector);
+    }
     plane.transition(device("d50"), Transition::Delete).expect("deletes the excess certificate");
     let outcome = plane.run_unchecked(suspend(&label)).expect("exactly at the limit");
     assert_eq!(outcome.changed, SELECTOR_MATCH_MAX as u64);
     assert_eq!(plane.view.denied_len(), SELECTOR_MATCH_MAX + 1);
     let encoded = plane.event.as_ref().expect("an event").encode();
     assert!(encoded.len() < 4 << 20, "{} bytes", encoded.len());
+}
+
+fn suspend_and_undo_in_ranges(plane: &TestControlPlane, selector: &Selector) {
+    let (mut plane, mut changed) = (crate::replay::copy(plane), 0);
+    undo::use_format_7(&mut plane);
+    for range in query::selector_ranges(&plane.store, selector).expect("reads") {
+        let (selector, transition, comment) = (selector.clone(), Transition::Suspend, String::new());
+        let operation = Operation::TransitionRange { selector, range, transition, comment };
+        let outcome = plane.run_unchecked(undo::part(vec![operation], 7)).expect("suspends");
+        assert_eq!(outcome.unchanged, 0, "the ranges overlap");
+        changed += outcome.changed;
+    }
+    let revision = plane.revision;
+    assert_eq!([changed, undo::undo(&mut plane, revision)], [SELECTOR_MATCH_MAX as u64 + 1; 2]);
+    assert_eq!(plane.view.denied_len(), 0);
 }
 
 #[test]
@@ -152,7 +171,11 @@ fn the_device_quota_refuses_a_whole_batch_but_no_restored_certificate() {
         .run(Operation::ChangeSetting(cluster::SettingChange { tenant: None, key, value, before: None }))
         .expect("sets");
     let create = |number| create_device("default", &format!("d{number}"), &[]);
-    let batch = Operation::Batch { tenant: TenantName::default(), operations: (0..3).map(create).collect() };
+    let batch = Operation::Batch {
+        tenant: TenantName::default(),
+        operations: (0..3).map(create).collect(),
+        part_of: None,
+    };
     // The text is frozen.
     assert_eq!(
         plane.run(batch).expect_err("one too many").to_string(),

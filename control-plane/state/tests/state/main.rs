@@ -40,5 +40,6 @@ mod settings;
 mod sso;
 mod support;
 mod tokens;
+mod undo;
 mod view;
 mod webhooks;

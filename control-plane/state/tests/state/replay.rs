@@ -84,6 +84,7 @@ fn bulk_batches_are_atomic_and_replayed_entry_by_entry() {
     lost.run_unchecked(Operation::Repair {}).expect("enables audit records");
     let backup = copy(&lost);
     let batch = |operations: &[Operation]| Operation::Batch {
+        part_of: None,
         tenant: name("default"),
         operations: operations.to_vec(),
     };

@@ -5,7 +5,7 @@ use axum::routing::{get, post};
 
 use super::{
     WebConsoleState, authorities, device_token, expiring, labels, new_device, prerequisites, register,
-    selection,
+    selection, suspensions,
 };
 
 pub(super) fn router() -> Router<WebConsoleState> {
@@ -17,6 +17,7 @@ pub(super) fn router() -> Router<WebConsoleState> {
         .route("/register/{tenant}/{name}", get(register::page).post(register::register))
         .route("/selection", get(selection::preview).post(selection::preview))
         .route("/selection/apply", post(selection::apply))
+        .route("/undo", post(suspensions::undo))
         .route("/authorities", get(authorities::page))
         .route("/expiring", get(expiring::page))
 }

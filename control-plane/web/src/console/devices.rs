@@ -1,7 +1,10 @@
 //! The devices of a tenant.
 
+use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
+use axum::extract::Query;
+use axum::http::StatusCode;
 use maud::{Markup, html};
 use revoq_api::view::Device;
 use revoq_api::{AdminAction, ApiError};
@@ -13,7 +16,7 @@ use super::badge::Tone;
 use super::layout::MenuItem;
 use super::response::{ConsoleQueryExtractor, HtmlResult};
 use super::signed_in::ConsoleSession;
-use super::{badge, credentials, diagnosis, labels, link, parts, selection};
+use super::{Problem, badge, credentials, diagnosis, labels, link, parts, selection};
 
 const ROWS: u32 = 100;
 /// The number of devices to examine after a page without matches.
@@ -87,6 +90,7 @@ pub(super) async fn page(
         ("presence", &presence),
         ("offline_minutes", &minutes),
     ];
+    let matching = (!is_first_page || !found.next_page_token.is_empty()).then(|| link::with("", &filters));
     let in_tenant = |path| link::with(path, &[("tenant", &tenants.current)]);
     let content = html! {
         p .actions {
@@ -110,10 +114,59 @@ pub(super) async fn page(
         }
         (parts::missing_nodes(&found.missing))
         (parts::missing_log(found.is_log_missing, "older disconnects"))
-        @if found.devices.is_empty() { (parts::empty(absence, "")) } @else { (selection::form(&browser, &tenants.current, table(&browser, &found))) }
+        @if found.devices.is_empty() { (parts::empty(absence, "")) } @else { (selection::form(&browser, &tenants.current, matching, table(&browser, &found))) }
         (parts::more("/devices", &filters, &found.next_page_token))
     };
     browser.page(MenuItem::Devices, "Devices", content)
+}
+
+impl DevicesPageQuery {
+    /// Parses the query of a link to the page.
+    fn parse(link: &str) -> Result<DevicesPageQuery, Problem> {
+        let uri = format!("/{link}").parse().ok();
+        let query = uri.and_then(|uri| Query::try_from_uri(&uri).ok()).map(|Query(query)| query);
+        query.ok_or_else(|| {
+            Problem::new(StatusCode::BAD_REQUEST, "The filter is not valid. Select the devices again.")
+        })
+    }
+}
+
+/// Returns the filter for all pages of the list that `link` shows.
+pub(super) fn filter(link: &str) -> Result<v1::DeviceFilter, Problem> {
+    let DevicesPageQuery { text, label, state, presence, offline_minutes, .. } =
+        DevicesPageQuery::parse(link)?;
+    let conditions = v1::DeviceFilter {
+        label: (!label.trim().is_empty()).then(|| labels::parse_one(&label)),
+        name_contains: text.trim().to_owned(),
+        state: credentials::state_filter(&state)?.map_or(v1::State::Unspecified, v1::State::from).into(),
+        presence,
+        offline_ms: u64::from(offline_minutes) * 60_000,
+        ..Default::default()
+    };
+    Ok(v1::DeviceFilter { all: conditions == v1::DeviceFilter::default(), ..conditions })
+}
+
+/// Returns the names of the devices that match a filter. Stops once there are more than `limit`.
+pub(super) async fn names(
+    browser: &ConsoleSession,
+    tenant: &str,
+    filter: v1::DeviceFilter,
+    limit: usize,
+) -> Result<BTreeSet<String>, ApiError> {
+    let v1::DeviceFilter { label, name_contains, state, presence, offline_ms, .. } = filter;
+    let (tenant, page_size, page_token) = (tenant.to_owned(), SPARSE_PAGE_SIZE, String::new());
+    let mut request =
+        v1::ListPresenceRequest { tenant, label, state, presence, offline_ms, page_size, page_token };
+    let mut names = BTreeSet::new();
+    loop {
+        let page =
+            browser.api().search_devices(&browser.caller(), request.clone(), &name_contains, "").await?;
+        names.extend(page.devices.into_iter().filter_map(|one| Some(one.device?.name)));
+        request.page_token = page.next_page_token;
+        if request.page_token.is_empty() || names.len() > limit {
+            return Ok(names);
+        }
+    }
 }
 
 /// Joins short pages, which the API returns if few devices match.

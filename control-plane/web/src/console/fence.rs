@@ -11,7 +11,7 @@ use revoq_proto::v1::{self, FenceState};
 use super::layout::MenuItem;
 use super::response::{ConsolePathExtractor, HtmlResult};
 use super::signed_in::ConsoleSession;
-use super::{Problem, audit, badge, live, parts};
+use super::{Problem, audit, badge, live, parts, suspensions};
 
 /// More changes than this are listed below the fence, so that it stays in view.
 const HEADLINES_MAX: usize = 3;
@@ -26,6 +26,8 @@ pub(super) async fn page(
 /// Renders the fence page, with a notice about the change that was just made at the top.
 pub(super) async fn with_notice(browser: &ConsoleSession, revision: u64, notice: Markup) -> HtmlResult {
     let changes = browser.api().audit_at(&browser.caller(), Revision(revision)).await?;
+    let undo = browser.api().suspended_at(&browser.caller(), Revision(revision)).await?;
+    let undo = undo.map(|tenant| suspensions::undo_button(browser, tenant.as_str(), revision));
     let changes: Vec<_> = changes.into_iter().map(AuditEntry::from).collect();
     let (now, is_in_progress) = fence(browser, revision).await?;
     let follow = is_in_progress.then(|| format!("/live/fences/{revision}"));
@@ -33,6 +35,7 @@ pub(super) async fn with_notice(browser: &ConsoleSession, revision: u64, notice:
         (notice)
         @if changes.len() <= HEADLINES_MAX { @for change in &changes { (render_change(change)) } }
         div data-live=[follow] { (now) }
+        @if let Some(undo) = undo { (undo) }
         @if changes.len() > HEADLINES_MAX { h2 { "First changes of this revision" } (audit::entries(changes.into_iter())) }
     };
     browser.page(MenuItem::Audit, &format!("Revision {revision}"), content)

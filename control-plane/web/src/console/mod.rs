@@ -50,6 +50,7 @@ mod settings;
 mod signed_in;
 mod sso;
 mod subscribers;
+mod suspensions;
 mod telemetry;
 mod tenants;
 mod top_clients;

@@ -1,6 +1,6 @@
 //! Suspends, reactivates, approves or labels several devices, after a dry run.
 //!
-//! Each device is a change of its own. A fence covers every earlier revision, so that of the last change covers all.
+//! An approval or a label is a change of its own for each device. A fence covers every earlier revision, so that of the last change covers all.
 
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
@@ -10,15 +10,17 @@ use maud::{Markup, html};
 use revoq_api::AdminAction;
 use revoq_api::view::AWAITS_APPROVAL;
 use revoq_proto::v1;
+use revoq_proto::v1::change_suspensions_request::Action as SuspensionsAction;
 use revoq_proto::v1::selector::Selector;
 
 use super::layout::MenuItem;
 use super::response::{ConsoleFormExtractor, HtmlResult};
 use super::signed_in::ConsoleSession;
-use super::{Problem, fence, labels, link, parts, remedy};
+use super::suspensions::SuspensionsChange;
+use super::{Problem, devices, fence, labels, link, parts, remedy};
 
 const DEVICES_MAX: usize = 1_000;
-/// The dry run skips the remaining devices after this time, so that a silent broker node cannot block the change.
+/// The dry run skips the remaining devices after this time.
 const DRY_RUN_TIME: Duration = Duration::from_secs(10);
 
 /// The fields of a form, in which a name may be repeated.
@@ -49,6 +51,8 @@ struct Selection {
     tenant: String,
     action: Action,
     devices: BTreeSet<String>,
+    /// The query of a list, all of whose devices are selected instead.
+    matching: Option<String>,
     /// The certificates that the dry run listed. No other is approved.
     certificates: BTreeSet<String>,
     label: String,
@@ -59,7 +63,6 @@ struct Selection {
 #[derive(Default)]
 struct Effect {
     text: String,
-    sessions: u64,
     /// The certificates that await approval.
     certificates: Vec<String>,
     /// 0 if there is nothing to wait for.
@@ -81,14 +84,13 @@ impl Selection {
         let action = Action::ALL.into_iter().find(|action| action.verb() == one("verb"));
         let action = action.ok_or_else(|| invalid("Select an action."))?;
         let (devices, label) = (all("device"), one("label"));
-        if devices.is_empty() || devices.len() > DEVICES_MAX {
-            return Err(invalid(&format!("Select between 1 and {DEVICES_MAX} devices.")));
-        }
         if action == Action::Label && labels::parse(&label)?.len() != 1 {
             return Err(invalid("Enter one label as key=value."));
         }
         let (tenant, certificates, comment) = (one("tenant"), all("certificate"), one("comment"));
-        Ok(Selection { tenant, action, devices, certificates, label, comment })
+        let matching = all("matching").pop_first();
+        let selection = Selection { tenant, action, devices, matching, certificates, label, comment };
+        selection.check_count().map(|()| selection)
     }
 
     fn authorize(&self, browser: &ConsoleSession) -> Result<(), Problem> {
@@ -99,39 +101,41 @@ impl Selection {
         })
     }
 
-    async fn change(&self, browser: &ConsoleSession, name: &str, dry_run: bool) -> Result<Effect, Problem> {
-        let device = v1::DeviceName { tenant: self.tenant.clone(), name: name.to_owned() };
-        let (transition, outcome) = match self.action {
-            Action::Approve => return self.approve(browser, device, dry_run).await,
-            Action::Label => return self.set_label(browser, device, dry_run).await,
-            Action::Suspend => (v1::Transition::Suspend, "stop working"),
-            Action::Reactivate => (v1::Transition::Reactivate, "work again"),
+    /// Returns the change if it is a suspension or reactivation.
+    fn as_one_change(&self) -> Result<Option<SuspensionsChange<'_>>, Problem> {
+        let names = v1::DeviceFilter { names: self.devices.iter().cloned().collect(), ..Default::default() };
+        let filter = self.matching.as_deref().map_or(Ok(names), devices::filter)?;
+        let action = match self.action {
+            Action::Suspend => SuspensionsAction::Suspend(filter),
+            Action::Reactivate => SuspensionsAction::Reactivate(filter),
+            Action::Approve | Action::Label => return Ok(None),
         };
-        let done = self.transition(browser, transition, Selector::Device(device), dry_run).await?;
-        Ok(Effect {
-            text: format!("{} will {outcome}", parts::counted(done.credentials, "credential")),
-            sessions: done.sessions.iter().map(|node| node.sessions).sum(),
-            certificates: Vec::new(),
-            revision: done.revision,
-            warnings: done.warnings,
-        })
+        Ok(Some(SuspensionsChange { tenant: &self.tenant, action, comment: &self.comment }))
     }
 
-    async fn transition(
-        &self,
-        browser: &ConsoleSession,
-        transition: v1::Transition,
-        selector: Selector,
-        dry_run: bool,
-    ) -> Result<v1::TransitionResponse, Problem> {
-        let request = v1::TransitionRequest {
-            transition: transition.into(),
-            selector: Some(v1::Selector { selector: Some(selector) }),
-            comment: self.comment.clone(),
-            dry_run,
-            ..Default::default()
-        };
-        Ok(browser.api().ensure_state(browser.caller_in(&self.tenant)?, request).await?)
+    /// Replaces the filter with its devices, for an action that changes them one by one.
+    async fn list_matching(&mut self, browser: &ConsoleSession) -> Result<(), Problem> {
+        if let Some(link) = self.matching.take() {
+            self.devices =
+                devices::names(browser, &self.tenant, devices::filter(&link)?, DEVICES_MAX).await?;
+        }
+        self.check_count()
+    }
+
+    fn check_count(&self) -> Result<(), Problem> {
+        if self.matching.is_some() || (1..=DEVICES_MAX).contains(&self.devices.len()) {
+            return Ok(());
+        }
+        Err(Problem::new(StatusCode::BAD_REQUEST, format!("Select between 1 and {DEVICES_MAX} devices.")))
+    }
+
+    /// Approves or labels one device.
+    async fn change(&self, browser: &ConsoleSession, name: &str, dry_run: bool) -> Result<Effect, Problem> {
+        let device = v1::DeviceName { tenant: self.tenant.clone(), name: name.to_owned() };
+        match self.action {
+            Action::Approve => self.approve(browser, device, dry_run).await,
+            _ => self.set_label(browser, device, dry_run).await,
+        }
     }
 
     async fn approve(
@@ -145,9 +149,14 @@ impl Selection {
         let mut revision = 0;
         for id in &certificates {
             if !dry_run && self.certificates.contains(id) {
-                let selector = Selector::CertificateId(id.clone());
+                let request = v1::TransitionRequest {
+                    transition: v1::Transition::Reactivate.into(),
+                    selector: Some(v1::Selector { selector: Some(Selector::CertificateId(id.clone())) }),
+                    comment: self.comment.clone(),
+                    ..Default::default()
+                };
                 revision =
-                    self.transition(browser, v1::Transition::Reactivate, selector, false).await?.revision;
+                    browser.api().ensure_state(browser.caller_in(&self.tenant)?, request).await?.revision;
             }
         }
         let text = if certificates.is_empty() {
@@ -187,6 +196,7 @@ impl Selection {
                 input type="hidden" name="tenant" value=(self.tenant);
                 input type="hidden" name="verb" value=(self.action.verb());
                 input type="hidden" name="label" value=(self.label);
+                @if let Some(link) = &self.matching { input type="hidden" name="matching" value=(link); }
                 @for name in &self.devices { input type="hidden" name="device" value=(name); }
                 @for id in &self.certificates { input type="hidden" name="certificate" value=(id); }
                 @if self.action != Action::Label { label { "Comment for the audit log" input name="comment" maxlength="200"; } }
@@ -232,8 +242,14 @@ pub(super) fn checkbox(browser: &ConsoleSession, name: &str) -> Markup {
     }
 }
 
-/// Surrounds a table of devices with the controls for a selection, if the viewer may use them.
-pub(super) fn form(browser: &ConsoleSession, tenant: &str, table: Markup) -> Markup {
+/// Surrounds a table of devices with the controls for a selection, if the viewer may use them. `matching` is the query
+/// of a list that has several pages.
+pub(super) fn form(
+    browser: &ConsoleSession,
+    tenant: &str,
+    matching: Option<String>,
+    table: Markup,
+) -> Markup {
     if !browser.may(AdminAction::Transition) {
         return table;
     }
@@ -242,6 +258,9 @@ pub(super) fn form(browser: &ConsoleSession, tenant: &str, table: Markup) -> Mar
         form .selection method="post" action="/selection" {
             input type="hidden" name="tenant" value=(tenant);
             label .check { input type="checkbox" data-select-all; "Select all on this page" }
+            @if let Some(link) = matching {
+                label .check { input type="checkbox" name="matching" value=(link); "Select every match, on all pages" }
+            }
             (table)
             div .actions {
                 // Enter in the field presses the first button.
@@ -259,6 +278,13 @@ pub(super) async fn preview(
 ) -> HtmlResult {
     let mut selection = Selection::parse(&fields)?;
     selection.authorize(&browser)?;
+    if let Some(change) = selection.as_one_change()? {
+        let names = selection.devices.iter().map(|name| [parts::device(&selection.tenant, name)]);
+        let selected =
+            html! { @if selection.matching.is_none() { (parts::table("Selection", ["Device"], names)) } };
+        return change.preview(&browser, html! { (selected) (selection.confirmation()) }).await;
+    }
+    selection.list_matching(&browser).await?;
     let (started, mut rows, mut total) = (Instant::now(), Vec::new(), Effect::default());
     for name in &selection.devices {
         let effect = if started.elapsed() > DRY_RUN_TIME {
@@ -268,28 +294,22 @@ pub(super) async fn preview(
             let effect = selection.change(&browser, name, true).await;
             effect.unwrap_or_else(|problem| Effect { text: problem.text, ..Effect::default() })
         };
-        let sessions = parts::optional((effect.sessions > 0).then_some(effect.sessions));
-        rows.push([parts::device(&selection.tenant, name), parts::prose(&effect.text), sessions]);
-        total.sessions += effect.sessions;
+        rows.push([parts::device(&selection.tenant, name), parts::prose(&effect.text)]);
         total.certificates.extend(effect.certificates);
         total.warnings.extend(effect.warnings);
     }
     selection.certificates = total.certificates.into_iter().collect();
     let summary = match selection.action {
-        Action::Suspend => format!("{} will be cut.", parts::counted(total.sessions, "session")),
-        Action::Reactivate => "Their clients can connect again.".to_owned(),
         Action::Approve => format!(
             "{} will be approved.",
             parts::counted(selection.certificates.len() as u64, "certificate")
         ),
-        Action::Label => {
-            "Policies can be attached to labels, so this can affect what the devices may do.".to_owned()
-        }
+        _ => "Policies can be attached to labels, so this can affect what the devices may do.".to_owned(),
     };
     let content = html! {
         p #effect .lead { (summary) }
         (remedy::warnings(&browser, &selection.tenant, &distinct(total.warnings)))
-        (parts::table("Dry run", ["Device", "Effect", "Sessions cut"], rows))
+        (parts::table("Dry run", ["Device", "Effect"], rows))
         (selection.confirmation())
     };
     let devices = parts::counted(selection.devices.len() as u64, "device");
@@ -301,8 +321,12 @@ pub(super) async fn apply(
     browser: ConsoleSession,
     ConsoleFormExtractor(fields): ConsoleFormExtractor<Fields>,
 ) -> HtmlResult {
-    let selection = Selection::parse(&fields)?;
+    let mut selection = Selection::parse(&fields)?;
     selection.authorize(&browser)?;
+    if let Some(change) = selection.as_one_change()? {
+        return change.apply(&browser).await;
+    }
+    selection.list_matching(&browser).await?;
     let (mut revisions, mut warnings, mut failures) = (Vec::new(), Vec::new(), Vec::new());
     let mut is_available = true;
     for name in &selection.devices {

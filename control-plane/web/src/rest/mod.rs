@@ -48,6 +48,7 @@ mod settings;
 mod spelling;
 mod sso;
 mod states;
+mod suspensions;
 mod texts;
 mod topic_maps;
 mod transitions;
@@ -102,6 +103,7 @@ fn routes() -> OpenApiRouter<RestState> {
         crls: crl_sources, put_crl_source, import_crl, refresh_crl_source, reset_crl_source,
             remove_crl_source, put_crl_discovery;
         bulk: import_certificates, bulk_revoke;
+        suspensions: change_suspensions;
         issuing: request_authority, authority_requests, cancel_authority_request, complete_authority,
             published_crl;
         renewals: renewal, enable_renewal, disable_renewal, enrolment_tokens, create_enrolment_token,

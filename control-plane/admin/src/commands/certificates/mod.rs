@@ -19,6 +19,7 @@ use super::pages::{self, FetchedPage};
 use super::revocation::transition::{self, NamedTransitionArgs, TransitionArgs};
 use crate::api::{ControlPlaneClient, rpc};
 use crate::app::CommandContext;
+use crate::commands::revocation::suspensions::{self, ReactivationArgs};
 use crate::error::{Error, exit};
 use crate::files;
 use crate::output::rows;
@@ -58,8 +59,8 @@ pub enum CertificateCommand {
     Explain(SelectorArgs),
     /// Reject certificates until they are reactivated, and cut their sessions
     Suspend(NamedTransitionArgs<SelectorArgs, TransitionArgs>),
-    /// Undo a suspension
-    Reactivate(NamedTransitionArgs<SelectorArgs, TransitionArgs>),
+    /// Accept suspended certificates again, or undo one suspension
+    Reactivate(ReactivationArgs<SelectorArgs>),
     /// Permanently reject certificates, and cut their sessions
     ///
     /// --device, --authority and --tenant-all revoke the device, authority or tenant itself. To replace a device's
@@ -138,8 +139,12 @@ pub async fn run(app: &mut CommandContext<'_>, command: CertificateCommand) -> R
         CertificateCommand::Suspend(of) => {
             transition::run(app, of.name.target(app).await?, Transition::Suspend, &of.how).await
         }
+        CertificateCommand::Reactivate(ReactivationArgs { undo: Some(revision), selection, how }) => {
+            let has_selection = selection.optional(app).await?.is_some();
+            suspensions::undo(app, revision, has_selection, &how).await
+        }
         CertificateCommand::Reactivate(of) => {
-            transition::run(app, of.name.target(app).await?, Transition::Reactivate, &of.how).await
+            transition::run(app, of.selection.target(app).await?, Transition::Reactivate, &of.how).await
         }
         CertificateCommand::Import(arguments) => bulk::import::run(app, arguments).await,
         CertificateCommand::Approve(arguments) => bulk::approve::run(app, &arguments).await,

@@ -16,6 +16,7 @@ use tonic::Status;
 
 use super::report::ApplyReport;
 use crate::api::ControlPlaneClient;
+use crate::api::random_id;
 use crate::app::CommandContext;
 use crate::commands::logins::password;
 use crate::commands::revocation::transition::{is_interactive, prompt_yes};
@@ -89,7 +90,7 @@ pub async fn apply(app: &mut CommandContext<'_>, arguments: &ApplyArgs) -> Resul
         }
         app.note("Someone else has changed the configuration meanwhile, so the changes are planned again.");
         // Two runs that keep overtaking each other must get out of step.
-        tokio::time::sleep(Duration::from_millis(random()? % (BACKOFF_MS << attempts))).await;
+        tokio::time::sleep(Duration::from_millis(random_id()? % (BACKOFF_MS << attempts))).await;
     }
 }
 
@@ -101,12 +102,6 @@ fn is_overtaken(error: &Error) -> bool {
         }
         _ => false,
     }
-}
-
-fn random() -> Result<u64, Error> {
-    let mut bytes = [0; 8];
-    aws_lc_rs::rand::fill(&mut bytes).map_err(|_| Status::internal("no random numbers are available"))?;
-    Ok(u64::from_le_bytes(bytes))
 }
 
 async fn plan_and_apply(
@@ -123,7 +118,7 @@ async fn plan_and_apply(
         Err(Error::Status(status)) if status.code() == tonic::Code::NotFound => Default::default(),
         stored => stored?,
     };
-    let run = Some(v1::ConfigurationRun { id: random()?, planned_revision: existing.revision });
+    let run = Some(v1::ConfigurationRun { id: random_id()?, planned_revision: existing.revision });
     let options = v1::ApplyConfigurationRequest { prune, run, ..Default::default() };
     let mut omitted = plan::removals(file, existing.declarations);
     let mut entries = file.entries.clone();

@@ -36,22 +36,22 @@ pub struct DiagnoseArgs {
     pub client_id: Option<String>,
 }
 
-/// The conditions of `device list` that add each device's presence.
+/// The conditions on a device's state and presence.
 #[derive(Clone, Copy, Debug, Args)]
 pub struct PresenceArgs {
-    /// List only devices in this state
+    /// Select only devices in this state
     #[arg(long, value_enum)]
     pub state: Option<CredentialStateArg>,
-    /// List only connected devices
+    /// Select only connected devices
     #[arg(long, group = "presence")]
     pub online: bool,
-    /// List only devices that are not connected, including those that never were
+    /// Select only devices that are not connected, including those that never were
     #[arg(long, group = "presence")]
     pub offline: bool,
-    /// List only devices that have never connected
+    /// Select only devices that have never connected
     #[arg(long, group = "presence")]
     pub never_connected: bool,
-    /// List only devices that have been offline for at least this long
+    /// Select only devices that have been offline for at least this long
     #[arg(long, group = "presence", value_name = "DURATION", value_parser = parse::duration)]
     pub offline_for: Option<Duration>,
 }
@@ -61,7 +61,7 @@ impl PresenceArgs {
         self.state.is_some() || self.presence().is_some()
     }
 
-    fn presence(&self) -> Option<&'static str> {
+    pub(super) fn presence(&self) -> Option<&'static str> {
         let is_offline = self.offline || self.offline_for.is_some();
         let choices = [(self.online, "online"), (is_offline, "offline"), (self.never_connected, "never")];
         choices.into_iter().find_map(|(is_given, presence)| is_given.then_some(presence))

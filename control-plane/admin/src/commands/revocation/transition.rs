@@ -1,5 +1,6 @@
 //! Suspends, reactivates, revokes and deletes credentials, devices, authorities and tenants.
 use std::io::{BufRead as _, IsTerminal as _};
+use std::time::Duration;
 
 use clap::Args;
 use revoq_credentials::{RevocationReason, Selector, Transition};
@@ -15,6 +16,9 @@ use crate::output::rows;
 use crate::parse::{self, CommandTarget};
 use crate::view::TransitionResult;
 
+/// The additional time for a reversible change, whose selection has no limit.
+const LARGE_SELECTION_TIME: Duration = Duration::from_mins(10);
+
 /// The options that all transitions share.
 #[derive(Clone, Debug, Default, Args)]
 #[command(next_help_heading = "Change options")]
@@ -28,7 +32,7 @@ pub struct TransitionArgs {
     /// A comment for the audit log, at most 256 bytes
     #[arg(long, value_name = "TEXT", default_value = "", hide_default_value = true)]
     pub comment: String,
-    /// Do not ask for confirmation before an irreversible change
+    /// Do not ask for confirmation
     #[arg(long, short)]
     pub yes: bool,
     /// Fail unless this many credentials are affected. The setting `revocation_threshold` can require this
@@ -90,6 +94,12 @@ pub async fn run(
         app.warn(&preview.warnings);
         confirm_irreversible(app, preview.summary().trim_end())?;
         warned = preview.warnings;
+    } else if transition == Transition::Reactivate && selects_several(&target.selector) && !options.dry_run {
+        // The change itself reports any error, and has it audited.
+        if let Ok((preview, _)) = request(&api, &target, transition, options, true).await {
+            warn_before_reactivation(app, &preview.summary(), &preview.warnings, options)?;
+            warned = preview.warnings;
+        }
     }
     let (mut result, repeat) = request(&api, &target, transition, options, options.dry_run).await?;
     if result.warnings != warned {
@@ -136,7 +146,13 @@ async fn request(
     let call = move |channel, request| async move {
         CredentialsClient::new(channel).transition(expecting(expect, request)).await
     };
-    let answer = if dry_run { api.read(request, call).await } else { api.change(request, call).await };
+    let answer = match dry_run {
+        _ if selects_several(&target.selector) && !is_final(transition) => {
+            api.waiting_change(LARGE_SELECTION_TIME, request, call).await
+        }
+        true => api.read(request, call).await,
+        false => api.change(request, call).await,
+    };
     let (answer, repeat) = match answer {
         Err(Error::Status(status)) => match repeat::unchanged(&status) {
             Some(answer) => (answer, Some(Error::Status(status))),
@@ -159,6 +175,24 @@ fn show(app: &mut CommandContext<'_>, result: &TransitionResult) -> Result<(), E
         }
         text
     })
+}
+
+/// Prints the warnings of a reactivation's dry run, and asks an interactive user to confirm them.
+pub(super) fn warn_before_reactivation(
+    app: &mut CommandContext<'_>,
+    summary: &str,
+    warnings: &[String],
+    options: &TransitionArgs,
+) -> Result<(), Error> {
+    app.warn(warnings);
+    if warnings.is_empty() || options.yes || !is_interactive() {
+        return Ok(());
+    }
+    prompt_yes(app, summary.trim_end())
+}
+
+fn selects_several(selector: &Selector) -> bool {
+    matches!(selector, Selector::Label { .. } | Selector::IssuedBefore { .. } | Selector::DeviceTokens { .. })
 }
 
 fn is_final(transition: Transition) -> bool {

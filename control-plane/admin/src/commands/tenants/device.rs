@@ -15,6 +15,7 @@ use crate::commands::diagnostics::trace::{self, TraceArgs};
 use crate::commands::diagnostics::{self, DiagnoseArgs, PresenceArgs, TopArgs};
 use crate::commands::logins::declared;
 use crate::commands::pages::{self, FetchedPage};
+use crate::commands::revocation::suspensions::{self, DeviceSelectionArgs, ReactivationArgs};
 use crate::commands::revocation::transition::{self, NamedTransitionArgs, RevocationArgs, TransitionArgs};
 use crate::error::Error;
 use crate::fence::WaitArgs;
@@ -84,10 +85,10 @@ pub enum DeviceCommand {
         #[arg(long, default_value_t = 100, value_name = "COUNT", value_parser = parse::number(1_u32, Some(1_000)))]
         limit: u32,
     },
-    /// Reject a device's credentials until it is reactivated, and cut its sessions
-    Suspend(NamedTransitionArgs<DeviceNameArgs, TransitionArgs>),
-    /// Undo a suspension
-    Reactivate(NamedTransitionArgs<DeviceNameArgs, TransitionArgs>),
+    /// Reject the credentials of a device, or of all that match a filter, and cut their sessions
+    Suspend(NamedTransitionArgs<DeviceSelectionArgs, TransitionArgs>),
+    /// Accept suspended devices again, or undo one suspension
+    Reactivate(ReactivationArgs<DeviceSelectionArgs>),
     /// Permanently reject a device's credentials, and cut its sessions
     #[command(mut_arg("expect", transition::show_expect))]
     Revoke(NamedTransitionArgs<DeviceNameArgs, RevocationArgs>),
@@ -136,8 +137,11 @@ pub async fn run(app: &mut CommandContext<'_>, command: DeviceCommand) -> Result
         DeviceCommand::Trace(arguments) => trace::run(app, arguments).await,
         DeviceCommand::Top(arguments) => diagnostics::top(app, arguments).await,
         DeviceCommand::Findings { kind, limit } => diagnostics::findings(app, kind, limit).await,
-        DeviceCommand::Suspend(of) => change(app, of.name, Transition::Suspend, &of.how).await,
-        DeviceCommand::Reactivate(of) => change(app, of.name, Transition::Reactivate, &of.how).await,
+        DeviceCommand::Suspend(of) => of.name.change(app, Transition::Suspend, &of.how).await,
+        DeviceCommand::Reactivate(ReactivationArgs { undo: Some(revision), selection, how }) => {
+            suspensions::undo(app, revision, selection.is_given(), &how).await
+        }
+        DeviceCommand::Reactivate(of) => of.selection.change(app, Transition::Reactivate, &of.how).await,
         DeviceCommand::Revoke(of) => {
             change(app, of.name, Transition::Revoke(of.how.reason), &of.how.how).await
         }

@@ -31,6 +31,7 @@ use revoq_rows::Reader;
 use revoq_state::{ConfigurationRun, query};
 
 use super::AdminOperations;
+use super::random_id;
 use super::tenants::conflicts;
 use crate::access::AuthorizationProof;
 use rehearsal::{Commit, Compared, Difference, Obstacle, Rehearsal, Target};
@@ -259,12 +260,6 @@ fn check_not_overtaken(
         run.refusal(reader, &tenant.unwrap_or_default())?.map_or(Ok(()), Err)?;
     }
     Ok(())
-}
-
-fn random_id() -> Result<u64, Error> {
-    let mut bytes = [0; 8];
-    aws_lc_rs::rand::fill(&mut bytes).map_err(|_| Error::Randomness)?;
-    Ok(u64::from_le_bytes(bytes))
 }
 
 /// Returns `None` for a setting of the cluster.

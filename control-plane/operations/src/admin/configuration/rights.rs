@@ -72,7 +72,7 @@ impl AdminOperations {
             rehearsal.warnings.push(text.to_owned());
             one_by_one(staged)
         };
-        let batch = |operations| Operation::Batch { tenant: tenant.clone(), operations };
+        let batch = |operations| Operation::Batch { tenant: tenant.clone(), operations, part_of: None };
         Ok(pack(units)?.into_iter().map(batch).chain(deletions).collect())
     }
 }

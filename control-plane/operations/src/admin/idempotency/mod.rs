@@ -63,6 +63,10 @@ impl EncodedCall {
             A::TransitionJwtIssuer => {
                 denies(decode::<v1::TransitionJwtIssuerRequest>(&self.request).transition())
             }
+            A::ChangeSuspensions => matches!(
+                decode::<v1::ChangeSuspensionsRequest>(&self.request).action,
+                Some(v1::change_suspensions_request::Action::Suspend(_))
+            ),
             A::BulkRevoke | A::RevokeJwt | A::RemoveJwtKey | A::ImportCrl | A::RefreshCrlSource => true,
             A::RemoveAdministrator | A::UnmapSsoGroup | A::EndSsoSessions | A::DeleteEnrolmentToken => true,
             _ => false,

@@ -137,7 +137,9 @@ impl AdminOperations {
         let is_counted = concerns_ca && self.state.is_in_use(Feature::Renewal);
         let before =
             if is_counted && dry_run { self.read(permit).await? } else { self.state.stale_read()? };
+        let separate = self.warning_of_separate(permit, &operation).await?;
         let mut done = self.change_state(permit, operation.clone(), mode).await?;
+        done.warnings.extend(separate);
         if !dry_run && done.repeat.is_some() {
             done.revision = self.store_unchanged_outcome(permit).await?.unwrap_or(done.revision);
         }
@@ -192,10 +194,11 @@ impl AdminOperations {
         let precautions =
             if is_denial { self.precautions_warning(permit, &operation, dry_run).await? } else { None };
         let done = if dry_run {
-            self.dry_run_transition(permit, operation, replacement.is_some(), &mut warnings).await
+            self.dry_run_transition(permit, operation.clone(), replacement.is_some(), &mut warnings).await
         } else {
-            self.commit_transition(permit, operation, is_denial).await
+            self.commit_transition(permit, operation.clone(), is_denial).await
         };
+        let done = self.or_in_ranges(permit, (operation, dry_run), done, &mut warnings).await;
         let done = match (self.or_repeat(permit, dry_run, done).await, precautions) {
             (Err(error @ Error::Refused(_)), Some(precautions)) => {
                 return Err(Error::Precondition(format!("{error}. However, {precautions}")));

@@ -114,6 +114,18 @@ impl WebBackend for AdminOperations {
         Ok(self.audit_at(caller, revision).await?.iter().map(Into::into).collect())
     }
 
+    async fn suspended_at(
+        &self,
+        caller: &AuthenticatedCaller,
+        revision: Revision,
+    ) -> Result<Option<TenantName>, ApiError> {
+        let entries = self.audit_at(caller, revision).await?;
+        // A batch of devices that were all suspended already is still part of its change.
+        let suspension =
+            entries.iter().find(|of| of.action == "suspend" && matches!(&*of.outcome, "ok" | "unchanged"));
+        Ok(suspension.and_then(|entry| revoq_state::query::audit_target(entry).tenant))
+    }
+
     async fn verify_audit(
         &self,
         caller: &AuthenticatedCaller,

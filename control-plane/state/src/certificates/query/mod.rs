@@ -325,7 +325,7 @@ pub fn registration(
     row(reader, &keys::registration(certificate))
 }
 
-/// The maximum number of credentials that one command can select. To change more, select their authority or
+/// The maximum number of credentials that one revocation or deletion can select. To change more, select their authority or
 /// tenant, which counts as one change, or revoke them from a file.
 ///
 /// Each credential adds about 60 bytes to the command's event, which must fit into one 4 MiB message on the

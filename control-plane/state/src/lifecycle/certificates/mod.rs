@@ -10,7 +10,7 @@ pub(crate) mod usage;
 use revoq_credentials::x509::normal_form;
 use revoq_credentials::{
     AuthorityName, Certificate, CertificateId, Change, Device, Feature, Fingerprint, Issuer, Labels, Millis,
-    Refusal, RevocationReason, State, Status, Taken,
+    Refusal, RevocationReason, Selector, State, Status, Taken, Transition,
 };
 use revoq_rows::ReadError;
 
@@ -23,6 +23,7 @@ use crate::compat::apply::{format_2_links, format_3_successors, incomplete};
 use crate::compat::format_4::aliases;
 use crate::error::Error;
 use crate::format::format_3;
+use crate::lifecycle::revocation::suspensions::Reached;
 use crate::limits::{CERTIFICATE_BYTES_MAX, CERTIFICATES_PER_DEVICE_MAX, DISTINGUISHED_NAME_BYTES_MAX};
 use crate::read::expect_found;
 use crate::recovery::apply::lost_certificates;
@@ -419,6 +420,8 @@ pub(crate) fn set_status(
         return deny(transaction, &certificate, device).map(drop);
     }
     unlink(transaction, &certificate)?;
+    Reached::alone(&certificate.tenant, Selector::Id(certificate.id))
+        .changed(transaction, Transition::Delete)?;
     if !format::derives_denials(transaction)? {
         forget(transaction, &certificate)?;
         return deny(transaction, &certificate, device).map(drop);

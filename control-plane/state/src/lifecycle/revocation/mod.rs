@@ -8,4 +8,6 @@ pub(crate) mod device_denials;
 pub(crate) mod exemptions;
 pub(crate) mod publication;
 pub(crate) mod serials;
+pub(crate) mod suspensions;
 pub(crate) mod transitions;
+pub(crate) mod undo;

@@ -11,8 +11,9 @@ use revoq_credentials::{
 use revoq_rows::ReadError;
 
 use super::crls::sources;
+use super::suspensions::Reached;
 use super::{compromised, device_denials, exemptions};
-use crate::admission::select::{SelectorMatches, select};
+use crate::admission::select::{SelectorMatches, select, select_range};
 use crate::certificates::query::lineages;
 use crate::cluster::apply::settings;
 use crate::compat::apply::format_2_links;
@@ -27,6 +28,7 @@ use crate::lifecycle::logins::jwt::identities;
 use crate::lifecycle::logins::{jwt, passwords, tokens};
 use crate::limits::COMMENT_BYTES_MAX;
 use crate::recovery::apply::lost_certificates::pending;
+use crate::revocation::suspension::SelectorRange;
 use crate::transaction::{AuditEntryDraft, CommandTransaction, OperationResult, check_length};
 use crate::{authorities, certificates, format, lifecycle, logins, policies, read, sso, tenants, webhooks};
 
@@ -44,8 +46,7 @@ pub(crate) fn change(
         Err(error @ Error::Refused(Refusal::Limit { .. })) => return Err(error),
         found => found,
     };
-    let at = (transaction.revision, transaction.effective_time);
-    let is_pending = pending::note(transaction, selector, transition, at, transaction.time)?;
+    let is_pending = note_pending(transaction, selector, transition)?;
     let (mut done, mut draft) = match resolve(transaction, selector, transition, found, is_pending)? {
         SelectorMatches::Tenant(tenant) => change_tenant(transaction, tenant, transition)?,
         SelectorMatches::Authority(authority) => change_authority(transaction, *authority, transition)?,
@@ -58,11 +59,49 @@ pub(crate) fn change(
     };
     // The event makes broker nodes forget that they have rejected a lost certificate.
     done.announce |= is_pending;
-    identities::record_without_issuer(transaction, selector, transition)?;
-    missed_dates::note(transaction, selector, transition)?;
+    note_unlisted(transaction, selector, transition)?;
     draft.detail = detail(transition, &done, comment);
     transaction.entries.push(draft);
     Ok(done)
+}
+
+/// Changes a part of a selection by label or time. The first part also covers what the index does not list.
+pub(crate) fn change_range(
+    transaction: &mut CommandTransaction<'_>,
+    (selector, range): (&Selector, &SelectorRange),
+    transition: Transition,
+    comment: &str,
+) -> Result<OperationResult, Error> {
+    check_length("comment", comment.len(), COMMENT_BYTES_MAX)?;
+    let found = select_range(transaction, selector, range)?;
+    let (mut done, mut draft) = change_credentials(transaction, selector, found, transition)?;
+    if range.is_first() {
+        done.announce |= note_pending(transaction, selector, transition)?;
+        note_unlisted(transaction, selector, transition)?;
+    }
+    draft.detail = detail(transition, &done, comment);
+    transaction.entries.push(draft);
+    Ok(done)
+}
+
+fn note_pending(
+    transaction: &mut CommandTransaction<'_>,
+    selector: &Selector,
+    transition: Transition,
+) -> Result<bool, ReadError> {
+    let at = (transaction.revision, transaction.effective_time);
+    pending::note(transaction, selector, transition, at, transaction.time)
+}
+
+/// Applies a transition to what its selector concerns besides the credentials that it matches.
+fn note_unlisted(
+    transaction: &mut CommandTransaction<'_>,
+    selector: &Selector,
+    transition: Transition,
+) -> Result<(), ReadError> {
+    enrolment_tokens::remove_selected(transaction, selector, transition)?;
+    identities::record_without_issuer(transaction, selector, transition)?;
+    missed_dates::note(transaction, selector, transition)
 }
 
 /// See [`IMPORT_REMOVAL_COMMENT`].
@@ -196,6 +235,7 @@ fn change_tenant(
         subordinates::remove_requests_of_tenant(transaction, &name)?;
     }
     transaction.put(tenants::keys::tenant(&name), &tenant);
+    Reached::alone(&name, Selector::Tenant(name.clone())).changed(transaction, transition)?;
     let state = tenant.status.state;
     transaction.changes.push(Change::Tenant { name, state, created: tenant.created });
     Ok((
@@ -215,7 +255,13 @@ fn change_authority(
 ) -> Result<(OperationResult, AuditEntryDraft), Error> {
     let (subject, before) = (exemptions::subject(&authority), authority.status.state);
     let reaches_successors = exemptions::follow_authority(transaction, &authority, transition)?;
-    authority.status = match next(transaction, authority.status, transition)? {
+    let status = next(transaction, authority.status, transition)?;
+    if status.is_ok() || reaches_successors {
+        let Authority { tenant, name, .. } = &authority;
+        let selector = Selector::Authority { tenant: tenant.clone(), name: name.clone() };
+        Reached::alone(tenant, selector).changed(transaction, transition)?;
+    }
+    authority.status = match status {
         Ok(status) => status,
         Err(_) if reaches_successors => {
             return Ok((
@@ -288,6 +334,8 @@ fn change_device(
     let subject = format!("device {}/{}", device.tenant, device.name);
     let before = device.status;
     device.status = next(transaction, before, transition)?.map_err(|error| illegal(&subject, error))?;
+    let selector = Selector::Device { tenant: device.tenant.clone(), name: device.name.clone() };
+    Reached::alone(&device.tenant, selector).changed(transaction, transition)?;
     let mut done = OperationResult { announce: true, ..OperationResult::default() };
     let state = device.status.state;
     if state != State::Deleted {
@@ -351,6 +399,8 @@ fn delete(
     device: Status,
 ) -> Result<bool, Error> {
     let Ok(status) = credential.status().apply(Transition::Delete) else { return Ok(false) };
+    Reached { tenant: credential.tenant(), target: (&credential).into(), is_one_of_several: false }
+        .changed(transaction, Transition::Delete)?;
     set_status(transaction, credential, status, device)?;
     Ok(true)
 }
@@ -370,11 +420,17 @@ fn change_credentials(
     let first_change = transaction.changes.len();
     for credential in found {
         draft.target = (!several).then(|| AuditTarget::device(credential.tenant(), credential.device()));
+        let reached =
+            Reached { tenant: credential.tenant(), target: (&credential).into(), is_one_of_several: several };
         // A label selects the successors themselves.
         if let DeviceCredential::Certificate(certificate) = &credential
             && !matches!((selector, transition), (Selector::Label { .. }, Transition::Suspend))
             && let Some(is_changed) = ancestry::change_hold(transaction, certificate, transition)?
         {
+            match is_changed {
+                true => reached.changed(transaction, transition)?,
+                false => reached.unchanged(transaction, transition)?,
+            }
             done.changed += u64::from(is_changed);
             done.unchanged += u64::from(!is_changed);
             if !several {
@@ -386,7 +442,10 @@ fn change_credentials(
             Err(error) if !several => {
                 return Err(illegal(&short_name(&credential), error).into());
             }
-            Err(_) => done.unchanged += 1,
+            Err(_) => {
+                reached.unchanged(transaction, transition)?;
+                done.unchanged += 1;
+            }
             Ok(_)
                 if transition == Transition::Reactivate
                     && certificates::query::stays_suspended(transaction, &credential)? =>
@@ -399,6 +458,10 @@ fn change_credentials(
                     draft.after = status.state.to_string();
                     draft.subject = audit_subject(selector, &credential);
                 }
+                match transition {
+                    Transition::Suspend => reached.suspended(transaction, status == credential.status())?,
+                    _ => reached.changed(transaction, transition)?,
+                }
                 let device =
                     tenants::query::device_status(transaction, credential.tenant(), credential.device())?;
                 set_status(transaction, credential, status, device)?;
@@ -406,7 +469,6 @@ fn change_credentials(
             }
         }
     }
-    enrolment_tokens::remove_selected(transaction, selector, transition)?;
     done.changed = done.changed.max(count_affected(&transaction.changes[first_change..]));
     done.announce = done.changed > 0;
     Ok((done, draft))

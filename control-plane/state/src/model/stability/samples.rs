@@ -18,6 +18,7 @@ use revoq_state::logins::JwtStep;
 use revoq_state::recovery::RecoveryStep;
 use revoq_state::revocation::NewCrlEdition;
 use revoq_state::revocation::crl::{CrlBatch, CrlStep, CrlVersion};
+use revoq_state::revocation::suspension::{ChangeId, SelectorRange, SuspensionTarget};
 use revoq_state::sso::{SsoMapping, SsoPerson, SsoProvider, SsoSession, SsoStep};
 use revoq_state::webhooks::{WebhookOperation, WebhookOptions, WebhookStep};
 use revoq_state::*;
@@ -67,10 +68,18 @@ fn format_7() -> Vec<Operation> {
             before: None,
         })
     };
+    let (device, transition) = (Selector::Device { tenant: t(), name: name("u") }, Transition::Suspend);
+    let suspend = Operation::Transition { selector: device.clone(), transition, comment: "c".into() };
+    let (target, change) = (SuspensionTarget::Selected(device), ChangeId::Batches(7));
+    let selector = Selector::Label { tenant: t(), key: name("site"), value: name("u") };
     vec![
         set(None, "quota_devices", "1000"),
         set(Some(t()), "quota_byte_rate", "1MiB"),
         set(None, "lease", "4s"),
+        Operation::CreateDevice { tenant: t(), name: name("u"), labels: [(name("site"), name("u"))].into() },
+        Operation::Batch { tenant: t(), operations: vec![suspend], part_of: Some(7) },
+        Operation::UndoSuspension { tenant: t(), target, change, comment: "c".into() },
+        Operation::TransitionRange { selector, range: SelectorRange::ALL, transition, comment: "c".into() },
     ]
 }
 
@@ -118,7 +127,7 @@ fn devices() -> Vec<Operation> {
         Operation::SetFirstUse { tenant: t(), authority: name("ca"), first_use: Some(rule) },
         Operation::CreateDevice { tenant: t(), name: name("pump 7"), labels: labels("hall 1") },
         Operation::SetLabels { tenant: t(), name: name("d"), set: labels("a"), remove: vec![name("b")] },
-        Operation::Batch { tenant: t(), operations: vec![add(12)] },
+        Operation::Batch { tenant: t(), operations: vec![add(12)], part_of: None },
         password("user"),
         password("user 2"),
         Operation::AddToken { token: token.into() },

@@ -1,6 +1,7 @@
 //! Queries about denials and revocation lists.
 
 pub mod crls;
+pub mod suspensions;
 
 use revoq_credentials::{Denial, DeviceCredential, Fingerprint, Millis, Revision, State, TenantName};
 use revoq_rows::{ReadError, Reader};

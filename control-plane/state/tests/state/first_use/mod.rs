@@ -357,6 +357,22 @@ fn a_fast_clock_before_a_recovery_does_not_make_a_new_device_look_kept() {
 }
 
 #[test]
+fn a_certificate_awaits_approval_again_after_an_undo() {
+    let mut plane = finalized();
+    crate::undo::use_format_7(&mut plane);
+    trust(&mut plane, "factory", Some(rule(true)));
+    let new = newcomer(&plane, "pump", 1, "factory", true);
+    register(&mut plane, &new).expect("registers");
+    let awaits = |plane: &TestControlPlane| {
+        query::awaits_approval(&plane.store, &plane.certificate(&new).expect("exists")).expect("reads")
+    };
+    let revision = crate::undo::suspend(&mut plane, north("site"));
+    assert!(!awaits(&plane));
+    crate::undo::undo(&mut plane, revision);
+    assert!(awaits(&plane));
+}
+
+#[test]
 fn a_lost_registration_does_not_outlive_the_denial_of_its_device() {
     let label = Selector::Label { tenant: TenantName::default(), key: name("site"), value: name("north") };
     for (selector, transition) in

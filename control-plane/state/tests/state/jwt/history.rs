@@ -2,6 +2,7 @@
 
 use super::*;
 use crate::replay::{copy, restore};
+use crate::undo;
 
 fn remove(secret: &[u8]) -> JwtStep {
     JwtStep::RemoveKey { thumbprint: secret_key(secret).thumbprint() }
@@ -80,6 +81,34 @@ fn the_upgrade_cuts_a_deleted_device_that_its_old_jwt_brought_back() {
     let new = session(&plane, &token(&json!({"iat": NOW + 11})));
     plane.transition(device("pump"), REVOKE).expect("revokes");
     assert!(plane.view.ends_session(&new));
+}
+
+#[test]
+fn an_undo_reaches_the_jwts_of_an_earlier_or_later_issuer() {
+    let label = Selector::Label { tenant: TenantName::default(), key: name("site"), value: name("north") };
+    for steps_before_issuer in 0..3 {
+        let mut plane = TestControlPlane::new();
+        undo::use_format_7(&mut plane);
+        plane.run(create_device("default", "pump", &[("site", "north")])).expect("creates");
+        plane.add("pump", 1, Some("ca"));
+        let mut revision = Revision(0);
+        for step in 0..3 {
+            if step == steps_before_issuer {
+                run(&mut plane, create()).expect("creates");
+            }
+            if step >= steps_before_issuer {
+                assert_result(
+                    &plane,
+                    &token(&json!({"iat": NOW})),
+                    if step == 1 { "suspended" } else { "OK" },
+                );
+            }
+            match step {
+                0 => revision = undo::suspend(&mut plane, label.clone()),
+                _ => _ = undo::undo(&mut plane, revision),
+            }
+        }
+    }
 }
 
 #[test]

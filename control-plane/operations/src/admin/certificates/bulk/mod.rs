@@ -66,7 +66,7 @@ impl BulkPlan {
 }
 
 impl AdminOperations {
-    fn check_entry_count(&self, count: usize) -> Result<(), Error> {
+    pub(in crate::admin) fn check_entry_count(&self, count: usize) -> Result<(), Error> {
         if count > BULK_ENTRIES_MAX {
             self.state.counts.state_limit("bulk_entries_max");
         }
@@ -104,17 +104,29 @@ impl AdminOperations {
             .await?;
             return Err(refusal.into());
         }
+        self.commit_batches(permit, tenant, plan.batches, None).await
+    }
+
+    /// Commits batches one at a time, and returns the total counts with the last revision.
+    pub(in crate::admin) async fn commit_batches(
+        &self,
+        permit: AuthorizationProof<'_>,
+        tenant: &TenantName,
+        batches: Vec<Vec<Operation>>,
+        part_of: Option<u64>,
+    ) -> Result<Outcome, Error> {
         // Other tenants' revocations need the turn, so it must not be held while this waits for the quota.
-        let changes = plan.batches.iter().map(|batch| counted_changes(batch)).sum();
+        let changes = batches.iter().map(|batch| counted_changes(batch)).sum();
         if changes > 0 {
             self.count_changes(permit, changes).await?;
         }
         let counted = self.without_change_rate();
         let mut total = Outcome::default();
-        for operations in plan.batches {
+        for operations in batches {
             let turn = self.state.group.bulk_turn().await;
-            let done =
-                counted.change(permit, Operation::Batch { tenant: tenant.clone(), operations }).await?;
+            let done = counted
+                .change(permit, Operation::Batch { tenant: tenant.clone(), operations, part_of })
+                .await?;
             turn.end(done.revision.0);
             total = Outcome {
                 changed: total.changed + done.changed,

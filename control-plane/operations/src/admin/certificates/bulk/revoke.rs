@@ -68,11 +68,11 @@ impl AdminOperations {
             let (unseen, comment) = (planner.unseen.clone(), planner.comment.clone());
             let planned = move |reader: &dyn Reader| {
                 let mut all = ca_revocations(reader, &tenant, &unseen, &comment)?;
-                all.extend(
-                    batches
-                        .into_iter()
-                        .map(|operations| Operation::Batch { tenant: tenant.clone(), operations }),
-                );
+                all.extend(batches.into_iter().map(|operations| Operation::Batch {
+                    tenant: tenant.clone(),
+                    operations,
+                    part_of: None,
+                }));
                 Ok(all)
             };
             response
@@ -157,7 +157,8 @@ impl AdminOperations {
                 )?));
             }
             for operations in planner.plan.batches {
-                let applied = apply(Operation::Batch { tenant: planner.tenant.clone(), operations })?;
+                let applied =
+                    apply(Operation::Batch { tenant: planner.tenant.clone(), operations, part_of: None })?;
                 let outcome = applied.result?;
                 response.credentials += outcome.changed;
                 response.unchanged += outcome.unchanged;

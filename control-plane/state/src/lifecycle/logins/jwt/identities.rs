@@ -8,8 +8,10 @@ use revoq_rows::{ReadError, Reader, decode_row};
 
 use super::{StepResult, described, withdraw};
 use crate::admission::jwt;
+use crate::lifecycle::revocation::suspensions::Reached;
 use crate::lifecycle::revocation::{denials, transitions};
 use crate::read::expect_found;
+use crate::revocation::suspension::SuspensionTarget;
 use crate::transaction::CommandTransaction;
 use crate::{logins, read, recovery, tenants};
 
@@ -104,7 +106,7 @@ pub(crate) fn record_without_issuer(
     }
 }
 
-fn record_omitted(
+pub(crate) fn record_omitted(
     transaction: &mut CommandTransaction<'_>,
     tenant: &TenantName,
     device: &DeviceName,
@@ -114,13 +116,14 @@ fn record_omitted(
         return Ok(());
     }
     let old = stored_or_unused(transaction, tenant, device)?;
+    let reached = Reached { tenant, target: SuspensionTarget::Jwt(device.clone()), is_one_of_several: true };
     let new = match transitions::next(transaction, old.status, transition)? {
         Ok(status) if status.state == State::Deleted => old.successor(transaction.effective_time),
         Ok(status) => JwtIdentity { status, revision: transaction.revision, ..old },
-        Err(_) => return Ok(()),
+        Err(_) => return reached.unchanged(transaction, transition),
     };
     transaction.put(logins::keys::jwt_identity(tenant, device), &new);
-    Ok(())
+    reached.changed(transaction, transition)
 }
 
 /// Rejects the JWTs from before a past deletion of a device, which may exist again.
