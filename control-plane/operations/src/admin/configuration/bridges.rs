@@ -126,6 +126,8 @@ impl AdminOperations {
             }
             checked => checked?,
         }
+        let gap = "a bridge that replaces it misses the messages between this removal and its own start";
+        rehearsal.warnings.push(gap.to_owned());
         let operation = Operation::Bridge(BridgeOperation { tenant, name, step: BridgeStep::Delete });
         Ok(Some(Difference::new(
             Some(self.declare_bridge(stored)),
