@@ -155,14 +155,26 @@ async fn overlapping_suspensions_through_two_replicas_are_undone_one_by_one() ->
     // An interrupted call has reached one device, and its retry is the same change.
     change(0, Action::Suspend(v1::DeviceFilter { names: vec![name(0)], ..Default::default() }), 7).await?;
     let (first, second) = tokio::try_join!(change(1, all(), 7), change(2, pumps(), 0))?;
-    ensure!(first.changed + second.changed == 450, "{first:?} {second:?}");
-    let undone = change(0, Action::Undo(first.revision), 0).await?;
+    ensure!(
+        first.changed + second.changed == 451 && first.changed + first.unchanged == 451,
+        "{first:?} {second:?}"
+    );
+    let undone = change(0, Action::Undo(first.revision), 8).await?;
     ensure!((undone.changed, undone.unchanged, undone.warnings.len()) == (1, 450, 1), "{undone:?}");
+    let retried = change(1, Action::Undo(first.revision), 8).await?;
+    ensure!(
+        (retried.changed, retried.unchanged) == (1, 450) && retried.revision >= undone.revision,
+        "{retried:?}"
+    );
     let (one, other) = tokio::join!(
         change(1, Action::Undo(second.revision), 0),
         change(2, Action::Undo(second.revision), 0)
     );
-    ensure!([one, other].into_iter().flatten().map(|done| done.changed).sum::<u64>() == 450);
+    let both: Vec<_> = [one, other].into_iter().flatten().collect();
+    ensure!(
+        both.iter().map(|done| done.changed).sum::<u64>() == 450
+            && both.iter().all(|done| done.unchanged == 0)
+    );
     site.lab.cluster.shutdown().await;
     Ok(())
 }

@@ -55,7 +55,7 @@ const EXAMPLES: &[Example] = &[
     ("Explain each certificate of a device", "certificate explain --device pump-7"),
     ("Suspend one certificate", "certificate suspend pump-7/ --wait"),
     ("Suspend the credentials of all devices with a label", "certificate suspend --label site=north --wait"),
-    ("Undo a suspension by label", "certificate reactivate --label site=north --wait"),
+    ("Undo the suspension of revision 812", "certificate reactivate --undo 812 --wait"),
     (
         "Revoke one certificate, by its file or directory",
         "certificate revoke pump-7/ --reason key-compromise --wait",

@@ -244,7 +244,7 @@ impl TryFrom<AuditEntry> for revoq_credentials::AuditEntry {
 
 impl Tabular for AuditEntry {
     const COLUMNS: &'static [&'static str] =
-        &["number", "time", "actor", "action", "subject", "before", "after", "outcome", "detail"];
+        &["number", "time", "actor", "action", "subject", "before", "after", "outcome", "revision", "detail"];
 
     fn fields(&self) -> Vec<(&'static str, String)> {
         fields! { self:

@@ -61,7 +61,10 @@ impl SuspensionsChanged {
         let Self { action, changed, unchanged, .. } = self;
         let counts = match action.as_str() {
             "undo" => {
-                format!("undo {}, keep {unchanged} that others have repeated", plural(*changed, "suspension"))
+                format!(
+                    "undo {}, keep {unchanged} that other suspensions cover",
+                    plural(*changed, "suspension")
+                )
             }
             _ => format!("{action} {changed} of {}", plural(changed + unchanged, "matching device")),
         };

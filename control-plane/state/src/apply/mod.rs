@@ -103,7 +103,7 @@ fn perform(transaction: &mut CommandTransaction<'_>, command: &Command) -> Resul
             transaction.part_of = *part_of;
             let done = batch::apply(transaction, command, operations)?;
             if let Some(id) = part_of {
-                suspensions::note_part(transaction, tenant, *id, done.announce);
+                suspensions::note_part(transaction, tenant, *id, &done)?;
             }
             done
         }

@@ -26,6 +26,7 @@
 //! | `sd` | tenant | –; tenants that follow the CRL distribution points in their certificates |
 //! | `uh` | tenant, encoded target | [`Suspension`](super::suspension::Suspension) |
 //! | `ur` | revision | the tenant and the change of a batch |
+//! | `ut` | tenant, change | [`ChangeCounts`](crate::revocation::suspension::ChangeCounts) |
 //! | `uc` | tenant, change, revision | that revision; the change's batches that have an event |
 
 use revoq_credentials::{
@@ -47,6 +48,10 @@ pub(crate) fn suspension(tenant: &TenantName, target: &SuspensionTarget) -> Vec<
 
 pub(crate) fn batch_change(revision: Revision) -> Vec<u8> {
     RowKeyBuilder::of(b"ur").number(revision.0).end()
+}
+
+pub(crate) fn change_counts(tenant: &TenantName, id: u64) -> Vec<u8> {
+    RowKeyBuilder::of(b"ut").text(tenant).number(id).end()
 }
 
 pub(crate) fn change_batches(tenant: &TenantName, id: u64) -> Vec<u8> {

@@ -42,6 +42,17 @@ pub enum ChangeId {
     Batches(#[n(0)] u64),
 }
 
+/// The sums over all batches of a change.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Encode, Decode)]
+pub struct ChangeCounts {
+    /// The objects that it has changed.
+    #[n(0)]
+    pub changed: u64,
+    /// How often it has left an object unchanged.
+    #[n(1)]
+    pub unchanged: u64,
+}
+
 /// A change that has suspended an object, or has found it suspended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
 pub struct SuspensionHolder {

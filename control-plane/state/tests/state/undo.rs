@@ -144,7 +144,12 @@ fn pruning_the_audit_log_forgets_the_batches_of_a_change() {
     plane.add("d0", 9, Some("ca"));
     let until = plane.last_entry().number;
     plane.run_unchecked(Operation::PruneAudit { until }).expect("prunes");
-    assert!(plane.store.rows().all(|(key, _)| !key.starts_with(b"ur") && !key.starts_with(b"uc")));
+    assert!(
+        plane
+            .store
+            .rows()
+            .all(|(key, _)| !key.starts_with(b"ut") && !key.starts_with(b"ur") && !key.starts_with(b"uc"))
+    );
 }
 
 /// Overlapping suspensions, reactivations and undos, against a reference that keeps a set of changes for each

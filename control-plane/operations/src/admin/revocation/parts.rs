@@ -5,6 +5,8 @@ use revoq_proto::v1;
 use revoq_replica::Error;
 use revoq_replica::blocking::run_blocking;
 use revoq_replica::brokers::sessions::SessionFilter;
+use revoq_state::query::suspensions::change_counts;
+use revoq_state::revocation::suspension::ChangeCounts;
 use revoq_state::{Command, Operation, SELECTOR_MATCH_MAX};
 
 use super::transitions::denied_session_filters;
@@ -33,6 +35,11 @@ impl<'a> ChangeInParts<'a> {
     ) -> ChangeInParts<'a> {
         let (total, denied) = Default::default();
         ChangeInParts { operations, permit, tenant, id, dry_run, total, denied }
+    }
+
+    /// Returns what all calls with this id have committed, including one that was interrupted.
+    pub(super) async fn committed(&self) -> Result<ChangeCounts, Error> {
+        Ok(change_counts(&self.operations.read(self.permit).await?, self.tenant, self.id)?)
     }
 
     /// Adds one batch.

@@ -11,7 +11,9 @@ use revoq_replica::Error;
 use revoq_replica::blocking::run_blocking;
 use revoq_state::Operation;
 use revoq_state::query::suspensions::{self, SuspensionOrigins};
-use revoq_state::revocation::suspension::{Suspension, SuspensionTarget};
+use revoq_state::revocation::suspension::{
+    ChangeCounts, SUSPENSION_HOLDERS_MAX, Suspension, SuspensionTarget,
+};
 
 use super::parts::ChangeInParts;
 use super::transitions::check_comment;
@@ -38,6 +40,8 @@ impl AdminOperations {
         let id = if change_id == 0 { random_id()? } else { change_id };
         let mut change = ChangeInParts::new(self, (permit, &tenant), id, dry_run);
         let cuts = matches!(action, Action::Suspend(_));
+        let is_undo = matches!(action, Action::Undo(_));
+        let earlier = if dry_run { ChangeCounts::default() } else { change.committed().await? };
         let warning = match action {
             Action::Suspend(filter) => {
                 Box::pin(self.change_devices(&mut change, &filter, Transition::Suspend, &comment)).await?
@@ -50,8 +54,13 @@ impl AdminOperations {
         let mut warnings = Vec::from_iter(warning);
         let sessions = if cuts { change.sessions(&mut warnings).await } else { Vec::new() };
         let sessions = sessions.iter().map(|node| node.sessions).sum();
-        let (revision, changed, unchanged) =
-            (change.total.revision.0, change.total.changed, change.total.unchanged);
+        let revision = change.total.revision.0;
+        let changed = earlier.changed + change.total.changed;
+        // The retry of an undo continues, whereas a filter starts again and finds what the earlier call has changed.
+        let unchanged = match is_undo {
+            true => earlier.unchanged + change.total.unchanged,
+            false => change.total.unchanged.saturating_sub(earlier.changed),
+        };
         Ok(v1::ChangeSuspensionsResponse { revision, changed, unchanged, sessions, warnings })
     }
 
@@ -135,10 +144,14 @@ impl AdminOperations {
                 break;
             }
         }
-        if !is_found {
+        if !is_found && undo.committed().await? != ChangeCounts::default() {
+            // Only the response to the earlier call was lost.
+            undo.total.revision = Revision(self.read(undo.permit).await?.applied());
+        } else if !is_found {
             return Err(Error::Precondition(format!(
                 "revision {revision} holds no suspension in tenant {tenant}: it has made none there, or each was \
-                 lifted, revoked or undone since"
+                 lifted, revoked or undone since. Only a plain `reactivate` lifts a suspension from before the feature \
+                 format-7, one that was repeated by name, or one that more than {SUSPENSION_HOLDERS_MAX} changes cover"
             )));
         }
         Ok((!others.is_empty()).then(|| {

@@ -7,10 +7,11 @@ use crate::admission::select::{SelectorMatches, select};
 use crate::error::Error;
 use crate::read::row;
 use crate::revocation::keys;
+use crate::revocation::query::suspensions::change_counts;
 use crate::revocation::suspension::{
     ChangeId, SUSPENSION_HOLDERS_MAX, Suspension, SuspensionHolder, SuspensionTarget,
 };
-use crate::transaction::CommandTransaction;
+use crate::transaction::{CommandTransaction, OperationResult};
 
 /// An object that a transition has reached.
 pub(crate) struct Reached<'a> {
@@ -72,9 +73,10 @@ impl<'a> Reached<'a> {
         }
         let (key, holder) = (keys::suspension(self.tenant, &self.target), self.holder(transaction));
         let stored = row::<Suspension>(transaction, &key)?;
-        if let Some(mut suspension) = stored.filter(|of| !of.is_repeated && !of.is_held_by(holder.change)) {
+        if let Some(mut suspension) = stored.filter(|of| !of.is_held_by(holder.change)) {
             match holder.is_bulk && suspension.holders.len() < SUSPENSION_HOLDERS_MAX {
                 true => suspension.holders.push(holder),
+                false if suspension.is_repeated => return Ok(()),
                 false => suspension.is_repeated = true,
             }
             transaction.put(key, &suspension);
@@ -109,7 +111,7 @@ pub(crate) fn note_refused(
     }
 }
 
-/// Removes a change from the holders of a suspension. Returns the suspension if it must now be lifted.
+/// Removes a change from the holders of a suspension, and returns what remains. `None` if it was not a holder.
 pub(crate) fn release(
     transaction: &mut CommandTransaction<'_>,
     tenant: &TenantName,
@@ -122,12 +124,11 @@ pub(crate) fn release(
         return Ok(None);
     };
     suspension.holders.retain(|holder| holder.change != change);
-    if !suspension.holders.is_empty() {
-        transaction.put(key, &suspension);
-        return Ok(None);
+    match suspension.holders.is_empty() {
+        true => transaction.delete(key),
+        false => transaction.put(key, &suspension),
     }
-    transaction.delete(key);
-    Ok((!suspension.is_repeated).then_some(suspension))
+    Ok(Some(suspension))
 }
 
 /// Records that the current batch is part of the change `id`.
@@ -135,13 +136,18 @@ pub(crate) fn note_part(
     transaction: &mut CommandTransaction<'_>,
     tenant: &TenantName,
     id: u64,
-    has_event: bool,
-) {
+    done: &OperationResult,
+) -> Result<(), ReadError> {
     let revision = transaction.revision;
     transaction.put(keys::batch_change(revision), &(tenant, id));
-    if has_event {
+    if done.announce {
         transaction.put(keys::change_batch(tenant, id, revision), &revision);
     }
+    let mut counts = change_counts(transaction, tenant, id)?;
+    counts.changed += done.changed;
+    counts.unchanged += done.unchanged;
+    transaction.put(keys::change_counts(tenant, id), &counts);
+    Ok(())
 }
 
 /// Forgets the batches before a revision, whose audit entries were pruned. Each has had at least one.
@@ -154,6 +160,7 @@ pub(crate) fn prune_parts(
         let (tenant, id): (TenantName, u64) = decode_row(&key, &bytes)?;
         let revision = key.last_chunk().copied().map(u64::from_be_bytes).expect("the key ends in a revision");
         transaction.delete(keys::change_batch(&tenant, id, Revision(revision)));
+        transaction.delete(keys::change_counts(&tenant, id));
         transaction.delete(key);
     }
     Ok(())

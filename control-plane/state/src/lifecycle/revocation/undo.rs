@@ -18,7 +18,11 @@ pub(crate) fn apply(
     change: ChangeId,
     comment: &str,
 ) -> Result<OperationResult, Error> {
-    let lifted = suspensions::release(transaction, tenant, target, change)?;
+    let Some(rest) = suspensions::release(transaction, tenant, target, change)? else {
+        // An overlapping undo has counted it.
+        return Ok(OperationResult::default());
+    };
+    let lifted = Some(rest).filter(|rest| rest.holders.is_empty() && !rest.is_repeated);
     match (target, lifted) {
         (SuspensionTarget::Jwt(device), lifted) => lift_jwt(transaction, tenant, device, lifted.is_some()),
         (_, None) => Ok(OperationResult::one_if(false)),

@@ -10,7 +10,7 @@ use crate::limits::PAGE_SIZE_MAX;
 use crate::read::{self, Page, page, row};
 use crate::recovery;
 use crate::revocation::keys;
-use crate::revocation::suspension::{ChangeId, Suspension, SuspensionTarget};
+use crate::revocation::suspension::{ChangeCounts, ChangeId, Suspension, SuspensionTarget};
 
 /// The change that a tenant's command at `revision` belongs to.
 pub fn change_at(
@@ -22,6 +22,11 @@ pub fn change_at(
     Ok(part
         .filter(|(of, _)| of == tenant)
         .map_or(ChangeId::Command(revision), |(_, id)| ChangeId::Batches(id)))
+}
+
+/// What the batches of the change `id` have done so far.
+pub fn change_counts(reader: &dyn Reader, tenant: &TenantName, id: u64) -> Result<ChangeCounts, ReadError> {
+    Ok(row(reader, &keys::change_counts(tenant, id))?.unwrap_or_default())
 }
 
 /// The earlier revisions with an event that belong to the same change as `revision`.
