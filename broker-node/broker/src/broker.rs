@@ -23,6 +23,7 @@ use crate::mesh::{self, MeshGateway};
 use crate::node::{NodeComponents, NodeDependencies, drain, http, sys_stats, tunnels};
 use crate::transport::EstOptions;
 use crate::transport::directory::ListenerDirectory;
+use crate::transport::tls::RecordOptions;
 use crate::transport::tls::{ServerCertificateSource, provider};
 use crate::watch::{Sweep, WatchContext, WatchDriver};
 
@@ -223,8 +224,9 @@ impl Broker {
         if let Some(socket) = sockets.est {
             listeners.serve_est(socket, EstOptions { wraps_lines: config.est_wrap_lines })?;
         }
-        for ((listener, socket), record_size_max) in sockets.mqtt.into_iter().zip(config.record_sizes()) {
-            listeners.serve(&listener, record_size_max, socket)?;
+        let records = config.record_sizes().into_iter().zip(config.records_per_packet());
+        for ((listener, socket), (size_max, is_per_packet)) in sockets.mqtt.into_iter().zip(records) {
+            listeners.serve(&listener, RecordOptions { size_max, is_per_packet }, socket)?;
         }
         Ok(())
     }

@@ -1,7 +1,7 @@
 //! The settings that [`Config`] and [`Listener`](super::Listener) cannot hold, because a new field would break
 //! code that constructs them.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::{Deref, DerefMut};
 use std::path::Path;
 
@@ -16,6 +16,8 @@ pub struct ExtendedConfig {
     pub base: Config,
     /// Replaces [`Config::tls_record_size_max`] for some of [`Config::listeners`], by their index.
     pub listener_record_sizes: BTreeMap<usize, Option<usize>>,
+    /// The indexes of the [`Config::listeners`] that send each MQTT packet in a TLS record of its own.
+    pub listeners_with_record_per_packet: BTreeSet<usize>,
 }
 
 impl ExtendedConfig {
@@ -39,20 +41,29 @@ impl ExtendedConfig {
         sizes.collect()
     }
 
+    /// Returns the `tls_record_per_packet` of each of [`Config::all_listeners`].
+    pub(crate) fn records_per_packet(&self) -> Vec<bool> {
+        let mut all = vec![false; self.all_listeners().len() - self.listeners.len()];
+        all.extend(
+            (0..self.listeners.len()).map(|index| self.listeners_with_record_per_packet.contains(&index)),
+        );
+        all
+    }
+
     /// Fails instead of dropping a key that the operator relies on.
     pub(super) fn into_base(self) -> Result<Config, Error> {
-        if self.listener_record_sizes.is_empty() {
+        if self.listener_record_sizes.is_empty() && self.listeners_with_record_per_packet.is_empty() {
             return Ok(self.base);
         }
-        let problem = "tls_record_size_max in [[listener]] is not supported by `Config`; this program must use \
-                       `ExtendedConfig`";
+        let problem = "tls_record_size_max and tls_record_per_packet in [[listener]] are not supported by `Config`; \
+                       this program must use `ExtendedConfig`";
         Err(Error::Incomplete(problem.to_owned()))
     }
 }
 
 impl From<Config> for ExtendedConfig {
     fn from(base: Config) -> ExtendedConfig {
-        ExtendedConfig { base, listener_record_sizes: BTreeMap::new() }
+        ExtendedConfig { base, ..ExtendedConfig::default() }
     }
 }
 

@@ -104,11 +104,13 @@ fn command() -> Command {
 pub(super) fn read_file(config: &mut ExtendedConfig, path: &Path) -> Result<(), Error> {
     let table = config::read(path)?;
     if let Some(listeners) = table.get(tables::NAME) {
-        let (listeners, sizes): (_, Vec<_>) =
-            tables::read(listeners, &path.display().to_string())?.into_iter().unzip();
-        config.listeners = listeners;
+        let tables = tables::read(listeners, &path.display().to_string())?;
+        let indexed = || tables.iter().enumerate();
         config.listener_record_sizes =
-            sizes.into_iter().enumerate().filter_map(|(index, size)| Some((index, size?))).collect();
+            indexed().filter_map(|(index, one)| Some((index, one.size?))).collect();
+        config.listeners_with_record_per_packet =
+            indexed().filter_map(|(index, one)| one.is_per_packet.then_some(index)).collect();
+        config.listeners = tables.into_iter().map(|one| one.listener).collect();
         // Listener tables replace the default TLS listener.
         config.tls_listen.clear();
     }

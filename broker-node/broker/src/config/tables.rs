@@ -11,10 +11,16 @@ use super::{Listener, ListenerKind, LoginMode};
 
 pub(super) const NAME: &str = "listener";
 const KEYS: &str = "kind, listen, path, origins, proxy_protocol, multi_stream, topic_token, topic_token_required, \
-    request_certificate, trusted_proxies, tenant, require_certificate, login, tls_record_size_max";
+    request_certificate, trusted_proxies, tenant, require_certificate, login, tls_record_size_max, tls_record_per_packet";
 
-/// A listener, and its own value of `tls_record_size_max` if it has one.
-type ListenerTable = (Listener, Option<Option<usize>>);
+/// A listener, with the keys that [`Listener`] cannot hold.
+pub(super) struct ListenerTable {
+    pub(super) listener: Listener,
+    /// `None` if the table has no `tls_record_size_max`.
+    #[expect(clippy::option_option, reason = "the value `off` overrides the node's limit")]
+    pub(super) size: Option<Option<usize>>,
+    pub(super) is_per_packet: bool,
+}
 
 /// Parses the value of the `listener` key.
 pub(super) fn read(value: &Value, origin: &str) -> Result<Vec<ListenerTable>, Error> {
@@ -37,7 +43,7 @@ fn read_table(table: &toml::Table, origin: &str, number: usize) -> Result<Vec<Li
     };
     let mut listener = Listener::new(ListenerKind::Tcp, SocketAddr::from(([0; 4], 0)));
     let mut addresses: Vec<SocketAddr> = Vec::new();
-    let mut size = None;
+    let (mut size, mut is_per_packet) = (None, false);
     for (key, value) in table {
         let text = plain_text(value).map_err(|problem| error(key, value.type_str(), problem))?;
         let read = match key.as_str() {
@@ -55,6 +61,7 @@ fn read_table(table: &toml::Table, origin: &str, number: usize) -> Result<Vec<Li
             "require_certificate" => boolean(&text).map(|read| listener.require_certificate = read),
             "login" => parse(&text).map(|read| listener.login = read),
             "tls_record_size_max" => record_size(&text).map(|read| size = Some(read)),
+            "tls_record_per_packet" => boolean(&text).map(|read| is_per_packet = read),
             _ => Err(format!("unknown key; valid keys are {KEYS}")),
         };
         read.map_err(|problem| error(key, &text, problem))?;
@@ -73,7 +80,13 @@ fn read_table(table: &toml::Table, origin: &str, number: usize) -> Result<Vec<Li
         let problem = format!("only kinds tls and wss support this, not {}", listener.kind.name());
         return Err(error("tls_record_size_max", "", problem));
     }
-    Ok(addresses.into_iter().map(|address| (Listener { address, ..listener.clone() }, size)).collect())
+    if is_per_packet && listener.kind != ListenerKind::Tls {
+        let problem = format!("only kind tls supports this, not {}", listener.kind.name());
+        return Err(error("tls_record_per_packet", "true", problem));
+    }
+    let table =
+        |address| ListenerTable { listener: Listener { address, ..listener.clone() }, size, is_per_packet };
+    Ok(addresses.into_iter().map(table).collect())
 }
 
 /// Returns a key that does not fit the listener's other keys, with its value and the problem.

@@ -191,16 +191,18 @@ fn a_listener_can_have_its_own_record_size() {
     let tables = [
         table("wss", "tls_record_size_max = '1KiB'"),
         table("tls", "tls_record_size_max = 'off'"),
-        table("tls", ""),
+        table("tls", "tls_record_per_packet = true"),
         table("quic", ""),
     ];
     let text = format!("tls_listen = '127.0.0.1:0'\ntls_record_size_max = 4096\n{}", tables.concat());
     let mut config = ExtendedConfig::default();
     config.read(file(&text).path()).expect("a valid config");
     assert_eq!(config.record_sizes(), [Some(4096), Some(1024), None, Some(4096), None]);
+    assert_eq!(config.records_per_packet(), [false, false, false, true, false]);
     for (text, problem) in [
         (text, "must use `ExtendedConfig`"),
         (table("quic", "tls_record_size_max = 1024"), "only kinds tls and wss"),
+        (table("wss", "tls_record_per_packet = true"), "only kind tls"),
         (table("tls", "tls_record_size_max = 100"), "512 to 16384"),
     ] {
         let error = load_file(&text).expect_err(problem).to_string();

@@ -20,7 +20,7 @@ use crate::clock;
 use crate::config::{Config, Listener};
 use crate::connection::MqttServer;
 use crate::error::Error;
-use crate::transport::tls::{AlpnProtocol, ServerCertificate, TlsSetup};
+use crate::transport::tls::{AlpnProtocol, RecordOptions, ServerCertificate, TlsSetup};
 use crate::transport::websocket::WebSocketOptions;
 use crate::transport::{ListenerRules, TransportLayers};
 pub(crate) use sockets::ListenerSockets;
@@ -80,7 +80,7 @@ impl ListenerStarter {
     pub(crate) fn serve(
         &self,
         listener: &Listener,
-        record_size_max: Option<usize>,
+        records: RecordOptions,
         socket: BoundSocket,
     ) -> Result<(), Error> {
         let (server, unopened, what) =
@@ -88,8 +88,8 @@ impl ListenerStarter {
         let by_default =
             !listener.kind.is_websocket() || self.wss_request_certificate || listener.require_certificate;
         let tls = self.tls.as_ref().filter(|_| listener.kind.is_secure());
-        let tls = tls
-            .map(|tls| tls.for_listener(listener.request_certificate.unwrap_or(by_default), record_size_max));
+        let tls =
+            tls.map(|tls| tls.for_listener(listener.request_certificate.unwrap_or(by_default), records));
         let ready = wait_until_ready(server.clone(), tls.as_ref().map(|tls| tls.certificate.clone()));
         unopened.fetch_add(1, Ordering::SeqCst);
         match (socket, tls) {

@@ -90,7 +90,7 @@ async fn listeners_open_when_the_node_is_ready_and_stay_open() {
     let secret = quic::StatelessResetSecret::new("node", b"secret");
     let listeners = node.listeners(&config, secret);
     for (listener, socket) in sockets.mqtt {
-        listeners.serve(&listener, None, socket).expect("the listener starts");
+        listeners.serve(&listener, RecordOptions::default(), socket).expect("the listener starts");
     }
     let reaches = |address| TcpStream::connect(address).is_ok();
     tokio::time::sleep(POLL_INTERVAL * 5).await;

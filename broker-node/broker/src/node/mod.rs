@@ -29,6 +29,7 @@ use crate::passwords::PasswordVerifier;
 use crate::pool::Tenancy;
 use crate::router::NodeMessageRouter;
 use crate::sessions::{self, SessionManager};
+use crate::transport::tls::RecordOptions;
 use crate::transport::tls::{
     ClientCertificateVerifier, ClientTrustStore, ServerCertificate, SessionIdCache, SessionTicketKeys,
     TlsSetup, provider,
@@ -146,7 +147,8 @@ impl NodeComponents {
         let verifier =
             ClientCertificateVerifier::new(self.access.view.clone(), self.trust.clone(), algorithms);
         let (tickets, session_ids) = (self.tickets.clone(), self.session_ids.clone());
-        Some(TlsSetup { verifier, tickets, session_ids, certificate, record_size_max })
+        let records = RecordOptions { size_max: record_size_max, is_per_packet: false };
+        Some(TlsSetup { verifier, tickets, session_ids, certificate, records })
     }
 
     /// Creates the listeners, which then serve the bound sockets.

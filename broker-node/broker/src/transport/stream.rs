@@ -13,7 +13,7 @@ use tokio::net::TcpStream;
 use tokio_rustls::server::TlsStream;
 
 use super::quic::{DataStreams, QuicConnection};
-use super::tls::TlsSocket;
+use super::tls::{TlsSocket, packets};
 use super::websocket::WebSocket;
 
 /// The longest idle time that Linux accepts for TCP keep-alive.
@@ -51,7 +51,7 @@ impl TransportStream {
     pub(crate) fn poll_write(&mut self, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
         match self {
             TransportStream::Plain(socket) => Pin::new(socket).poll_write(cx, bytes),
-            TransportStream::Tls(stream) => Pin::new(stream).poll_write(cx, bytes),
+            TransportStream::Tls(stream) => packets::poll_write(stream, cx, bytes),
             TransportStream::Tunnel(stream) => Pin::new(stream).poll_write(cx, bytes),
             TransportStream::WebSocket(stream) => stream.poll_write(cx, bytes),
             TransportStream::SecureWebSocket(stream) => stream.poll_write(cx, bytes),

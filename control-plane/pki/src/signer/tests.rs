@@ -164,6 +164,9 @@ fn a_cluster_authority_signs_nodes_below_its_root() -> Result<(), Box<dyn std::e
     let server =
         authority.issue_server("one", key.public(), vec![SubjectAltName::Dns("localhost".into())], NOW)?;
     assert!(verify(&server[0], &server[1..], authority.root(), NOW).is_err(), "not valid for client auth");
+    let later = authority.issue_server("one", key.public(), Vec::new(), NOW.plus(365 * DAY_MS))?;
+    let start = |der: &[u8]| revoq_credentials::expiry::Validity::of(der).map(|validity| validity.not_before);
+    assert_eq!(start(&later[0]), start(&later[1]), "a device with a saved time must accept it");
     let ten_years = authority.issue(request(ClusterRole::Broker))?;
     assert!(verify(&ten_years[0], &ten_years[1..], authority.root(), NOW.plus(9 * 365 * DAY_MS)).is_ok());
     Ok(())

@@ -5,6 +5,7 @@ mod failure;
 mod files;
 mod health_check;
 mod hello;
+pub(super) mod packets;
 mod records;
 pub(crate) mod rejection;
 mod server_certificate;
@@ -34,7 +35,7 @@ pub(crate) use failure::{HandshakeFailureCause, describe_alert, received_alert};
 use records::RecordLimits;
 pub(crate) use rejection::CertificateRejection;
 pub(crate) use server_certificate::ServerCertificate;
-use server_certificate::{from_issued, new_request};
+use server_certificate::new_request;
 pub(crate) use session_ids::SessionIdCache;
 pub(crate) use socket::TlsSocket;
 pub(crate) use source::ServerCertificateSource;
@@ -106,6 +107,15 @@ fn record_provider(size_max: usize, restores: bool) -> Arc<CryptoProvider> {
     BUILT.lock().entry((size_max, restores)).or_insert_with(build).clone()
 }
 
+/// How a listener divides its output into records.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct RecordOptions {
+    /// The key `tls_record_size_max`.
+    pub(crate) size_max: Option<usize>,
+    /// The key `tls_record_per_packet`.
+    pub(crate) is_per_packet: bool,
+}
+
 /// The state shared by a node's TLS listeners. The verifier, tickets and certificate are updated at run time.
 #[derive(Clone)]
 pub(crate) struct TlsSetup {
@@ -113,18 +123,13 @@ pub(crate) struct TlsSetup {
     pub(crate) tickets: Arc<SessionTicketKeys>,
     pub(crate) session_ids: Arc<SessionIdCache>,
     pub(crate) certificate: Arc<ServerCertificate>,
-    /// The setting `tls_record_size_max`.
-    pub(crate) record_size_max: Option<usize>,
+    pub(crate) records: RecordOptions,
 }
 
 impl TlsSetup {
-    /// Returns the setup of a listener with these `request_certificate` and `tls_record_size_max` options.
-    pub(crate) fn for_listener(
-        &self,
-        requests_certificate: bool,
-        record_size_max: Option<usize>,
-    ) -> TlsSetup {
-        TlsSetup { verifier: self.verifier.requesting(requests_certificate), record_size_max, ..self.clone() }
+    /// Returns the setup of a listener with its own options.
+    pub(crate) fn for_listener(&self, requests_certificate: bool, records: RecordOptions) -> TlsSetup {
+        TlsSetup { verifier: self.verifier.requesting(requests_certificate), records, ..self.clone() }
     }
 
     /// Returns the configuration for QUIC, which has no records.
@@ -133,7 +138,7 @@ impl TlsSetup {
     }
 
     pub(crate) fn acceptor(&self, protocol: AlpnProtocol) -> Result<ClientTlsAcceptor, rustls::Error> {
-        let limits = RecordLimits::of(self.record_size_max);
+        let limits = RecordLimits::of(self.records.size_max);
         let config = |verifier: ClientCertificateVerifier, restores: bool| {
             let mut config =
                 self.config_with(record_provider(limits.handshake, restores), verifier, protocol)?;
@@ -147,7 +152,7 @@ impl TlsSetup {
             usual: config(self.verifier.clone(), false)?,
             restoring: config(self.verifier.restoring(), true)?,
             verifier: self.verifier.clone(),
-            record_size_max: self.record_size_max,
+            records: self.records,
         })
     }
 
@@ -177,7 +182,7 @@ pub(crate) struct ClientTlsAcceptor {
     /// For clients whose server name is hidden.
     restoring: Arc<ServerConfig>,
     verifier: ClientCertificateVerifier,
-    record_size_max: Option<usize>,
+    records: RecordOptions,
 }
 
 impl ClientTlsAcceptor {
@@ -194,7 +199,8 @@ impl ClientTlsAcceptor {
         if requested.is_some() && requested < config.max_fragment_size {
             Arc::make_mut(&mut config).max_fragment_size = requested;
         }
-        socket.limit_records(self.record_size_max);
+        socket.limit_records(self.records.size_max);
+        socket.packets.separates_each = self.records.is_per_packet;
         TlsAcceptor::from(config).accept(socket).into_fallible()
     }
 }

@@ -47,6 +47,29 @@ impl ServerCertificate {
     /// Replaces all certificates. Of those for one name, a client gets the first that it supports.
     pub(crate) fn set(&self, first: CertifiedKey, others: Vec<CertifiedKey>) {
         let earliest_validity = Validity::earliest(others.iter().chain([&first]).flat_map(|key| &key.cert));
+        self.install(first, others, earliest_validity);
+    }
+
+    /// Installs the chain that the control plane has issued `now`, and returns when to renew it.
+    pub(super) fn set_issued(
+        &self,
+        chain: Vec<Vec<u8>>,
+        key: &KeyPair,
+        now: Millis,
+    ) -> Result<Millis, Error> {
+        let what = "the server certificate that the control plane issued";
+        let malformed =
+            || Error::Certificate { what: what.to_owned(), problem: "it is malformed".to_owned() };
+        let not_after = Validity::earliest(&chain).ok_or_else(malformed)?.not_after;
+        // The certificate is backdated, perhaps by years, which must advance neither its renewal nor a warning.
+        let validity = Validity { not_before: now.min(not_after), not_after };
+        let chain = chain.into_iter().map(CertificateDer::from).collect();
+        let key = PrivateKeyDer::from(PrivatePkcs8KeyDer::from(key.serialize_der()));
+        self.install(certified(chain, key, what)?, Vec::new(), Some(validity));
+        Ok(validity.renewal_time())
+    }
+
+    fn install(&self, first: CertifiedKey, others: Vec<CertifiedKey>, earliest_validity: Option<Validity>) {
         let (first_names, first) = (dns_names(&first), Arc::new(first));
         let mut defaults: Vec<_> =
             std::iter::once(first.clone()).chain(others.into_iter().map(Arc::new)).collect();
@@ -171,18 +194,6 @@ pub(crate) fn new_request(names: &[String]) -> Result<(Vec<u8>, KeyPair), Error>
     }
     let request = parameters.serialize_request(&key).map_err(to_error)?;
     Ok((request.der().to_vec(), key))
-}
-
-/// Returns the certificate that the control plane issued, and its renewal time, at two thirds of its
-/// lifetime.
-pub(crate) fn from_issued(chain: Vec<Vec<u8>>, key: &KeyPair) -> Result<(CertifiedKey, Millis), Error> {
-    let what = "the server certificate that the control plane issued";
-    let to_error = |problem: String| Error::Certificate { what: what.to_owned(), problem };
-    let leaf = chain.first().ok_or_else(|| to_error("the chain is empty".to_owned()))?;
-    let renew = Validity::of(leaf).ok_or_else(|| to_error("it is malformed".to_owned()))?.renewal_time();
-    let chain = chain.into_iter().map(CertificateDer::from).collect();
-    let key = PrivateKeyDer::from(PrivatePkcs8KeyDer::from(key.serialize_der()));
-    Ok((certified(chain, key, what)?, renew))
 }
 
 /// Checks that the certificate and key match.

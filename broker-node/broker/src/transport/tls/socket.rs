@@ -12,6 +12,7 @@ use tokio::net::TcpStream;
 
 use super::health_check::{self, RecordSizes};
 use super::hello;
+use super::packets::PacketBoundaries;
 use super::records::{BUNDLE, HandshakeRecords};
 use crate::transport::OpeningBytes;
 
@@ -50,6 +51,7 @@ pub(crate) struct TlsSocket {
     is_hello_check: bool,
     /// The records received during the handshake.
     records: RecordSizes,
+    pub(super) packets: PacketBoundaries,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -77,6 +79,7 @@ impl TlsSocket {
             has_answered: false,
             is_hello_check: false,
             records: RecordSizes::default(),
+            packets: PacketBoundaries::default(),
         }
     }
 

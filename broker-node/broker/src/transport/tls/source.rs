@@ -9,7 +9,7 @@ use revoq_proto::v1;
 use tokio::sync::watch;
 
 use super::files::CertificateFiles;
-use super::{ServerCertificate, from_issued, new_request};
+use super::{ServerCertificate, new_request};
 use crate::clock;
 use crate::config::ExtendedConfig;
 use crate::error::Error;
@@ -124,8 +124,7 @@ async fn issue(
     });
     let issued = issued.await.map_err(|status| status.message().to_owned())?.into_inner();
     let chain = issued.certificates.iter().map(|der| der.to_vec()).collect();
-    let (certified, renew) = from_issued(chain, &key).map_err(|error| error.to_string())?;
-    current.set(certified, Vec::new());
+    let renew = current.set_issued(chain, &key, clock::now().millis()).map_err(|error| error.to_string())?;
     tracing::info!("server certificate issued");
     Ok(renew)
 }

@@ -150,7 +150,8 @@ impl ClusterAuthority {
         })
     }
 
-    /// Issues a certificate for a broker node's listeners. It cannot authenticate to the control plane.
+    /// Issues a certificate for a broker node's listeners. It cannot authenticate to the control plane. It is
+    /// backdated to the start of the authority, for devices that only know the time that they last saved.
     pub fn issue_server(
         &self,
         name: &str,
@@ -165,7 +166,7 @@ impl ClusterAuthority {
             names,
             usage: LeafKeyUsage::Server,
             status_urls: None,
-            not_before: not_before(now),
+            not_before: validity(&self.issuing)?.not_before,
             not_after: seconds(Millis(now.0 + SERVER_TTL_MS)),
         };
         match self.serving_previous(now) {

@@ -52,7 +52,7 @@ impl TestTlsServer {
             tickets: tickets.clone(),
             session_ids: Arc::new(SessionIdCache::new(100, tickets.clone())),
             certificate: certificate.clone(),
-            record_size_max: None,
+            records: RecordOptions::default(),
         };
         let config = Arc::new(setup.config(AlpnProtocol::Mqtt).expect("a configuration"));
         TestTlsServer { view, trust, tickets, certificate, setup, config }

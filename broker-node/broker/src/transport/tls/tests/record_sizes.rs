@@ -75,8 +75,11 @@ async fn records_respect_the_limit_and_only_a_configured_limit_cuts_a_certificat
     let certificate = large.cert[0].len();
     tls.certificate.set(large, Vec::new());
     for (configured, limit) in [(None, 2048), (Some(512), 512), (Some(1024), 1024), (Some(16_384), 16_384)] {
-        let acceptor =
-            tls.setup.for_listener(true, configured).acceptor(AlpnProtocol::Mqtt).expect("an acceptor");
+        let acceptor = tls
+            .setup
+            .for_listener(true, RecordOptions { size_max: configured, is_per_packet: false })
+            .acceptor(AlpnProtocol::Mqtt)
+            .expect("an acceptor");
         for version in [&TLS12, &TLS13] {
             let client = client(Some(&self_signed_ca()), version);
             let (_, sizes) = exchange(&acceptor, &client).await;
