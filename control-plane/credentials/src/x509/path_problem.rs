@@ -61,7 +61,7 @@ pub(super) fn broken_link(certificates: &[&[u8]]) -> String {
             let all = chain.0.iter().enumerate().skip(1).rev();
             all.filter(|(_, issuer)| id_of(issuer.subject()) == id_of(signed.issuer()))
         };
-        match (issuers().find(|(_, issuer)| is_signed_strongly(signed, issuer)), issuers().next()) {
+        match (issuers().find(|(_, issuer)| is_accepted(signed, issuer)), issuers().next()) {
             (Some((next, _)), _) if next + 1 < chain.0.len() => at = next,
             (None, Some((_, issuer))) if issuer.subject().as_raw() != signed.issuer().as_raw() => {
                 return format!(
@@ -75,6 +75,16 @@ pub(super) fn broken_link(certificates: &[&[u8]]) -> String {
         }
     }
     "no valid path leads to the authority".to_owned()
+}
+
+fn is_accepted(signed: &X509Certificate<'_>, issuer: &X509Certificate<'_>) -> bool {
+    !has_ecdsa_parameters(signed) && is_signed_strongly(signed, issuer)
+}
+
+/// Some CAs write NULL parameters, as for RSA. The signature is then valid, but `webpki` does not know its algorithm.
+fn has_ecdsa_parameters(signed: &X509Certificate<'_>) -> bool {
+    let algorithm = &signed.signature_algorithm;
+    algorithm.parameters.is_some() && dotted(&algorithm.algorithm).starts_with("1.2.840.10045.4.3.")
 }
 
 /// Describes a signature that cannot be verified, as a clause without its subject. Both arguments are DER.
@@ -159,11 +169,7 @@ fn signature(signed: &X509Certificate<'_>, issuer: &X509Certificate<'_>) -> Stri
     let algorithm = &signed.signature_algorithm;
     let detail = match dotted(&algorithm.algorithm).as_str() {
         "1.2.840.113549.1.1.10" => " (RSA-PSS needs SHA-2, and a salt as long as the hash)",
-        "1.2.840.10045.4.3.2" | "1.2.840.10045.4.3.3" | "1.2.840.10045.4.3.4"
-            if algorithm.parameters.is_some() =>
-        {
-            " (RFC 5758 forbids parameters in this algorithm identifier)"
-        }
+        _ if has_ecdsa_parameters(signed) => " (RFC 5758 forbids parameters in this algorithm identifier)",
         _ => "",
     };
     let (algorithm, key) = (oid_name(&algorithm.algorithm), PublicKeyType::of(issuer.public_key()));

@@ -213,3 +213,43 @@ proptest! {
         prop_assert_eq!(text.parse(), Ok(uri));
     }
 }
+
+#[test]
+fn null_parameters_of_ecdsa_are_named_as_the_problem() {
+    const ECDSA: &[u8] = b"\x30\x0a\x06\x08\x2a\x86\x48\xce\x3d\x04\x03\x02";
+    let element = |tag: u8, content: &[u8]| match u16::try_from(content.len())
+        .expect("a short element")
+        .to_be_bytes()
+    {
+        [0, length @ ..0x80] => [&[tag, length], content].concat(),
+        [0, length] => [&[tag, 0x81, length], content].concat(),
+        [high, low] => [&[tag, 0x82, high, low], content].concat(),
+    };
+    let content = |der: &[u8]| {
+        let (start, length) = match der[1] {
+            0x81 => (3, usize::from(der[2])),
+            _ => (4, usize::from(u16::from_be_bytes([der[2], der[3]]))),
+        };
+        der[start..start + length].to_vec()
+    };
+    let (key, mut params) = (KeyPair::generate().expect("generates"), CertificateParams::default());
+    params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+    let authority = params.self_signed(&key).expect("signs");
+    let issuer = rcgen::Issuer::new(params, &key);
+    let usual = CertificateParams::default()
+        .signed_by(&KeyPair::generate().expect("generates"), &issuer)
+        .expect("signs");
+    let now = Millis(1_767_225_600_000);
+    assert_eq!(verify_path(usual.der(), &[], authority.der(), now), Ok(()));
+
+    let (mut fields, with_null) =
+        (content(&content(usual.der())), element(0x30, &[&ECDSA[2..], b"\x05\x00"].concat()));
+    let at = fields.windows(ECDSA.len()).position(|part| part == ECDSA).expect("an algorithm");
+    fields.splice(at..at + ECDSA.len(), with_null.clone());
+    let signed = element(0x30, &fields);
+    let signature = [vec![0], rcgen::SigningKey::sign(&key, &signed).expect("signs")].concat();
+    let leaf = element(0x30, &[signed, with_null, element(3, &signature)].concat());
+    let problem =
+        verify_path(&leaf, &[], authority.der(), now).expect_err("webpki does not know the algorithm");
+    assert!(problem.contains("RFC 5758 forbids parameters"), "{problem}");
+}
