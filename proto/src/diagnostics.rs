@@ -6,7 +6,7 @@ use std::net::IpAddr;
 use bytes::Bytes;
 use revoq_credentials::Fingerprint;
 
-use crate::v1;
+use crate::{current, v1};
 
 /// The device label that, with the value `yes`, marks a login as shared on purpose.
 pub const SHARED_LOGIN: &str = "shared-login";
@@ -75,9 +75,19 @@ pub fn network_id(address: IpAddr) -> u64 {
 impl v1::Finding {
     /// Returns a key that sorts findings gravest first, and then newest first.
     pub fn rank(&self) -> (usize, Reverse<u64>) {
-        let gravity = FINDING_KINDS.iter().position(|kind| *kind == self.kind);
-        (gravity.unwrap_or(FINDING_KINDS.len()), Reverse(self.last_ms))
+        (gravity(&self.kind), Reverse(self.last_ms))
     }
+}
+
+impl current::Finding {
+    /// See [`v1::Finding::rank`].
+    pub fn rank(&self) -> (usize, Reverse<u64>) {
+        (gravity(&self.kind), Reverse(self.last_ms))
+    }
+}
+
+fn gravity(kind: &str) -> usize {
+    FINDING_KINDS.iter().position(|known| *known == kind).unwrap_or(FINDING_KINDS.len())
 }
 
 impl v1::ClientCounters {

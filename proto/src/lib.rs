@@ -20,11 +20,14 @@
 //!
 //! # Compatibility
 //!
-//! The messages, enums and services of release 0.5.0 never grow. Later ones can gain fields, variants and methods in any
+//! The Rust types for the messages, enums and services of release 0.5.0 never grow, so they lack the fields that are numbered
+//! from 1000. Later ones can gain fields, variants and methods in any
 //! release. Build such a message with `..Default::default()`, match it with `..` and such an enum with `_`, and do not
 //! implement the server trait of such a service.
 
 pub mod backup;
+#[doc(hidden)]
+pub mod cause;
 #[cfg(feature = "grpc")]
 pub mod client;
 #[cfg(feature = "grpc")]
@@ -42,6 +45,8 @@ pub mod listen;
 #[doc(hidden)]
 pub mod net;
 pub mod pem;
+#[doc(hidden)]
+pub mod released_text;
 #[cfg(feature = "grpc")]
 pub mod repeat;
 #[cfg(feature = "grpc")]
@@ -74,6 +79,26 @@ pub use revoq_resources::{memory, open_files};
 )]
 pub mod v1 {
     include!(concat!(env!("OUT_DIR"), "/revoq.v1.rs"));
+}
+
+/// Like [`v1`], but with the later fields. It is not part of the public API.
+#[doc(hidden)]
+#[allow(
+    missing_docs,
+    unreachable_pub,
+    unused_qualifications,
+    clippy::all,
+    clippy::pedantic,
+    reason = "generated"
+)]
+pub mod current {
+    pub use crate::v1::*;
+    include!(concat!(env!("OUT_DIR"), "/current/revoq.v1.rs"));
+
+    /// Converts between a message of this module and the same message of [`crate::v1`].
+    pub fn recode<T: prost::Message + Default>(message: &impl prost::Message) -> T {
+        T::decode(&message.encode_to_vec()[..]).unwrap_or_default()
+    }
 }
 
 /// The compiled `.proto` files, for gRPC server reflection.

@@ -7,8 +7,8 @@ use std::collections::HashMap;
 
 use prost::Message as _;
 
-use crate::v1;
-use crate::v1::inquiry::Query;
+use crate::current as v1;
+use crate::current::inquiry::Query;
 
 const ORDER: &str = "tenant traffic";
 

@@ -636,7 +636,7 @@ const scenarios = {
     assert.equal(await page.locator("main button").count(), 0);
     await signInAs("ada", "--role administrator --tenant default");
     await follow("Admin");
-    assert.deepEqual(await page.locator("tr:has(button) [data-head=Setting]").allInnerTexts(), ["events", "ignore_username_query", "presence_address", "publisher_identity", "quota_overflow"]);
+    assert.deepEqual(await page.locator("tr:has(button) [data-head=Setting]").allInnerTexts(), ["events", "ignore_username_query", "presence_address", "publisher_identity", "quota_overflow", "suspended_clients"]);
   },
 
   async streams() {

@@ -24,7 +24,7 @@ const EDGES: &[(&str, &[&str])] = &[
     ("mailbox", &[]),
     ("history", &["config"]),
     ("registry", &["gate", "history", "mailbox"]),
-    ("lookup", &["batcher", "cache", "config", "overload", "pool"]),
+    ("lookup", &["batcher", "cache", "config", "history", "overload", "pool"]),
     ("passwords", &["cache", "clock", "lookup", "overload"]),
     ("access", &["cache", "clock", "config", "gate", "history", "lookup", "passwords", "pool", "registry"]),
     ("metrics", &["gate"]),

@@ -163,6 +163,8 @@ pub enum AdmissionDecision {
         /// A human-readable reason, sent to MQTT 5.0 clients that request problem information.
         text: Option<String>,
     },
+    /// Reject the client as not authorized, and close the connection without a packet.
+    Close,
 }
 
 /// The settings for an accepted client.

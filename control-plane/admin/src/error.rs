@@ -1,8 +1,10 @@
 //! Errors, with their exit codes and suggested remedies.
 use std::path::{Path, PathBuf};
 
+use revoq_api::ApiError;
 use revoq_credentials::pem::PemError;
 use revoq_credentials::{PolicyError, Username};
+use revoq_proto::cause::{CauseCode, CauseField};
 use revoq_proto::repeat;
 use tonic::{Code, Status};
 
@@ -336,26 +338,11 @@ const EMPTY_SELECTION: &str = "check the selector and --tenant. It matches only 
                                certificate revoke --issuer CA_FILE --serial NUMBER`";
 
 fn refusal_remedy(status: &Status) -> Option<String> {
-    let general = match status.code() {
-        Code::NotFound if status.message().contains("with serial number") => Some(UNREGISTERED_SERIAL),
-        Code::NotFound if status.message().contains("no credential of") => Some(EMPTY_SELECTION),
-        Code::NotFound if status.message().contains("no broker node") => {
-            Some("`revoqctl cluster nodes` lists the broker nodes and replicas")
-        }
-        Code::Unavailable if status.message().contains("invalid peer certificate: BadSignature") => Some(
-            "nothing was changed; check that the context belongs to this cluster or, if you use \
-             REVOQ_CONTROL_SECRET, that it is the replicas' current secret",
-        ),
-        Code::Unavailable if status.message().contains("invalid peer certificate") => Some(
-            "nothing was changed; check this machine's clock, and that the context belongs to this cluster. If the \
-             cluster authority was renewed, ask for a new bundle: `revoqctl administrator reissue NAME`. If it has \
-             expired, use a replica's data directory as the context",
-        ),
-        Code::Unavailable if status.message().contains("alert: AccessDenied") => Some(
-            "nothing was changed; a replica that has no cluster yet responds like this. A bootstrap or restore \
-             waits for every replica: their logs name the missing ones",
-        ),
-        code => status_remedy(code),
+    let general = match CauseCode::of(ApiError::from(status.clone()).details.cause.as_ref()) {
+        CauseCode::UnregisteredSerial => Some(UNREGISTERED_SERIAL),
+        CauseCode::EmptySelection => Some(EMPTY_SELECTION),
+        CauseCode::UnknownNode => Some("`revoqctl cluster nodes` lists the broker nodes and replicas"),
+        _ => tls_remedy(status).or_else(|| status_remedy(status.code())),
     };
     let Some(revision) = repeat::revision(status) else { return general.map(str::to_owned) };
     let fence = format!("`revoqctl cluster fence {revision}` shows whether that is effective everywhere");
@@ -363,6 +350,28 @@ fn refusal_remedy(status: &Status) -> Option<String> {
         Some(general) => format!("{general}. If an earlier command deleted it, {fence}"),
         None => format!("it is already in this state; {fence}"),
     })
+}
+
+/// Recognizes the errors of rustls, which reach us only as text.
+fn tls_remedy(status: &Status) -> Option<&'static str> {
+    let message = status.message();
+    match status.code() {
+        code if code != Code::Unavailable => None,
+        _ if message.contains("invalid peer certificate: BadSignature") => Some(
+            "nothing was changed; check that the context belongs to this cluster or, if you use \
+             REVOQ_CONTROL_SECRET, that it is the replicas' current secret",
+        ),
+        _ if message.contains("invalid peer certificate") => Some(
+            "nothing was changed; check this machine's clock, and that the context belongs to this cluster. If the \
+             cluster authority was renewed, ask for a new bundle: `revoqctl administrator reissue NAME`. If it has \
+             expired, use a replica's data directory as the context",
+        ),
+        _ if message.contains("alert: AccessDenied") => Some(
+            "nothing was changed; a replica that has no cluster yet responds like this. A bootstrap or restore \
+             waits for every replica: their logs name the missing ones",
+        ),
+        _ => None,
+    }
 }
 
 fn status_remedy(code: Code) -> Option<&'static str> {
@@ -400,20 +409,21 @@ const FLAGS: [(&str, &str); 11] = [
     ("duration", "--duration"),
 ];
 
-/// Replaces the field name at the start of a control plane message with the corresponding flag.
-fn with_flag(message: &str) -> String {
-    let (field, rest) = message.split_once(' ').unwrap_or((message, ""));
-    let Some((_, flag)) = FLAGS.iter().find(|(known, _)| *known == field) else { return message.to_owned() };
-    match rest.strip_prefix("`` is not valid: ") {
-        Some(remedy) => format!("{flag} is required: {remedy}"),
-        None => format!("{flag} {rest}"),
-    }
+/// Describes an invalid field by the flag that sets it.
+fn with_flag(status: &Status) -> Option<String> {
+    let details = ApiError::from(status.clone()).details;
+    let (cause, remedy) = details.cause.zip(details.remedy)?;
+    let (_, flag) = FLAGS.iter().find(|(field, _)| *field == cause.field(CauseField::Field))?;
+    Some(match cause.field(CauseField::Value) {
+        "" => format!("{flag} is required: {remedy}"),
+        value => format!("{flag} `{value}` is not valid: {remedy}"),
+    })
 }
 
 fn status_text(status: &Status) -> String {
     let name = match status.code() {
         // These messages need no prefix: "field `value` is not valid: ...".
-        Code::InvalidArgument => return with_flag(status.message()),
+        Code::InvalidArgument => return with_flag(status).unwrap_or_else(|| status.message().to_owned()),
         Code::NotFound => "not found",
         Code::OutOfRange => "out of range",
         Code::AlreadyExists | Code::FailedPrecondition => "refused",
@@ -430,6 +440,8 @@ fn status_text(status: &Status) -> String {
 
 #[cfg(test)]
 mod tests {
+    use revoq_proto::cause::{Cause, SERIAL};
+
     use super::*;
 
     #[test]
@@ -464,14 +476,22 @@ mod tests {
 
     #[test]
     fn field_names_are_replaced_by_their_flags() {
-        for (message, expected) in [
-            ("ttl `7300d` is not valid: at most 3649d", "--ttl `7300d` is not valid: at most 3649d"),
-            ("authority `` is not valid: name one of a, b", "--authority is required: name one of a, b"),
-            ("device `a b` is not valid: letters", "device `a b` is not valid: letters"),
-            ("ttl", "--ttl "),
-            ("", ""),
+        for (field, value, expected) in [
+            ("ttl", "7300d", "--ttl `7300d` is not valid: why"),
+            ("authority", "", "--authority is required: why"),
+            ("device", "a b", "reworded"),
         ] {
-            assert_eq!(Error::from(Status::invalid_argument(message)).to_string(), expected);
+            let error = ApiError::new(Code::InvalidArgument, "reworded").with_field(field, "why");
+            let status = Status::from(error.with_cause(Cause::invalid(field, value)));
+            assert_eq!(Error::from(status).to_string(), expected);
+        }
+    }
+
+    #[test]
+    fn the_remedy_follows_from_the_cause_or_from_the_text_of_an_earlier_release() {
+        let reworded = Cause::not_found(SERIAL, "1").attach(Status::not_found("reworded"));
+        for status in [reworded, Status::not_found("there is no certificate with serial number `1`")] {
+            assert_eq!(refusal_remedy(&status).as_deref(), Some(UNREGISTERED_SERIAL));
         }
     }
 

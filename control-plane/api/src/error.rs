@@ -4,6 +4,7 @@ use std::fmt;
 use std::num::NonZeroU32;
 
 use revoq_credentials::{NameError, Outcome};
+use revoq_proto::cause::Cause;
 use revoq_proto::convert::ConvertError;
 use revoq_proto::v1;
 
@@ -47,6 +48,8 @@ pub struct ApiError {
 pub struct ErrorDetails {
     /// See [`ApiError::with_reason`].
     pub reason: Option<String>,
+    /// The cause, as data.
+    pub cause: Option<Cause>,
     /// The invalid field of the request.
     pub field: Option<String>,
     /// The expected value of the invalid field.
@@ -76,6 +79,13 @@ impl ApiError {
         let (value, remedy) = (shortened(&value.to_string()), remedy.as_ref());
         ApiError::new(ErrorCode::InvalidArgument, format!("{field} `{value}` is not valid: {remedy}"))
             .with_field(field, remedy)
+            .with_cause(Cause::invalid(field, &value))
+    }
+
+    /// Adds the cause that the message describes.
+    pub fn with_cause(mut self, cause: impl Into<Cause>) -> ApiError {
+        self.details.cause = Some(cause.into());
+        self
     }
 
     /// Names the invalid field and its expected value.

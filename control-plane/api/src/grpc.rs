@@ -1,5 +1,7 @@
 //! Conversions between errors and gRPC statuses. The details of an error travel as metadata.
 
+use revoq_proto::cause;
+use revoq_proto::released_text;
 use revoq_proto::repeat;
 use tonic::metadata::MetadataValue;
 use tonic::{Code, Status};
@@ -48,8 +50,9 @@ impl From<Status> for ApiError {
         let mut error = ApiError::new(status.code(), status.message());
         *error.details = ErrorDetails {
             reason: status.metadata().get(REASON).and_then(|value| value.to_str().ok()).map(str::to_owned),
+            cause: cause::of_status(&status).or_else(|| released_text::error(status.message())),
             field: text(FIELD),
-            remedy: text(REMEDY),
+            remedy: text(REMEDY).or_else(|| released_text::remedy(status.message())),
             existing_state: text(ALREADY),
             outcome: bytes(REPEATED).and_then(|outcome| revoq_rows::decode(&outcome).ok()),
             revision: repeat::revision(&status),
@@ -66,6 +69,7 @@ impl From<ApiError> for Status {
         let mut status = Status::new(grpc_code(error.code()), error.message());
         let ErrorDetails {
             reason,
+            cause,
             field,
             remedy,
             existing_state,
@@ -87,6 +91,9 @@ impl From<ApiError> for Status {
         }
         if let Some(reason) = reason.and_then(|reason| reason.parse().ok()) {
             status.metadata_mut().insert(REASON, reason);
+        }
+        if let Some(cause) = cause {
+            status = cause.attach(status);
         }
         if let Some(response) = unchanged {
             status = repeat::with_unchanged(status, &response);

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use futures_util::future::BoxFuture;
 use revoq_credentials::Role;
-use revoq_proto::v1;
+use revoq_proto::current as v1;
 
 use crate::backend::WebBackend;
 use crate::caller::AuthenticatedCaller;

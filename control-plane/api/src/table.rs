@@ -463,7 +463,7 @@ macro_rules! for_each_operation {
     };
 }
 
-/// The type of the response in a row of the table. The caller must have imported `revoq_proto::v1`.
+/// The type of the response in a row of the table. The caller must have imported `revoq_proto::current` as `v1`.
 #[macro_export]
 macro_rules! response_type {
     (rpc $Message:ident) => { v1::$Message };

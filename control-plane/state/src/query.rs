@@ -16,7 +16,7 @@ pub use crate::authorities::query::*;
 pub use crate::bridges::query::*;
 pub use crate::certificates::query::*;
 pub use crate::cluster::query::*;
-pub use crate::compat::audit_text::{audit_target, is_bootstrap_by};
+pub use crate::compat::audit_text::{AuditedConflict, audit_target, audited_conflict, is_bootstrap_by};
 pub use crate::compat::query::*;
 pub use crate::counts::counts;
 pub use crate::format::*;

@@ -2,6 +2,7 @@
 //! certificates from various sources.
 
 mod bridge;
+mod firmware;
 mod messages;
 mod mqttjs;
 mod nodes;

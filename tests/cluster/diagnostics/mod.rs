@@ -1,6 +1,7 @@
 //! Diagnoses, traces, findings and per-device limits, on three broker nodes.
 
 mod causes;
+mod codes;
 mod findings;
 mod interfaces;
 mod limits;

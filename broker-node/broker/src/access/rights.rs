@@ -7,9 +7,11 @@ use revoq_credentials::{
     CompiledPolicyRules, DeviceName, Principal, SecretKind, Subject, TenantPolicies, View,
 };
 use revoq_mqtt::{ClientId, QoS, TopicFilter};
+use revoq_proto::cause::{CauseCode, CauseField};
 use revoq_session::{Delivery, Message, TopicMaps};
 
 use crate::config::TopicToken;
+use crate::history::Explanation;
 use crate::lookup::ClientDetails;
 
 /// The compiled policies that apply to one client. If its tenant has no policies in force, everything is
@@ -131,19 +133,27 @@ impl ClientRights {
         &self,
         device: Option<&DeviceName>,
         decide: impl FnOnce(&CompiledPolicyRules) -> policy::AuthorizationDecision,
-    ) -> Option<String> {
+    ) -> Option<Explanation> {
         let decision = Some(decide(self.rules.as_ref()?)).filter(|decision| !decision.allowed)?;
-        let Some(index) = decision.by else { return Some("no statement allows it".to_owned()) };
+        let Some(index) = decision.by else {
+            return Some(Explanation::new(CauseCode::NoStatement, "no statement allows it"));
+        };
         let own = self.policies.as_ref()?.of(device, &self.details.clone().unwrap_or_default().labels);
         let mut statements =
             own.iter().flat_map(|(_, policy)| policy.statements().iter().map(|one| (&policy.name, one)));
-        statements.nth(index).map(|(name, statement)| format!("policy {name}: `{statement}`"))
+        let (name, statement) = statements.nth(index)?;
+        let cause =
+            CauseCode::Statement.with(CauseField::Policy, name).with(CauseField::Statement, statement);
+        Some(Explanation::new(cause, format!("policy {name}: `{statement}`")))
     }
 
     /// Names the limits that can slow the client down.
-    pub(crate) fn rate_limits(&self) -> String {
+    pub(crate) fn rate_limits(&self) -> Explanation {
         let own = self.limits.as_deref().map(ClientLimits::rates).filter(|rates| !rates.is_empty());
-        own.unwrap_or_else(|| "the node's publish rate".to_owned())
+        match own {
+            Some(rates) => Explanation::new(CauseCode::LimitRate.with(CauseField::Limit, &rates), rates),
+            None => Explanation::new(CauseCode::NodeRate, "the node's publish rate"),
+        }
     }
 
     pub(crate) fn may_connect(&self) -> bool {

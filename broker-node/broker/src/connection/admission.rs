@@ -6,26 +6,30 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::TryFutureExt;
+use revoq_credentials::settings::table::SUSPENDED_CLIENTS;
 use revoq_credentials::{
     AdmissionVerdict, DeviceName, Fingerprint, Principal, RejectionCause, SecretKind, SessionStorageMode,
     State, TenantName, TransportCredential, UnregisteredCertificate, View,
 };
 use revoq_mqtt::{ClientId, ReasonCode};
-use revoq_overload::{Bottleneck, Request, Share, Step};
-use revoq_session::{AcceptOptions, AdmissionDecision, ConnectRequest, is_transient, map_will};
+use revoq_overload::{Request, Share, Step};
+use revoq_proto::cause::{CauseCode, CauseField};
+use revoq_session::{AcceptOptions, ConnectRequest, is_transient, map_will};
 use rustls::CertificateError;
 use tokio::time::Instant;
 
 use super::login::{self, AuthMethod, VerifiedLogin};
+pub(super) use super::rejection::ConnectRejection;
 use super::shares::TenantSlot;
 use super::topic_token::TopicTokenRule;
 use super::waiting::WaitingClient;
 use super::{MqttServer, jwt, masked_id};
 use crate::access::{AccessControl, ClientRights, DRAINED, TopicTokenRestriction};
 use crate::clock::{self, ClockReading};
+use crate::history::Explanation;
 use crate::log_client::{ClaimError, ClaimRequest};
 use crate::lookup::CertificateLookupResult;
-use crate::overload::{self, Permit};
+use crate::overload::Permit;
 use crate::registry::{ClientTransportKind, ConnectionEntry, NewConnection, RegistrationGuard};
 use crate::sessions::{ClaimedSession, ClientSubscriptions, IsAbandoned};
 use crate::transport::{HandshakeIdentity, PeerInfo, TopicToken, network};
@@ -36,62 +40,6 @@ const REVISION_WAIT_TIMEOUT: Duration = Duration::from_secs(1);
 const REVISION_POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// How long another node may take to report a closed connection, before it counts against `limit connections`.
 const DETACH_DELAY: Duration = Duration::from_millis(250);
-
-/// The reason for rejecting a client, reported in CONNACK.
-#[derive(Debug, PartialEq, Eq)]
-pub(super) struct ConnectRejection {
-    pub(super) reason: ReasonCode,
-    pub(super) text: String,
-    /// Whether `text` ends in advice for the operator. The client only sees the text before the semicolon.
-    has_remedy: bool,
-    /// The client's device, if known.
-    device: Option<(TenantName, DeviceName)>,
-}
-
-impl ConnectRejection {
-    pub(super) fn new(reason: ReasonCode, text: impl Into<String>) -> ConnectRejection {
-        ConnectRejection { reason, text: text.into(), has_remedy: false, device: None }
-    }
-
-    /// Creates a rejection whose text has advice for the operator after a semicolon.
-    pub(super) fn with_remedy(text: String) -> ConnectRejection {
-        ConnectRejection { has_remedy: true, ..ConnectRejection::new(ReasonCode::NotAuthorized, text) }
-    }
-
-    /// Creates the rejection of a tenant that holds its share of a limit. Another node may have room.
-    pub(super) fn share_used(limit: &str) -> ConnectRejection {
-        let text = format!(
-            "the tenant has used its share of {limit} on this node; raise the limit, or add broker nodes"
-        );
-        ConnectRejection { reason: ReasonCode::ServerBusy, ..ConnectRejection::with_remedy(text) }
-    }
-
-    /// Returns the text without any advice for the operator.
-    pub(super) fn into_client_text(mut self) -> String {
-        if let Some(end) = self.text.find(';').filter(|_| self.has_remedy) {
-            self.text.truncate(end);
-        }
-        self.text
-    }
-
-    pub(super) fn denied(cause: RejectionCause) -> ConnectRejection {
-        let is_temporary = cause == RejectionCause::Unrecorded;
-        let reason = if is_temporary { ReasonCode::ServerUnavailable } else { ReasonCode::NotAuthorized };
-        ConnectRejection::new(reason, cause.to_string())
-    }
-}
-
-impl From<Bottleneck> for ConnectRejection {
-    fn from(bottleneck: Bottleneck) -> ConnectRejection {
-        ConnectRejection::new(ReasonCode::ServerBusy, overload::describe(bottleneck))
-    }
-}
-
-impl From<ConnectRejection> for AdmissionDecision {
-    fn from(rejection: ConnectRejection) -> AdmissionDecision {
-        AdmissionDecision::Refuse { reason: rejection.reason, text: Some(rejection.into_client_text()) }
-    }
-}
 
 /// An accepted client.
 pub(super) struct AdmittedClient {
@@ -126,6 +74,7 @@ pub(super) async fn admit(
     }
     let identified = Box::pin(identify(server, peer_info, request, &auth_method, owner));
     let (principal, username) = client.unless_left(identified).await?;
+    *owner = owner.take().or_else(|| Some((principal.tenant.clone(), principal.device.clone()?)));
     *masked = masked_id::verified(&principal, request, (&auth_method, username));
     let own_token = token_rule
         .filter(|rule| rule.restricts(&principal))
@@ -175,13 +124,26 @@ pub(super) async fn admit(
     Ok(AdmittedClient { registered, slot, subscriptions, policy_version, accept })
 }
 
+/// Returns the tenant of a rejected client, if it is known. Of anonymous clients, only the tenant can be denied.
+pub(super) fn tenant_of_rejected(
+    peer_info: &PeerInfo,
+    owner: Option<&(TenantName, DeviceName)>,
+    rejection: &ConnectRejection,
+) -> Option<TenantName> {
+    let is_anonymous =
+        matches!(peer_info.identity, HandshakeIdentity::Anonymous) && rejection.why.cause.is_suspension();
+    let of_listener = || is_anonymous.then(|| peer_info.listener.tenant.clone().unwrap_or_default());
+    owner.map(|(tenant, _)| tenant.clone()).or_else(of_listener)
+}
+
 fn check_policies(
     server: &MqttServer,
     entry: &ConnectionEntry,
     rights: &ClientRights,
 ) -> Result<(), ConnectRejection> {
     if server.denies_connection(entry, rights) {
-        return Err(ConnectRejection::new(ReasonCode::NotAuthorized, "connection denied by policy"));
+        return Err(ConnectRejection::new(ReasonCode::NotAuthorized, "connection denied by policy")
+            .because(CauseCode::PolicyDenied));
     }
     let limit = rights.limits.as_ref().and_then(|limits| limits.connections);
     if !server.access.registry.try_count(entry, limit) {
@@ -196,8 +158,16 @@ fn too_many_connections(
     entry: &ConnectionEntry,
     limit: Option<u32>,
 ) -> ConnectRejection {
-    server.record_denial(entry, "connect", "", &format!("`limit connections {}`", limit.unwrap_or(0)));
+    let limit = limit.unwrap_or(0);
+    let cause = CauseCode::LimitConnections.with(CauseField::Limit, limit);
+    server.record_denial(
+        entry,
+        "connect",
+        "",
+        &Explanation::new(cause, format!("`limit connections {limit}`")),
+    );
     ConnectRejection::new(ReasonCode::QuotaExceeded, "connection denied by policy: too many connections")
+        .because(CauseCode::PolicyDenied)
 }
 
 /// Verifies the client's credentials, and checks them against the rules of its listener. Also returns the effective
@@ -235,10 +205,9 @@ async fn identify<'a>(
         principal =
             bind_to_listener(peer_info, verified.combine_with(principal, request.client_id.as_ref())?)?;
     }
-    peer_info
-        .listener
-        .check(&principal)
-        .map_err(|text| ConnectRejection::new(ReasonCode::NotAuthorized, text))?;
+    peer_info.listener.check(&principal).map_err(|text| {
+        ConnectRejection::new(ReasonCode::NotAuthorized, text).because(CauseCode::WrongListener)
+    })?;
     Ok((principal, username))
 }
 
@@ -246,6 +215,7 @@ fn bind_to_listener(peer_info: &PeerInfo, principal: Principal) -> Result<Princi
     let bound = peer_info.listener.bind(principal);
     bound.ok_or_else(|| {
         ConnectRejection::new(ReasonCode::NotAuthorized, "this listener serves another tenant")
+            .because(CauseCode::WrongListener)
     })
 }
 
@@ -269,7 +239,8 @@ fn own_token(
         return Err(ConnectRejection::new(
             ReasonCode::NotAuthorized,
             "the will topic contains a token that does not belong to this client",
-        ));
+        )
+        .because(CauseCode::ForeignToken));
     }
     Ok(own)
 }
@@ -361,11 +332,13 @@ async fn claim(
         ClaimError::Busy => ConnectRejection::new(
             ReasonCode::ServerBusy,
             "the previous connection with this client ID is still closing",
-        ),
+        )
+        .because(CauseCode::ClientIdInUse),
         ClaimError::Contested => ConnectRejection::new(
             ReasonCode::ServerBusy,
             "the client closed this connection before CONNACK, and has another one",
-        ),
+        )
+        .because(CauseCode::ClientIdInUse),
         ClaimError::NoResponse => {
             ConnectRejection::new(ReasonCode::ServerUnavailable, "the message log is not responding")
         }
@@ -405,7 +378,11 @@ fn check_against_view(server: &MqttServer, registered: &RegistrationGuard) -> Re
         Some(why) if is_transient(why.reason_code()) => {
             Err(ConnectRejection::new(ReasonCode::ServerUnavailable, why.name()))
         }
-        Some(why) => Err(ConnectRejection::new(ReasonCode::NotAuthorized, why.name())),
+        // The view that shut the gate knows the cause.
+        Some(why) => Err(match server.access.view.load().verdict(&entry.principal(), now.millis()) {
+            AdmissionVerdict::Deny(cause) => ConnectRejection::denied(cause),
+            AdmissionVerdict::Allow => ConnectRejection::new(ReasonCode::NotAuthorized, why.name()),
+        }),
     }
 }
 
@@ -437,7 +414,7 @@ async fn record(
             .register_on_first_use(fingerprint, Ok((&principal.tenant, certificate)), now.boot)
             .await;
         if let CertificateLookupResult::Rejected { why, device } = recorded.map_err(login::lookup_failure)? {
-            return Err(ConnectRejection { device, ..ConnectRejection::with_remedy(why) });
+            return Err(ConnectRejection { reason: ReasonCode::NotAuthorized, why, device });
         }
         await_view(access, is_decided).await;
     }
@@ -472,10 +449,11 @@ pub(super) async fn principal(
         }
     };
     // Skip the lookup for a certificate that is known to be denied, because rejected clients retry
-    // immediately and indefinitely. A certificate that may be awaiting approval still needs a lookup, whose
-    // result is cached.
+    // immediately and indefinitely. A suspended certificate still needs a lookup, whose result is cached, if it
+    // may be awaiting approval or if its tenant decides how it is turned away.
+    let needs_lookup = || candidate.is_some() || access.view.load().is_changed_anywhere(&SUSPENDED_CLIENTS);
     if let Some(denial) = access.view.load().denied(&fingerprint)
-        && (denial.state != State::Suspended || candidate.is_none())
+        && (denial.state != State::Suspended || !needs_lookup())
     {
         return Err(denied(denial.state));
     }
@@ -492,16 +470,19 @@ pub(super) async fn principal(
     }
     match found.map_err(login::lookup_failure)? {
         CertificateLookupResult::Registered(principal) => Ok(principal),
-        CertificateLookupResult::Denied(state) => Err(denied(state)),
+        CertificateLookupResult::Denied(state, device) => Err(ConnectRejection { device, ..denied(state) }),
         CertificateLookupResult::AwaitsApproval { tenant, device, id } => {
-            let text = format!("awaiting approval; `revoqctl certificate approve {id}` approves it");
-            Err(ConnectRejection { device: Some((tenant, device)), ..ConnectRejection::with_remedy(text) })
+            let cause = CauseCode::AwaitingApproval.with(CauseField::Certificate, id);
+            let advice = format!("`revoqctl certificate approve {id}` approves it");
+            let why = Box::new(Explanation::new(cause, "awaiting approval").detailed(advice));
+            Err(ConnectRejection { reason: ReasonCode::NotAuthorized, why, device: Some((tenant, device)) })
         }
         CertificateLookupResult::Rejected { why, device } => {
-            Err(ConnectRejection { device, ..ConnectRejection::with_remedy(why) })
+            Err(ConnectRejection { reason: ReasonCode::NotAuthorized, why, device })
         }
         CertificateLookupResult::Unknown => {
-            Err(ConnectRejection::new(ReasonCode::NotAuthorized, "certificate not registered"))
+            Err(ConnectRejection::new(ReasonCode::NotAuthorized, "certificate not registered")
+                .because(CauseCode::NotRegistered))
         }
     }
 }

@@ -14,6 +14,7 @@ use futures_util::future::BoxFuture;
 use revoq_credentials::login::jwt;
 use revoq_credentials::{DeviceName, Fingerprint, Password, ScramVerifier, TenantName, Username, Verifier};
 use revoq_mqtt::{ClientId, ReasonCode};
+use revoq_proto::cause::CauseCode;
 use revoq_session::{AuthenticationRequest, AuthenticationResponse, CloseCause};
 
 use super::admission::{ConnectRejection, principal};
@@ -22,6 +23,7 @@ use super::login::AuthMethod;
 use super::{MqttConnection, login};
 use crate::access::AccessControl;
 use crate::clock::{self, ClockReading};
+use crate::history::Explanation;
 use crate::lookup::{PasswordLookupResult, StoredPassword};
 use crate::passwords::LoginClient;
 use crate::scram::{self, ClientFirstMessage};
@@ -180,11 +182,11 @@ impl MqttConnection {
         };
         let (Some(known), Some(username)) = (password.known.clone(), username) else {
             authentications.unknown.inc();
-            return Err(not_authorized("unknown username"));
+            return Err(not_authorized("unknown username").because(CauseCode::UnknownUsername));
         };
         let wrong = |text| {
             authentications.wrong.inc();
-            not_authorized(text)
+            not_authorized(text).because(CauseCode::WrongPassword)
         };
         let Some(verifier) = scram_verifier(&password) else {
             return Err(wrong(
@@ -198,7 +200,9 @@ impl MqttConnection {
             }
             passwords.replaced.record_updated(&client, known.fingerprint);
             self.server.metrics.limits.guesses.inc();
-            return Err(not_authorized("too many wrong passwords; try again"));
+            let why =
+                Explanation::new(CauseCode::TooManyGuesses, "too many wrong passwords").detailed("try again");
+            return Err(ConnectRejection::explained(ReasonCode::NotAuthorized, why));
         }
         // An accepted client cannot change its identity, because the registry indexes it by that identity.
         let principal = self.accepted.as_ref().map(|accepted| accepted.registered.entry().principal());
@@ -210,12 +214,13 @@ impl MqttConnection {
         let outcome =
             passwords.guesses().attempt(&client, known.fingerprint, None, now.boot, || proof.is_some());
         // Use one reason code for all failures, so as not to reveal which usernames exist.
-        login::count_outcome(&self.server, outcome).map_err(|rejection| not_authorized(&rejection.text))?;
+        login::count_outcome(&self.server, outcome)
+            .map_err(|rejection| ConnectRejection { reason: ReasonCode::NotAuthorized, ..rejection })?;
         passwords.replaced.record_verified(username, known.fingerprint, verifier);
         if let Some(principal) = principal {
             self.server.access.usage.record(&principal, now.boot);
         }
-        Ok((known, proof.ok_or_else(|| not_authorized("wrong password"))?))
+        Ok((known, proof.ok_or_else(|| not_authorized("wrong password").because(CauseCode::WrongPassword))?))
     }
 
     /// Returns `true` if a pending stage completed.
@@ -242,25 +247,26 @@ impl MqttConnection {
     /// Reports to the operator a client that was rejected before admission, or that failed to
     /// re-authenticate.
     pub(super) fn record_early_close(&mut self, cause: &CloseCause) {
-        let Some(text) = self.rejection_cause(cause) else { return };
+        let Some(why) = self.rejection_cause(cause) else { return };
         // A client that was rejected by admission has already been reported.
         let Some(address) = self.address() else { return };
         let (client_id, stage) =
             self.authentication.take().map_or((None, None), |of| (of.client_id, Some(of.stage)));
-        let (text, device) = match stage {
+        let (why, device) = match stage {
             Some(AuthStage::Rejected(rejection, device)) => {
                 self.server.deprioritize(address, &rejection);
-                (rejection.text, device)
+                (*rejection.why, device)
             }
-            Some(AuthStage::Challenged(challenged)) => (text, challenged.password.device()),
+            Some(AuthStage::Challenged(challenged)) => (why, challenged.password.device()),
             Some(AuthStage::RefreshingJwt(_)) => {
-                (format!("{text}; the control plane did not respond in time"), self.accepted_device())
+                let why = Explanation::new(CauseCode::Unavailable, why.text);
+                (why.detailed("the control plane did not respond in time"), self.accepted_device())
             }
-            _ => (text, None),
+            _ => (why, None),
         };
         match self.peer_info.clone() {
-            Some(peer_info) => self.record_refusal(&peer_info, (client_id.as_ref(), None), &text, device),
-            None => self.server.record_rejection(address, client_id.as_ref(), &text, device),
+            Some(peer_info) => self.record_refusal(&peer_info, (client_id.as_ref(), None), &why, device),
+            None => self.server.record_rejection(address, client_id.as_ref(), &why, device),
         }
     }
 

@@ -5,10 +5,12 @@ use std::sync::atomic::Ordering;
 
 use bytes::{Buf, BytesMut};
 use revoq_mqtt::{Packet, PacketType, Peek, ReasonCode, Version, decode, peek};
+use revoq_proto::cause::CauseCode;
 
 use super::MqttConnection;
 use super::run::MadeProgress;
 use crate::clock::ClockReading;
+use crate::history::Explanation;
 
 /// While storage has no room, no more of a packet is read once this many of its bytes are buffered.
 const PARTIAL_BYTES_MAX: usize = 4 * 1024;
@@ -113,7 +115,8 @@ impl MqttConnection {
         let Some(entry) = self.accepted.as_ref().map(|client| client.registered.entry()) else { return };
         let device = entry.device.clone().map(|name| (entry.tenant.clone(), name));
         if self.session.awaits_budget_since().is_none() {
-            self.server.record_rejection(entry.address, Some(entry.shown_id()), ABANDONED, device);
+            let why = Explanation::new(CauseCode::Unavailable, ABANDONED);
+            self.server.record_rejection(entry.address, Some(entry.shown_id()), &why, device);
         }
         let Some(version) = self.session.version() else { return };
         let is_normal = loop {

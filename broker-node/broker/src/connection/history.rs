@@ -4,13 +4,14 @@ use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
 use revoq_mqtt::{QoS, TopicFilter};
+use revoq_proto::cause::CauseCode;
 use revoq_proto::diagnostics::THROTTLED_BY;
 use revoq_session::{LimitCounters, Message, PacketCount};
 
 use super::{AcceptedClient, MqttServer};
 use crate::access::ClientRights;
 use crate::clock;
-use crate::history::{ClientEvent, ClosedConnection, Count, EventKind};
+use crate::history::{ClientEvent, ClosedConnection, Count, EventKind, Explanation};
 use crate::registry::ConnectionEntry;
 
 /// Only connections shorter than this are signs of flapping, or of a fight over a client ID.
@@ -41,24 +42,25 @@ impl AcceptedClient {
     }
 
     /// Notes that a rate limit has paused the client, and returns the name of that limit.
-    pub(super) fn note_pause(&mut self, now: u64, is_by_quota: bool) -> String {
+    pub(super) fn note_pause(&mut self, now: u64, is_by_quota: bool) -> Explanation {
         self.is_throttled_by_quota = is_by_quota;
         self.throttled_until_s = u32::try_from(now / 1_000 + THROTTLED_S).unwrap_or(u32::MAX);
         self.throttling_limit()
     }
 
-    fn throttling_limit(&self) -> String {
+    fn throttling_limit(&self) -> Explanation {
         if self.is_throttled_by_quota {
-            "the tenant's rate quota".to_owned()
+            Explanation::new(CauseCode::RateQuota, "the tenant's rate quota")
         } else {
             self.subscriptions.rights.rate_limits()
         }
     }
 
     /// Returns the detail for a client that gives up its connection, if a rate limit was delaying its packets.
-    pub(super) fn throttling(&self, now: u64) -> Option<String> {
+    pub(super) fn throttling(&self, now: u64) -> Option<Explanation> {
         let is_throttled = now / 1_000 < u64::from(self.throttled_until_s);
-        is_throttled.then(|| format!("{THROTTLED_BY}{}", self.throttling_limit()))
+        let Explanation { cause, text, .. } = is_throttled.then(|| self.throttling_limit())?;
+        Some(Explanation::new(cause, format!("{THROTTLED_BY}{text}")))
     }
 
     /// Returns the drops from the session's queue and from the mailbox since the last call.
@@ -81,11 +83,11 @@ impl MqttServer {
     }
 
     /// `reason` is that of the presence event.
-    pub(super) fn record_end(&self, entry: &ConnectionEntry, reason: &str, detail: &str) {
+    pub(super) fn record_end(&self, entry: &ConnectionEntry, reason: &str, why: Option<&Explanation>) {
         let (now, activity) = (clock::now().boot, std::mem::take(&mut *entry.activity.lock()));
         let (mut counts, duration_ms) = (activity.counts(), now.saturating_sub(activity.since));
         match reason {
-            _ if duration_ms >= SHORT_MS || detail.starts_with(THROTTLED_BY) => {}
+            _ if duration_ms >= SHORT_MS || why.is_some_and(|why| why.cause.kind().is_rate()) => {}
             "taken_over" => counts.add(now, Count::Takeovers, 1),
             // A meter connects, publishes and leaves.
             "client_disconnect" | "connection_lost" if activity.traffic.total().published > 0 => {}
@@ -95,7 +97,8 @@ impl MqttServer {
             }
             _ => {}
         }
-        let event = ClientEvent { detail, duration_ms, ..ClientEvent::new(EventKind::Disconnected, reason) };
+        let event =
+            ClientEvent { duration_ms, ..ClientEvent::new(EventKind::Disconnected, reason).because(why) };
         let closed = ClosedConnection {
             principal: entry.principal(),
             address: entry.address,
@@ -111,22 +114,20 @@ impl MqttServer {
         entry: &ConnectionEntry,
         now: u64,
         counts: LimitCounters,
-        rates: &str,
+        rates: Option<&Explanation>,
     ) {
-        for (kind, reason, detail, count) in [
-            (EventKind::Dropped, "queue_full", "", counts.dropped_queue_full),
-            (EventKind::Dropped, "expired", "", counts.dropped_expired),
-            (EventKind::Dropped, "too_large", "", counts.dropped_too_large),
+        let filters = (counts.filters_refused > 0).then(|| {
+            Explanation::new(CauseCode::LimitSubscriptions, "the limit on subscriptions or on topic levels")
+        });
+        for (kind, reason, why, count) in [
+            (EventKind::Dropped, "queue_full", None, counts.dropped_queue_full),
+            (EventKind::Dropped, "expired", None, counts.dropped_expired),
+            (EventKind::Dropped, "too_large", None, counts.dropped_too_large),
             (EventKind::Throttled, "publish_rate", rates, counts.paused),
-            (
-                EventKind::Denied,
-                "subscribe",
-                "the limit on subscriptions or on topic levels",
-                counts.filters_refused,
-            ),
+            (EventKind::Denied, "subscribe", filters.as_ref(), counts.filters_refused),
         ] {
             if count > 0 {
-                let event = ClientEvent { detail, count, ..ClientEvent::new(kind, reason) };
+                let event = ClientEvent { count, ..ClientEvent::new(kind, reason).because(why) };
                 self.access.history.record(&entry.identity(), now, event);
             }
         }
@@ -150,9 +151,9 @@ impl MqttServer {
         will: &Message,
     ) {
         if will.topic().is_reserved_for(entry.client_id.as_bytes()) || !rights.may_publish(will) {
-            let (topic, detail) = (will.topic().as_str(), why_denied(entry, rights, will));
-            let event = ClientEvent::new(EventKind::Denied, "will");
-            let event = ClientEvent { topic, detail: &detail, is_metered: false, ..event };
+            let (topic, why) = (will.topic().as_str(), why_denied(entry, rights, will));
+            let event = ClientEvent::new(EventKind::Denied, "will").because(Some(&why));
+            let event = ClientEvent { topic, is_metered: false, ..event };
             self.access.history.record(&entry.identity(), clock::now().boot, event);
         }
     }
@@ -166,28 +167,38 @@ impl MqttServer {
         is_request: bool,
     ) {
         if !rights.may_subscribe(filter, qos) {
-            let detail = rights.denying_statement(entry.device.as_ref(), |rules| {
+            let why = rights.denying_statement(entry.device.as_ref(), |rules| {
                 rules.subscribe(filter.as_bytes(), qos.into())
             });
-            let detail = detail.as_deref().unwrap_or("events need a statement that allows them");
-            let event = ClientEvent::new(EventKind::Denied, "subscribe");
-            let event = ClientEvent { topic: filter.as_str(), detail, is_metered: is_request, ..event };
+            let why = why.unwrap_or_else(|| {
+                Explanation::new(CauseCode::NoStatement, "events need a statement that allows them")
+            });
+            let event = ClientEvent::new(EventKind::Denied, "subscribe").because(Some(&why));
+            let event = ClientEvent { topic: filter.as_str(), is_metered: is_request, ..event };
             self.access.history.record(&entry.identity(), clock::now().boot, event);
         }
     }
 
-    pub(super) fn record_denial(&self, entry: &ConnectionEntry, action: &str, topic: &str, detail: &str) {
-        let event = ClientEvent { topic, detail, ..ClientEvent::new(EventKind::Denied, action) };
+    pub(super) fn record_denial(
+        &self,
+        entry: &ConnectionEntry,
+        action: &str,
+        topic: &str,
+        why: &Explanation,
+    ) {
+        let event = ClientEvent { topic, ..ClientEvent::new(EventKind::Denied, action).because(Some(why)) };
         self.access.history.record(&entry.identity(), clock::now().boot, event);
     }
 }
 
-fn why_denied(entry: &ConnectionEntry, rights: &ClientRights, message: &Message) -> String {
+fn why_denied(entry: &ConnectionEntry, rights: &ClientRights, message: &Message) -> Explanation {
     let (topic, device, qos) = (message.topic(), entry.device.as_ref(), message.qos().into());
     if topic.is_reserved_for(entry.client_id.as_bytes()) {
-        return "the topic is reserved".to_owned();
+        return Explanation::new(CauseCode::ReservedTopic, "the topic is reserved");
     }
     let statement =
         rights.denying_statement(device, |rules| rules.publish(topic.as_bytes(), qos, message.retain()));
-    statement.unwrap_or_else(|| "the topic has the token of another client".to_owned())
+    statement.unwrap_or_else(|| {
+        Explanation::new(CauseCode::ForeignToken, "the topic has the token of another client")
+    })
 }

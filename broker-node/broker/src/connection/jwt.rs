@@ -7,7 +7,7 @@ use revoq_credentials::limits::JWT_BYTES_MAX;
 use revoq_credentials::login::jwt::{InvalidJwt, UnverifiedJwt, VerifiedJwt};
 use revoq_credentials::{AnonymousClientPolicy, DeviceName, Principal, TenantName};
 use revoq_mqtt::ReasonCode;
-use revoq_proto::v1::jwt_login_response::Missing;
+use revoq_proto::current::jwt_login_response::Missing;
 use revoq_session::ConnectRequest;
 
 use super::MqttServer;
@@ -87,11 +87,12 @@ fn interpret<'a>(
         }
         Ok(JwtLookupResult::Rejected { why, device: Some(device), .. }) => {
             owner.get_or_insert((tenant.clone(), device.clone()));
-            (Err(ConnectRejection::new(ReasonCode::NotAuthorized, why)), &counters.proven)
+            (Err(ConnectRejection::explained(ReasonCode::NotAuthorized, why.clone())), &counters.proven)
         }
-        Ok(JwtLookupResult::Rejected { why, .. }) => {
-            (Err(ConnectRejection::new(ReasonCode::BadUserNameOrPassword, why)), &counters.wrong)
-        }
+        Ok(JwtLookupResult::Rejected { why, .. }) => (
+            Err(ConnectRejection::explained(ReasonCode::BadUserNameOrPassword, why.clone())),
+            &counters.wrong,
+        ),
         Err(error) => (Err(lookup_failure(*error)), &counters.no_answer),
     }
 }

@@ -4,14 +4,17 @@ use bytes::Bytes;
 use revoq_credentials::login::jwt::VerifiedJwt;
 use revoq_credentials::settings::table;
 use revoq_credentials::{
-    AnonymousClientPolicy, DeviceName, Principal, RejectionCause, SecretCredential, SecretKind, TenantName,
+    AnonymousClientPolicy, DeviceName, Fingerprint, Principal, RejectionCause, SecretCredential, SecretKind,
+    TenantName,
 };
 use revoq_mqtt::{ClientId, ReasonCode, Text};
+use revoq_proto::cause::{CauseCode, CauseField};
 use revoq_session::ConnectRequest;
 
 use super::admission::ConnectRejection;
 use super::{MqttServer, jwt};
 use crate::clock;
+use crate::history::Explanation;
 use crate::lookup::{LookupError, StoredPassword, StoredToken, UsernameLookupResult};
 use crate::passwords::{LoginClient, PasswordVerdict};
 use crate::transport::{PeerInfo, network};
@@ -153,18 +156,23 @@ pub(super) async fn verify_connect_fields(
         UsernameLookupResult::Unknown if presented.device.is_some() => Ok(None),
         UsernameLookupResult::Unknown => {
             server.metrics.authentications.unknown.inc();
-            let mut rejection = ConnectRejection::with_remedy(match before_query(&username) {
-                Some(_) => {
-                    "unknown username or token; it ends in a query, such as ?SDK=Python. To ignore that, run \
-                            `revoqctl setting set ignore_username_query on`"
-                        .to_owned()
-                }
-                None => "unknown username or token".to_owned(),
-            });
-            rejection.reason = ReasonCode::BadUserNameOrPassword;
-            Err(rejection)
+            Err(ConnectRejection::explained(ReasonCode::BadUserNameOrPassword, unknown_username(&username)))
         }
     }
+}
+
+/// The username may be a token, so only a short tag of it is recorded, which tells the attempts of one client from others.
+fn unknown_username(username: &str) -> Explanation {
+    let [high, low, ..] = Fingerprint::of(username.as_bytes()).0;
+    let cause = CauseCode::UnknownUsername.with(CauseField::UsernameTag, format_args!("{high:02x}{low:02x}"));
+    let summary = "unknown username or token";
+    if before_query(username).is_none() {
+        return Explanation::new(cause, summary);
+    }
+    let key = table::IGNORE_USERNAME_QUERY.key;
+    Explanation::new(cause.with(CauseField::Setting, key), summary).detailed(format_args!(
+        "it ends in a query, such as ?SDK=Python. To ignore that, run `revoqctl setting set {key} on`"
+    ))
 }
 
 /// Verifies a token taken from a topic.
@@ -183,7 +191,7 @@ pub(super) async fn verify_topic_token(
         }
         UsernameLookupResult::Password(_) | UsernameLookupResult::Unknown => {
             server.metrics.authentications.unknown.inc();
-            Err(unknown("the token in the first topic is unknown"))
+            Err(unknown("the token in the first topic is unknown").because(unknown_username(token).cause))
         }
     }
 }
@@ -215,7 +223,7 @@ pub(super) fn count_outcome(server: &MqttServer, proof: PasswordVerdict) -> Resu
         }
         PasswordVerdict::Wrong => {
             authentications.wrong.inc();
-            Err(bad_credentials("wrong password"))
+            Err(bad_credentials("wrong password").because(CauseCode::WrongPassword))
         }
         PasswordVerdict::Busy => {
             server.metrics.limits.password_hashing.inc();
@@ -226,8 +234,11 @@ pub(super) fn count_outcome(server: &MqttServer, proof: PasswordVerdict) -> Resu
         }
         PasswordVerdict::Throttled(wait) => {
             server.metrics.limits.guesses.inc();
-            let text = format!("too many wrong passwords; try again in {} s", wait.as_secs() + 1);
-            Err(ConnectRejection::new(ReasonCode::QuotaExceeded, text))
+            let seconds = wait.as_secs() + 1;
+            let cause = CauseCode::TooManyGuesses.with(CauseField::RetryAfterS, seconds);
+            let why = Explanation::new(cause, "too many wrong passwords")
+                .detailed(format_args!("try again in {seconds} s"));
+            Err(ConnectRejection::explained(ReasonCode::QuotaExceeded, why))
         }
     }
 }

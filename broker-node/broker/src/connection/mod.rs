@@ -14,7 +14,8 @@ mod jwt_refresh;
 mod login;
 mod masked_id;
 mod pacing;
-mod rejections;
+mod refusal_reports;
+mod rejection;
 mod renewal;
 mod responses;
 mod rights;
@@ -412,8 +413,9 @@ impl MqttConnection {
             }
             Err(rejection) => {
                 server.deprioritize(peer_info.address, &rejection);
-                self.record_refusal(peer_info, (request.client_id.as_ref(), masked), &rejection.text, owner);
-                rejection.into()
+                let tenant = admission::tenant_of_rejected(peer_info, owner.as_ref(), &rejection);
+                self.record_refusal(peer_info, (request.client_id.as_ref(), masked), &rejection.why, owner);
+                rejection.into_decision(&server.access.view.load(), tenant.as_ref())
             }
         }
     }

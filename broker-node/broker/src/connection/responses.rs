@@ -7,12 +7,14 @@ use std::task::{Context, Poll};
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use revoq_mqtt::ReasonCode;
+use revoq_proto::cause::CauseCode;
 use revoq_session::{Delivery, PublishAckToken};
 
 use super::MqttConnection;
 use super::run::MadeProgress;
 use crate::clock::{self, ClockReading};
 use crate::gate::DisconnectCause;
+use crate::history::Explanation;
 use crate::log_client::{PendingAcknowledgement, PublishAcknowledgement};
 use crate::sessions::ExchangeUpdate;
 
@@ -123,7 +125,8 @@ impl MqttConnection {
                 if token.is_none() || !entry.version.is_v5() {
                     // The reason cannot be sent to the client, so record it for the operator.
                     let device = entry.device.clone().map(|name| (entry.tenant.clone(), name));
-                    self.server.record_rejection(entry.address, Some(entry.shown_id()), cause, device);
+                    let why = Explanation::new(CauseCode::MessageRefused, cause);
+                    self.server.record_rejection(entry.address, Some(entry.shown_id()), &why, device);
                     if token.is_some() {
                         // In MQTT 3, any acknowledgement means success. Unlike a cut, closing the connection
                         // this way still sends the acknowledgements of earlier messages.

@@ -8,12 +8,14 @@ use std::time::Duration;
 use futures_util::FutureExt;
 use revoq_credentials::{CompiledPolicyRules, Principal};
 use revoq_overload::Share;
+use revoq_proto::cause::CauseCode;
 use revoq_session::{Delivery, Session};
 
 use super::{AcceptedClient, MqttConnection, MqttServer};
 use crate::access::{ClientRights, RightsUpdate, publisher_stamp};
 use crate::clock::{self, ClockReading};
 use crate::gate::DisconnectCause;
+use crate::history::Explanation;
 use crate::lookup::ClientDetails;
 use crate::registry::ConnectionEntry;
 
@@ -39,7 +41,10 @@ impl MqttServer {
         let cause = if !rights.may_connect() {
             rights.denying_statement(entry.device.as_ref(), CompiledPolicyRules::connect).unwrap_or_default()
         } else if is_elsewhere {
-            format!("`limit addresses` excludes {}", entry.address.ip())
+            Explanation::new(
+                CauseCode::LimitAddresses,
+                format!("`limit addresses` excludes {}", entry.address.ip()),
+            )
         } else {
             return false;
         };

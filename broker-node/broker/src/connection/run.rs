@@ -75,12 +75,9 @@ impl MqttConnection {
             accepted.count_traffic(now.boot, self.session.take_traffic(), lost.paused > 0);
             lost.dropped_queue_full = accepted.take_drops();
             if lost != LimitCounters::default() {
-                let rates = if lost.paused > 0 {
-                    accepted.note_pause(now.boot, lost.paused_for_turn > 0)
-                } else {
-                    String::new()
-                };
-                self.server.record_limits(accepted.registered.entry(), now.boot, lost, &rates);
+                let rates =
+                    (lost.paused > 0).then(|| accepted.note_pause(now.boot, lost.paused_for_turn > 0));
+                self.server.record_limits(accepted.registered.entry(), now.boot, lost, rates.as_ref());
             }
         }
     }

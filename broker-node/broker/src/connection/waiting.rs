@@ -5,6 +5,7 @@ use std::task::{Context, Poll, Waker, ready};
 use std::time::Duration;
 
 use revoq_mqtt::{PacketType, ReasonCode};
+use revoq_proto::cause::CauseCode;
 use revoq_session::ConnectRequest;
 use tokio::time::{Instant, sleep_until};
 
@@ -57,7 +58,10 @@ impl<'a> WaitingClient<'a> {
         };
         tokio::select! {
             biased;
-            () = left => Err(ConnectRejection::new(ReasonCode::ServerBusy, "the client left before CONNACK")),
+            () = left => {
+                let rejection = ConnectRejection::new(ReasonCode::ServerBusy, "the client left before CONNACK");
+                Err(rejection.because(CauseCode::ClientLeft))
+            }
             result = work => result,
         }
     }

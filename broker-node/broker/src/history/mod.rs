@@ -3,6 +3,7 @@
 //! A connection counts its own traffic, and needs a record only when something happens to it.
 
 mod closed;
+mod explanation;
 mod meter;
 mod record;
 mod refusals;
@@ -18,11 +19,12 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use prometheus_client::metrics::counter::Counter;
 use revoq_credentials::{DeviceName, TenantName};
+use revoq_proto::current as v1;
 use revoq_proto::diagnostics::ClientKey;
-use revoq_proto::v1;
 
 use crate::config::TopicToken;
 pub(crate) use closed::ClosedConnection;
+pub(crate) use explanation::Explanation;
 pub(crate) use meter::{ClientMeter, Count, TrafficMeter};
 pub(crate) use record::{ClientEvent, ClientRecord, EventKind};
 pub(crate) use refusals::{RefusalLog, RefusedClient};

@@ -3,8 +3,11 @@
 use std::borrow::Cow;
 use std::net::SocketAddr;
 
-use revoq_proto::v1;
+use prost::Message as _;
+use revoq_proto::cause::Cause;
+use revoq_proto::current as v1;
 
+use super::Explanation;
 use super::closed::ClosedConnections;
 use super::meter::{ClientMeter, Count};
 
@@ -53,6 +56,7 @@ pub(crate) struct ClientEvent<'a> {
     pub(crate) kind: EventKind,
     pub(crate) reason: &'a str,
     pub(crate) detail: &'a str,
+    pub(crate) cause: Option<&'a Cause>,
     pub(crate) topic: &'a str,
     pub(crate) count: u64,
     pub(crate) duration_ms: u64,
@@ -62,7 +66,21 @@ pub(crate) struct ClientEvent<'a> {
 
 impl<'a> ClientEvent<'a> {
     pub(crate) fn new(kind: EventKind, reason: &'a str) -> ClientEvent<'a> {
-        ClientEvent { kind, reason, detail: "", topic: "", count: 1, duration_ms: 0, is_metered: true }
+        ClientEvent {
+            kind,
+            reason,
+            detail: "",
+            cause: None,
+            topic: "",
+            count: 1,
+            duration_ms: 0,
+            is_metered: true,
+        }
+    }
+
+    /// Sets the detail and its cause.
+    pub(crate) fn because(self, why: Option<&'a Explanation>) -> ClientEvent<'a> {
+        why.map_or(self, |why| ClientEvent { detail: &why.text, cause: Some(&why.cause), ..self })
     }
 }
 
@@ -71,6 +89,8 @@ struct StoredEvent {
     kind: EventKind,
     /// The reason, the detail and the topic.
     texts: [Box<str>; 3],
+    /// Encoded, which takes the least memory. Empty if there is none.
+    cause: Box<[u8]>,
     client_id: Box<str>,
     address: SocketAddr,
     count: u64,
@@ -123,6 +143,7 @@ impl ClientRecord {
         self.events.push(StoredEvent {
             kind,
             texts,
+            cause: event.cause.map(Cause::encode_to_vec).unwrap_or_default().into(),
             client_id,
             address,
             count,
@@ -159,6 +180,7 @@ impl ClientRecord {
                 address: event.address.to_string(),
                 node_name: String::new(),
                 duration_ms: event.duration_ms,
+                typed_cause: Cause::decode(&*event.cause).ok().filter(|_| !event.cause.is_empty()),
             }
         })
     }
@@ -166,8 +188,10 @@ impl ClientRecord {
     /// Estimates the record's memory.
     pub(super) fn bytes(&self) -> usize {
         let texts = |event: &StoredEvent| event.texts.iter().map(|text| text.len()).sum::<usize>();
-        let events =
-            self.events.iter().map(|event| size_of_val(event) + texts(event) + event.client_id.len());
+        let events = self
+            .events
+            .iter()
+            .map(|event| size_of_val(event) + texts(event) + event.cause.len() + event.client_id.len());
         let findings =
             self.findings.iter().map(|finding| size_of_val(finding) + prost::Message::encoded_len(finding));
         let own = size_of_val(self)

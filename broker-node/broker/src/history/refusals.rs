@@ -9,9 +9,11 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 use revoq_credentials::{DeviceName, Fingerprint, Millis, TenantName};
 use revoq_mqtt::ClientId;
+use revoq_proto::cause::CauseCode;
+use revoq_proto::current as v1;
 use revoq_proto::diagnostics::ClientKey;
 
-use super::{ClientEvent, ClientHistory, ClientIdentity, EventKind};
+use super::{ClientEvent, ClientHistory, ClientIdentity, EventKind, Explanation};
 
 /// The maximum number of rejected clients that a broker node remembers. Beyond that, the tenant with the most
 /// refusals loses its oldest, so no tenant can displace the refusals of another.
@@ -37,8 +39,7 @@ pub(crate) struct RefusedClient {
     pub(crate) client_id: String,
     /// Shown in place of a client ID that may contain a token.
     pub(crate) masked_id: Option<ClientId>,
-    /// Why the client was refused. Details may follow a semicolon.
-    pub(crate) cause: String,
+    pub(crate) why: Explanation,
 }
 
 impl RefusedClient {
@@ -52,9 +53,25 @@ impl RefusedClient {
         ClientIdentity { key, tenant, device, client_id, real_id, address: self.address }
     }
 
-    /// Returns the cause without a waiting time, in which repeats differ.
+    /// Returns the text without a waiting time, in which repeats differ.
     fn lasting_cause(&self) -> &str {
-        self.cause.split("; try again").next().unwrap_or_default()
+        if self.why.cause.kind() == CauseCode::TooManyGuesses { &self.why.summary } else { &self.why.text }
+    }
+
+    pub(crate) fn into_wire(self) -> v1::Refusal {
+        let client_id = self.identity().client_id.to_owned();
+        let (tenant, device) =
+            self.device.map(|(tenant, name)| (tenant.to_string(), name.to_string())).unzip();
+        v1::Refusal {
+            time_ms: self.time.0,
+            address: self.address.to_string(),
+            tenant: tenant.unwrap_or_default(),
+            device: device.unwrap_or_default(),
+            client_id,
+            cause: self.why.text,
+            typed_cause: Some(self.why.cause),
+            ..v1::Refusal::default()
+        }
     }
 
     /// Returns `tenant/device` for logs, or an empty string if the device is unknown.
@@ -130,9 +147,9 @@ impl RefusalLog {
     /// Records a refusal, and returns whether to log it. Each cause is logged once per `network` and
     /// interval. `now` is boot time.
     pub(crate) fn record(&self, refusal: RefusedClient, network: IpAddr, now: u64) -> bool {
-        let cause = refusal.cause.split(';').next().unwrap_or_default().to_owned();
-        let client = refusal.identity();
-        self.history.record(&client, now, ClientEvent::new(EventKind::Refused, refusal.lasting_cause()));
+        let (cause, client) = (refusal.why.summary.clone(), refusal.identity());
+        let event = ClientEvent::new(EventKind::Refused, refusal.lasting_cause());
+        self.history.record(&client, now, ClientEvent { cause: Some(&refusal.why.cause), ..event });
         let source = client.key.ok_or((network, cause.as_str()));
         self.recent.lock().push(source, refusal);
         self.should_log((network, cause), now)
@@ -181,7 +198,7 @@ mod tests {
 
     fn refusal(number: u32, cause: &str) -> RefusedClient {
         let address = SocketAddr::from((Ipv4Addr::from_bits(number), 1));
-        let cause = cause.to_owned();
+        let why = Explanation::new(CauseCode::Other, cause).detailed(number / 10_000);
         RefusedClient {
             time: Millis(number.into()),
             address,
@@ -189,7 +206,7 @@ mod tests {
             certificate: None,
             client_id: String::new(),
             masked_id: None,
-            cause,
+            why,
         }
     }
 
@@ -202,8 +219,8 @@ mod tests {
     #[test]
     fn logging_is_limited_per_address_and_cause_and_in_total() {
         let refusals = RefusalLog::default();
-        assert!(record(&refusals, 0, "slow; 1 s", 5));
-        assert!(!record(&refusals, 0, "slow; 2 s", 4 + LOG_INTERVAL_MS));
+        assert!(record(&refusals, 0, "slow", 5));
+        assert!(!record(&refusals, 0, "slow", 4 + LOG_INTERVAL_MS));
         assert!(record(&refusals, 0, "other", 5));
         assert!(record(&refusals, 0, "slow", 5 + LOG_INTERVAL_MS));
         let news =
@@ -235,7 +252,10 @@ mod tests {
             refusals.record(retry, network, 1);
         }
         assert_eq!(refusals.last(usize::MAX).len(), 2 + PER_SOURCE_MAX);
-        assert_eq!(refusals.last(usize::MAX).pop().map(|oldest| oldest.cause), Some("quiet".to_owned()));
+        assert_eq!(
+            refusals.last(usize::MAX).pop().map(|oldest| oldest.why.summary),
+            Some("quiet".to_owned())
+        );
     }
 
     #[test]

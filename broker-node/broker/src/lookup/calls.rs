@@ -8,13 +8,13 @@ use parking_lot::Mutex;
 use prometheus_client::metrics::counter::Counter;
 use revoq_overload::{Request, Share, Step};
 use revoq_proto::client::{ControlChannel, Persistence};
-use revoq_proto::v1::credential_query::Query;
-use revoq_proto::v1::jwt_login_client::JwtLoginClient;
-use revoq_proto::v1::jwt_login_response::Missing;
-use revoq_proto::v1::lookup_result::Found;
-use revoq_proto::v1::lookups_client::LookupsClient;
-use revoq_proto::v1::node_client::NodeClient;
-use revoq_proto::{GRPC_PAGE_MAX, v1};
+use revoq_proto::current::credential_query::Query;
+use revoq_proto::current::jwt_login_client::JwtLoginClient;
+use revoq_proto::current::jwt_login_response::Missing;
+use revoq_proto::current::lookup_result::Found;
+use revoq_proto::current::lookups_client::LookupsClient;
+use revoq_proto::current::node_client::NodeClient;
+use revoq_proto::{GRPC_PAGE_MAX, current as v1};
 use tokio::time::{Instant, timeout};
 use tonic::transport::Channel;
 use tonic::{Code, Response, Status, async_trait};
@@ -177,7 +177,9 @@ impl LookupRequest for v1::CredentialQuery {
     async fn send_alone(self, channel: Channel) -> Result<Found, Status> {
         let mut client = NodeClient::new(channel);
         Ok(match self.query.ok_or_else(|| Status::invalid_argument("the query is empty"))? {
-            Query::Certificate(request) => Found::Certificate(client.look_up(request).await?.into_inner()),
+            Query::Certificate(request) => {
+                Found::Certificate(v1::recode(client.look_up(request).await?.get_ref()))
+            }
             Query::Password(request) => Found::Password(client.look_up_password(request).await?.into_inner()),
             Query::User(request) => Found::User(client.look_up_user(request).await?.into_inner()),
             Query::Details(request) => Found::Details(client.look_up_details(request).await?.into_inner()),
@@ -196,7 +198,7 @@ impl LookupRequest for v1::FirstUseRequest {
     }
 
     async fn send_alone(self, channel: Channel) -> Result<Found, Status> {
-        Ok(Found::Certificate(NodeClient::new(channel).first_use(self).await?.into_inner()))
+        Ok(Found::Certificate(v1::recode(NodeClient::new(channel).first_use(self).await?.get_ref())))
     }
 }
 

@@ -7,12 +7,15 @@ use bytes::Bytes;
 use revoq_credentials::login::jwt::{JwtBasis, VerifiedJwt};
 use revoq_credentials::{DeviceName, Fingerprint, Millis, TenantName, View};
 use revoq_overload::Share;
-use revoq_proto::v1;
-use revoq_proto::v1::jwt_login_response::Missing;
+use revoq_proto::cause::CauseCode;
+use revoq_proto::current as v1;
+use revoq_proto::current::jwt_login_response::Missing;
+use revoq_proto::released_text;
 use tokio::time::timeout;
 
 use super::calls::{CALL_TIMEOUT, call_alone};
 use super::{CACHE_TTL_MS, CredentialLookupClient, Found, LookupError};
+use crate::history::Explanation;
 
 /// The maximum number of JWTs that wait for their issuer's keys to be fetched. Further ones are rejected with
 /// 0x89.
@@ -26,7 +29,7 @@ pub(crate) enum JwtLookupResult {
     /// Accepted by a replica. The view may still deny it.
     Accepted(VerifiedJwt),
     Rejected {
-        why: String,
+        why: Explanation,
         /// The device that the JWT names, if its signature is valid.
         device: Option<DeviceName>,
         missing: Missing,
@@ -39,6 +42,7 @@ pub(super) type CachedJwt = (Arc<JwtLookupResult>, u64);
 impl JwtLookupResult {
     /// The result for a password that no issuer can have signed.
     pub(crate) fn unrecognized(why: String) -> JwtLookupResult {
+        let why = Explanation::new(CauseCode::InvalidCredential, why);
         JwtLookupResult::Rejected { why, device: None, missing: Missing::Issuer }
     }
 
@@ -122,7 +126,12 @@ fn decode(tenant: &TenantName, found: Found) -> Option<JwtLookupResult> {
     let Found::Jwt(response) = found else { return None };
     let (missing, device) = (response.missing(), response.device.parse().ok());
     let Some(accepted) = response.accepted else {
-        return Some(JwtLookupResult::Rejected { why: response.refusal, device, missing });
+        let cause = response.typed_cause.unwrap_or_else(|| released_text::refusal(&response.refusal));
+        return Some(JwtLookupResult::Rejected {
+            why: Explanation::new(cause, response.refusal),
+            device,
+            missing,
+        });
     };
     let fingerprint = |bytes: &[u8]| bytes.try_into().ok().map(Fingerprint);
     let basis = JwtBasis {

@@ -18,14 +18,16 @@ use revoq_credentials::{
 };
 use revoq_overload::Share;
 use revoq_proto::client::ControlChannel;
-use revoq_proto::v1;
-use revoq_proto::v1::credential_query::Query;
-use revoq_proto::v1::lookup_result::Found;
-use revoq_proto::v1::lookups_client::LookupsClient;
+use revoq_proto::current as v1;
+use revoq_proto::current::credential_query::Query;
+use revoq_proto::current::lookup_result::Found;
+use revoq_proto::current::lookups_client::LookupsClient;
+use revoq_proto::released_text;
 use tonic::Code;
 
 use crate::cache::SharedCache;
 use crate::config::Limits;
+use crate::history::Explanation;
 use crate::overload::LoadShedder;
 use crate::pool::{Tenancy, TenantPool};
 use calls::LookupQueue;
@@ -52,7 +54,7 @@ pub(crate) enum CertificateLookupResult {
     /// Registered. The view may still deny it.
     Registered(Principal),
     /// Registered, but suspended, revoked or deleted.
-    Denied(State),
+    Denied(State, Option<(TenantName, DeviceName)>),
     /// Registered as suspended by its authority's rule, until an administrator approves it.
     AwaitsApproval {
         tenant: TenantName,
@@ -62,7 +64,7 @@ pub(crate) enum CertificateLookupResult {
     },
     /// Not registered, and no external authority accepts it.
     Rejected {
-        why: String,
+        why: Box<Explanation>,
         /// The device that the certificate would belong to, if known.
         device: Option<(TenantName, DeviceName)>,
     },
@@ -179,7 +181,10 @@ impl CredentialLookupClient {
                 (tenant, v1::FirstUseRequest { chain: chain.map(|der| der.clone().into()).collect() })
             }
             // This is not cached, because it depends on the intermediates, and on the view during the handshake.
-            Err(why) => return Ok(CertificateLookupResult::Rejected { why: why.to_string(), device: None }),
+            Err(why) => {
+                let why = Box::new(Explanation::with_text((&why).into(), why.to_string()));
+                return Ok(CertificateLookupResult::Rejected { why, device: None });
+            }
         };
         self.fetch_owner(&self.first_uses, request, Share::of(tenant), fingerprint, now).await
     }
@@ -336,7 +341,13 @@ fn decode(
         }
         let device = response.refused_device;
         let device = device.and_then(|of| Some((of.tenant.parse().ok()?, of.name.parse().ok()?)));
-        return Some(CertificateLookupResult::Rejected { why: response.refusal, device });
+        let cause = response.typed_cause.unwrap_or_else(|| released_text::first_use(&response.refusal));
+        let why = Box::new(Explanation::with_text(cause, response.refusal));
+        return Some(CertificateLookupResult::Rejected { why, device });
+    };
+    let denied = |state| {
+        let owner = certificate.tenant.parse().ok().zip(certificate.device.parse().ok());
+        Some(CertificateLookupResult::Denied(state, owner))
     };
     match effective {
         v1::State::Unspecified => None,
@@ -345,9 +356,9 @@ fn decode(
             device: certificate.device.parse().ok()?,
             id: certificate.id.parse().ok()?,
         }),
-        v1::State::Suspended => Some(CertificateLookupResult::Denied(State::Suspended)),
-        v1::State::Revoked => Some(CertificateLookupResult::Denied(State::Revoked)),
-        v1::State::Deleted => Some(CertificateLookupResult::Denied(State::Deleted)),
+        v1::State::Suspended => denied(State::Suspended),
+        v1::State::Revoked => denied(State::Revoked),
+        v1::State::Deleted => denied(State::Deleted),
         v1::State::Inactive | v1::State::Active => {
             let tenant: TenantName = certificate.tenant.parse().ok()?;
             let device: DeviceName = certificate.device.parse().ok()?;
@@ -436,22 +447,18 @@ mod tests {
                 not_after
             }
         );
-        assert_eq!(
-            decode(ONE, response(v1::State::Suspended)),
-            Some(CertificateLookupResult::Denied(State::Suspended))
-        );
+        let suspended = decode(ONE, response(v1::State::Suspended));
+        assert!(matches!(suspended, Some(CertificateLookupResult::Denied(State::Suspended, Some(_)))));
         assert_eq!(decode(ONE, v1::LookUpResponse::default()), Some(CertificateLookupResult::Unknown));
-        let refused = v1::LookUpResponse { refusal: "no".into(), ..Default::default() };
-        assert_eq!(
-            decode(ONE, refused),
-            Some(CertificateLookupResult::Rejected { why: "no".into(), device: None })
-        );
+        let refused = v1::LookUpResponse { refusal: "no; because".into(), ..Default::default() };
+        let why = Box::new(Explanation::new(revoq_proto::cause::CauseCode::Other, "no").detailed("because"));
+        assert_eq!(decode(ONE, refused), Some(CertificateLookupResult::Rejected { why, device: None }));
         let mut waiting = v1::LookUpResponse { awaits_approval: true, ..response(v1::State::Suspended) };
         assert_eq!(decode(ONE, waiting.clone()), None, "the certificate has no id");
         waiting.certificate.as_mut().expect("a certificate").id = "07".repeat(16);
         assert!(matches!(decode(ONE, waiting.clone()), Some(CertificateLookupResult::AwaitsApproval { .. })));
         waiting.effective = v1::State::Revoked.into();
-        assert_eq!(decode(ONE, waiting), Some(CertificateLookupResult::Denied(State::Revoked)));
+        assert!(matches!(decode(ONE, waiting), Some(CertificateLookupResult::Denied(State::Revoked, _))));
         assert_eq!(decode(ONE, response(v1::State::Unspecified)), None);
     }
 
@@ -461,8 +468,8 @@ mod tests {
         cached.insert(ONE, Share::of("a"), CertificateLookupResult::Unknown, 7, 0);
         assert_eq!(cached.find(&ONE, 6), Some(CertificateLookupResult::Unknown));
         assert_eq!(cached.find(&ONE, 7), None);
-        cached.insert(ONE, Share::of("a"), CertificateLookupResult::Denied(State::Revoked), 9, 0);
-        assert_eq!(cached.find(&ONE, 8), Some(CertificateLookupResult::Denied(State::Revoked)));
+        cached.insert(ONE, Share::of("a"), CertificateLookupResult::Denied(State::Revoked, None), 9, 0);
+        assert_eq!(cached.find(&ONE, 8), Some(CertificateLookupResult::Denied(State::Revoked, None)));
     }
 
     #[test]

@@ -9,6 +9,7 @@ use std::time::Duration;
 use arc_swap::ArcSwap;
 use revoq_credentials::{UnregisteredCertificate, View};
 use revoq_overload::{Share, Step};
+use revoq_proto::cause::{CauseCode, CauseField};
 use rustls::pki_types::CertificateDer;
 use rustls::{HandshakeKind, ProtocolVersion, ServerConnection};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
@@ -28,6 +29,7 @@ use super::{
     PeerInfo, TransportLayers, TransportStream, proxy,
 };
 use crate::clock;
+use crate::history::Explanation;
 use crate::history::{RefusalLog, RefusedClient};
 use crate::metrics::Metrics;
 use crate::overload::{self, StartedHandshake};
@@ -241,7 +243,7 @@ impl<'a> HandshakeAttempt<'a> {
         if let Err(bottleneck) = turn {
             let (name, remedy) =
                 (overload::describe(bottleneck), "if this lasts, see `revoqctl cluster status`");
-            let cause = HandshakeFailureCause { name, remedy };
+            let cause = HandshakeFailureCause::new(name, remedy).with_code(CauseCode::Overloaded);
             record_failure(&self.handshake.refusals, self.address, None, (cause, None), &"connection closed");
             return Err(HandshakeFailure::Closed);
         }
@@ -382,11 +384,15 @@ pub(super) fn record_failure(
     refusals: &RefusalLog,
     address: SocketAddr,
     rejection: Option<&CertificateRejection>,
-    (HandshakeFailureCause { name, remedy }, detail): (HandshakeFailureCause, Option<&str>),
+    (HandshakeFailureCause { name, remedy, code }, detail): (HandshakeFailureCause, Option<&str>),
     error: &dyn Display,
 ) {
-    let (now, cause) =
-        (clock::now(), detail.map_or_else(|| name.to_owned(), |detail| format!("{name}; {detail}")));
+    let cause = match code {
+        CauseCode::Denied => code.with(CauseField::Subject, "certificate"),
+        _ => code.with(CauseField::Failure, name),
+    };
+    let (now, why) =
+        (clock::now(), detail.into_iter().fold(Explanation::new(cause, name), Explanation::detailed));
     let (device, certificate) = rejection.map(|of| (of.device(), of.certificate())).unwrap_or_default();
     let refusal = RefusedClient {
         time: now.millis(),
@@ -395,7 +401,7 @@ pub(super) fn record_failure(
         certificate,
         client_id: String::new(),
         masked_id: None,
-        cause,
+        why,
     };
     let owner = refusal.device_path();
     if refusals.record(refusal, network(address.ip()), now.boot) {

@@ -6,6 +6,7 @@ use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use parking_lot::Mutex;
+use revoq_proto::cause::CauseCode;
 use revoq_session::RateLimiter;
 
 use super::handshake::record_failure;
@@ -150,7 +151,8 @@ impl ConnectionLimiter {
             ConnectionLimit::Descriptors => (&limits.descriptors, "the limit on open files is reached"),
         };
         counter.inc();
-        let cause = HandshakeFailureCause { name, remedy: "raise the limit, or add broker nodes" };
+        let cause = HandshakeFailureCause::new(name, "raise the limit, or add broker nodes")
+            .with_code(CauseCode::Overloaded);
         record_failure(&self.refusals, peer, None, (cause, None), &"connection closed");
     }
 

@@ -35,6 +35,6 @@ impl OpeningBytes {
             OpeningBytes::Http => ("unexpected HTTP", "a WebSocket client needs a ws or wss listener"),
             OpeningBytes::Mqtt | OpeningBytes::Unknown => return None,
         };
-        Some(HandshakeFailureCause { name, remedy })
+        Some(HandshakeFailureCause::new(name, remedy))
     }
 }

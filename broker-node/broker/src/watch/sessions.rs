@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use revoq_credentials::{Fingerprint, Principal, RevokedSerial, SecretKind, TransportCredential, View};
 use revoq_mqtt::{ClientId, Version};
+use revoq_proto::current;
 use revoq_proto::session_cursor::SessionCursor;
 use revoq_proto::session_search::{SessionOrder, SessionSearch};
 use revoq_proto::v1;
@@ -16,6 +17,7 @@ use v1::session_filter::{Filter, Fingerprints};
 
 use super::{WatchContext, inspection};
 use crate::gate::DisconnectCause;
+use crate::history::RefusedClient;
 use crate::registry::ConnectionEntry;
 use crate::sessions::{OfflineSession, OfflineSessionTotals};
 
@@ -130,30 +132,17 @@ fn token_patterns(context: &WatchContext) -> Vec<v1::MqttListener> {
         .collect()
 }
 
-/// Returns the most recently rejected clients.
+/// Returns the most recently rejected clients, without their typed causes.
 fn refusals(context: &WatchContext, filter: Option<&Filter>, count: usize) -> Vec<v1::Refusal> {
+    let tenant = if let Some(Filter::Tenant(tenant)) = filter { tenant.as_str() } else { "" };
+    latest_refusals(context, tenant, count).iter().map(current::recode).collect()
+}
+
+/// Returns the most recently rejected clients of a tenant, or all if it is empty.
+pub(super) fn latest_refusals(context: &WatchContext, tenant: &str, count: usize) -> Vec<current::Refusal> {
     let (refusals, count) = (&context.access.refusals, count.min(SESSIONS_MAX));
-    let last = match filter {
-        Some(Filter::Tenant(tenant)) => refusals.last_of(tenant, count),
-        _ => refusals.last(count),
-    };
-    let wire = last.into_iter().map(|refusal| {
-        let client_id = refusal.identity().client_id.to_owned();
-        let (tenant, device) = refusal
-            .device
-            .map(|(tenant, device)| (tenant.to_string(), device.to_string()))
-            .unwrap_or_default();
-        v1::Refusal {
-            time_ms: refusal.time.0,
-            address: refusal.address.to_string(),
-            tenant,
-            device,
-            client_id,
-            cause: refusal.cause,
-            ..v1::Refusal::default()
-        }
-    });
-    wire.collect()
+    let last = if tenant.is_empty() { refusals.last(count) } else { refusals.last_of(tenant, count) };
+    last.into_iter().map(RefusedClient::into_wire).collect()
 }
 
 fn disconnect(context: &WatchContext, entry: &ConnectionEntry) -> bool {

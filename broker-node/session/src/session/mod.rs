@@ -219,6 +219,10 @@ impl Session {
                 let cause = candidate.refuse(&mut self.core, reason, text.as_deref());
                 self.core.close(cause, None);
             }
+            (
+                ConnectionState::AwaitingAdmission(_) | ConnectionState::AwaitingFirstTopic(_),
+                AdmissionDecision::Close,
+            ) => self.core.close(CloseCause::Refused(ReasonCode::NotAuthorized), None),
             (ConnectionState::AwaitingFirstTopic(unidentified), admission) => {
                 match unidentified.admit(&mut self.core, admission) {
                     Ok((connected, first)) => self.enter_connected(connected, first),

@@ -1,5 +1,7 @@
 //! The diagnosis of one client, and the lists that show which clients need attention.
-use revoq_proto::v1;
+use std::collections::BTreeMap;
+
+use revoq_proto::current as v1;
 use serde::Serialize;
 use utoipa::ToSchema;
 
@@ -34,6 +36,8 @@ pub struct Diagnosis {
     pub missing: Vec<String>,
     /// Whether the message log did not respond.
     pub is_log_missing: bool,
+    #[serde(flatten)]
+    pub typed_cause: TypedCause,
 }
 
 impl From<v1::Diagnosis> for Diagnosis {
@@ -42,6 +46,7 @@ impl From<v1::Diagnosis> for Diagnosis {
         from_wire!(wire => Diagnosis {
             is_connected, status, connections_count, limits, missing, is_log_missing;
             client: wire.client.unwrap_or_default().into(),
+            typed_cause: wire.typed_cause.into(),
             time: time_ms.into(),
             problems: convert(wire.problems),
             connections: convert(wire.connections),
@@ -52,6 +57,20 @@ impl From<v1::Diagnosis> for Diagnosis {
             total: wire.total.unwrap_or_default().into(),
             findings: convert(wire.findings),
         })
+    }
+}
+
+/// A cause as data, for programs. The manual's page on causes lists the codes and their fields.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, ToSchema)]
+#[expect(missing_docs, reason = "documented on `v1::Cause`")]
+pub struct TypedCause {
+    pub code: Option<String>,
+    pub fields: BTreeMap<String, String>,
+}
+
+impl From<Option<v1::Cause>> for TypedCause {
+    fn from(wire: Option<v1::Cause>) -> TypedCause {
+        wire.map(|v1::Cause { code, fields }| TypedCause { code: Some(code), fields }).unwrap_or_default()
     }
 }
 
@@ -86,11 +105,13 @@ impl ClientName {
 pub struct ClientProblem {
     pub cause: String,
     pub next_step: String,
+    #[serde(flatten)]
+    pub typed_cause: TypedCause,
 }
 
 impl From<v1::ClientProblem> for ClientProblem {
     fn from(wire: v1::ClientProblem) -> ClientProblem {
-        ClientProblem { cause: wire.cause, next_step: wire.next_step }
+        ClientProblem { cause: wire.cause, next_step: wire.next_step, typed_cause: wire.typed_cause.into() }
     }
 }
 
@@ -179,11 +200,18 @@ pub struct LastDisconnect {
     pub time: Timestamp,
     pub reason: String,
     pub detail: Option<String>,
+    #[serde(flatten)]
+    pub typed_cause: TypedCause,
 }
 
 impl From<v1::LastDisconnect> for LastDisconnect {
     fn from(wire: v1::LastDisconnect) -> LastDisconnect {
-        LastDisconnect { time: wire.time_ms.into(), reason: wire.reason, detail: non_empty(wire.detail) }
+        LastDisconnect {
+            time: wire.time_ms.into(),
+            reason: wire.reason,
+            detail: non_empty(wire.detail),
+            typed_cause: wire.typed_cause.into(),
+        }
     }
 }
 
@@ -211,22 +239,25 @@ pub struct ClientEvent {
     pub address: Option<String>,
     pub node_name: Option<String>,
     pub duration_ms: Option<u64>,
+    #[serde(flatten)]
+    pub typed_cause: TypedCause,
 }
 
 impl From<v1::ClientEvent> for ClientEvent {
     fn from(wire: v1::ClientEvent) -> ClientEvent {
         from_wire!(wire => ClientEvent {
-            kind, count;
-            reason: non_empty(wire.reason),
-            detail: non_empty(wire.detail),
-            topic: non_empty(wire.topic),
-            first: wire.first_ms.into(),
-            last: wire.last_ms.into(),
-            client_id: non_empty(wire.client_id),
-            address: non_empty(wire.address),
-            node_name: non_empty(wire.node_name),
-            duration_ms: (wire.duration_ms != 0).then_some(wire.duration_ms),
-        })
+                    kind, count;
+        typed_cause: wire.typed_cause.into(),
+                    reason: non_empty(wire.reason),
+                    detail: non_empty(wire.detail),
+                    topic: non_empty(wire.topic),
+                    first: wire.first_ms.into(),
+                    last: wire.last_ms.into(),
+                    client_id: non_empty(wire.client_id),
+                    address: non_empty(wire.address),
+                    node_name: non_empty(wire.node_name),
+                    duration_ms: (wire.duration_ms != 0).then_some(wire.duration_ms),
+                })
     }
 }
 
@@ -472,17 +503,20 @@ pub struct Finding {
     pub first: Timestamp,
     pub last: Timestamp,
     pub suspend_command: Option<String>,
+    #[serde(flatten)]
+    pub typed_cause: TypedCause,
 }
 
 impl From<v1::Finding> for Finding {
     fn from(wire: v1::Finding) -> Finding {
         from_wire!(wire => Finding {
-            kind, evidence, next_step;
-            client: wire.client.unwrap_or_default().into(),
-            first: wire.first_ms.into(),
-            last: wire.last_ms.into(),
-            suspend_command: non_empty(wire.suspend_command),
-        })
+                    kind, evidence, next_step;
+        typed_cause: wire.typed_cause.into(),
+                    client: wire.client.unwrap_or_default().into(),
+                    first: wire.first_ms.into(),
+                    last: wire.last_ms.into(),
+                    suspend_command: non_empty(wire.suspend_command),
+                })
     }
 }
 

@@ -1,6 +1,9 @@
 //! Filters and groups a list of findings, in the same way for every interface.
 
-use revoq_proto::v1;
+use std::collections::HashMap;
+
+use revoq_proto::cause::{Cause, CauseField};
+use revoq_proto::current as v1;
 
 /// The most findings that one request returns.
 pub const FINDINGS_MAX: u32 = 1_000;
@@ -18,30 +21,28 @@ pub fn select_findings(
 }
 
 /// Returns the first finding of each cause, with the other clients that have the same cause. Only denials can share a
-/// cause, which their evidence names.
+/// cause.
 pub fn findings_by_cause(findings: &[v1::Finding]) -> Vec<(&v1::Finding, Vec<&v1::ClientName>)> {
     let mut causes: Vec<(&v1::Finding, Vec<&v1::ClientName>)> = Vec::new();
+    let mut positions = HashMap::new();
     for finding in findings {
-        match causes.iter().position(|(first, _)| has_same_cause(first, finding)) {
-            Some(index) => causes[index].1.extend(finding.client.as_ref()),
+        let key = denial_cause(finding)
+            .map(|cause| (finding.client.as_ref().map(|name| &name.tenant), cause.code, cause.fields));
+        let position = key.map_or(causes.len(), |key| *positions.entry(key).or_insert(causes.len()));
+        match causes.get_mut(position) {
+            Some((_, others)) => others.extend(finding.client.as_ref()),
             None => causes.push((finding, Vec::new())),
         }
     }
     causes
 }
 
-fn has_same_cause(a: &v1::Finding, b: &v1::Finding) -> bool {
-    denial_cause(a).is_some_and(|cause| denial_cause(b) == Some(cause))
-        && a.client.as_ref().map(|name| &name.tenant) == b.client.as_ref().map(|name| &name.tenant)
-}
-
-/// Returns the end of a denial's evidence, which follows the request. The search is from the end, because the client
-/// chooses the topic.
-fn denial_cause(finding: &v1::Finding) -> Option<&str> {
-    if finding.kind != "policy_denials" {
-        return None;
-    }
-    finding.evidence.rsplit_once("` (").map(|(_, cause)| cause)
+/// Returns the cause of a denial, without the request.
+fn denial_cause(finding: &v1::Finding) -> Option<Cause> {
+    let mut cause = finding.typed_cause.clone()?;
+    cause.take(CauseField::Action);
+    cause.take(CauseField::Topic);
+    Some(cause)
 }
 
 #[cfg(test)]
@@ -50,19 +51,20 @@ mod tests {
 
     #[test]
     fn one_policy_mistake_is_one_entry_and_hides_no_clone() {
-        let finding = |kind: &str, evidence: &str, last_ms| v1::Finding {
+        let finding = |kind: &str, typed_cause: Option<Cause>, last_ms| v1::Finding {
             client: Some(v1::ClientName::default()),
             kind: kind.to_owned(),
-            evidence: evidence.to_owned(),
+            typed_cause,
             last_ms,
             ..Default::default()
         };
-        let mut findings = Vec::from_iter(
-            (0..105).map(|n| finding("policy_denials", &format!("`publish {n}` (mistake)."), 3)),
-        );
+        let mut findings =
+            Vec::from_iter((0..105).map(|n| {
+                finding("policy_denials", Some(Cause::named("mistake").with(CauseField::Topic, n)), 3)
+            }));
         findings.extend([
-            finding("policy_denials", "`publish a` (mistake).` (other).", 2),
-            finding("cloned_credential", "", 1),
+            finding("policy_denials", Some(Cause::named("other")), 2),
+            finding("cloned_credential", None, 1),
         ]);
         findings.sort_by_key(v1::Finding::rank);
         let causes =

@@ -59,7 +59,7 @@ pub use crls::{CrlImport, CrlSource, CrlSourceList};
 pub use diagnostics::{
     ClientConnection, ClientCounters, ClientEvent, ClientName, ClientProblem, ConnectionActivity,
     DevicePresence, Diagnosis, Finding, FindingList, LastDisconnect, PresenceList, Subscriber,
-    SubscriberList, TopClient, TopClientList,
+    SubscriberList, TopClient, TopClientList, TypedCause,
 };
 pub use events::{AuditEntry, CredentialEvent};
 pub use expiry::CertificateExpiry;

@@ -1,5 +1,5 @@
 //! Live sessions.
-use revoq_proto::v1;
+use revoq_proto::current as v1;
 use serde::Serialize;
 use utoipa::ToSchema;
 
@@ -128,17 +128,21 @@ pub struct Refusal {
     pub device: Option<String>,
     pub client_id: Option<String>,
     pub cause: String,
+    #[serde(flatten)]
+    pub typed_cause: super::TypedCause,
+    pub is_resolved: bool,
 }
 
 impl From<v1::Refusal> for Refusal {
     fn from(wire: v1::Refusal) -> Refusal {
         from_wire!(wire => Refusal {
-            node, node_name, address, cause;
-            time: wire.time_ms.into(),
-            tenant: non_empty(wire.tenant),
-            device: non_empty(wire.device),
-            client_id: non_empty(wire.client_id),
-        })
+                    node, node_name, address, cause, is_resolved;
+        typed_cause: wire.typed_cause.into(),
+                    time: wire.time_ms.into(),
+                    tenant: non_empty(wire.tenant),
+                    device: non_empty(wire.device),
+                    client_id: non_empty(wire.client_id),
+                })
     }
 }
 

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use revoq_pki::AcceptedSecrets;
+use revoq_proto::cause::{self, CauseCode};
 use revoq_proto::secret::Sharers;
 use revoq_proto::v1;
 use revoq_proto::v1::founding_server::FoundingServer;
@@ -21,7 +22,7 @@ use tonic::service::Routes;
 use tonic::transport::Server;
 use tracing::{info, warn};
 
-use super::service::{OTHER_SECRET, call, meet, with_timeout};
+use super::service::{call, meet, with_timeout};
 use super::{DiscoveryService, MembershipState};
 use crate::config::Config;
 use crate::http::Waiting;
@@ -137,7 +138,7 @@ impl DiscoveryClient<'_> {
     fn awaits_rollout(&self, answers: &[(&str, &str, Result<v1::MeetResponse, Status>)]) -> bool {
         let may_have_cluster = answers.iter().any(|(.., answer)| match answer {
             Ok(answer) => !answer.cluster.is_empty(),
-            Err(status) => status.message() == OTHER_SECRET,
+            Err(status) => CauseCode::of(cause::of_status(status).as_ref()) == CauseCode::OtherSecret,
         });
         !may_have_cluster && answers.iter().any(|(name, _, answer)| *name < self.name && answer.is_err())
     }

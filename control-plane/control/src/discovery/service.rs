@@ -6,6 +6,7 @@ use std::time::Duration;
 use revoq_api::{Api, AuthenticatedCaller};
 use revoq_operations::{NodeOperations, check_proof};
 use revoq_pki::AcceptedSecrets;
+use revoq_proto::cause::{Cause, CauseCode};
 use revoq_proto::client::{Options, ReplicaDialer};
 use revoq_proto::secret::{Secret, Sharers};
 use revoq_proto::v1;
@@ -21,7 +22,7 @@ use tonic::{Request, Response, Status};
 const MEET_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The error for a replica that runs with another secret.
-pub(super) const OTHER_SECRET: &str = "its `secret` differs; give every replica the cluster's current secret";
+const OTHER_SECRET: &str = "its `secret` differs; give every replica the cluster's current secret";
 
 /// The membership state of the responding replica.
 pub(crate) enum MembershipState {
@@ -73,7 +74,7 @@ pub(super) async fn call<T, F: Future<Output = Result<Response<T>, Status>>>(
             response => return response.map(Response::into_inner),
         }
     }
-    Err(Status::unavailable(OTHER_SECRET))
+    Err(Cause::from(CauseCode::OtherSecret).attach(Status::unavailable(OTHER_SECRET)))
 }
 
 /// The server's key is derived from its secret, so a different secret fails the handshake.

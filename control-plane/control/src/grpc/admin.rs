@@ -3,7 +3,9 @@
 use futures_util::TryStreamExt as _;
 use futures_util::stream::BoxStream;
 use revoq_api::{AdminAction, Api, ApiError, AuthenticatedCaller, IDEMPOTENCY_KEY, ResponseStream};
-use revoq_proto::{CRL_BYTES_MAX, EXPECTED_COUNT, GRPC_MESSAGE_MAX, GRPC_PAGE_MAX, WATCH_REVISION, v1};
+use revoq_proto::{
+    CRL_BYTES_MAX, EXPECTED_COUNT, GRPC_MESSAGE_MAX, GRPC_PAGE_MAX, WATCH_REVISION, current as v1,
+};
 use revoq_replica::peers::caller;
 use tonic::metadata::{MetadataMap, MetadataValue};
 use tonic::service::Routes;

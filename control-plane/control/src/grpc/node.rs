@@ -5,9 +5,10 @@ use std::sync::Arc;
 
 use revoq_api::AuthenticatedCaller;
 use revoq_operations::NodeOperations;
+use revoq_proto::current::lookup_result::Found;
+use revoq_proto::current::recode;
 use revoq_proto::v1;
 use revoq_proto::v1::credential_query::Query;
-use revoq_proto::v1::lookup_result::Found;
 use revoq_proto::v1::node_server::Node;
 use revoq_replica::fence::Fencing;
 use revoq_replica::peers::caller;
@@ -59,7 +60,7 @@ impl Node for NodeService {
         let Found::Certificate(found) = self.find(Query::Certificate(request.into_inner())).await? else {
             return Err(mismatch());
         };
-        Ok(Response::new(found))
+        Ok(Response::new(recode(&found)))
     }
 
     async fn first_use(
@@ -67,7 +68,7 @@ impl Node for NodeService {
         request: Request<v1::FirstUseRequest>,
     ) -> Result<Response<v1::LookUpResponse>, Status> {
         let (caller, request) = (caller(&request), request.into_inner());
-        Ok(Response::new(self.nodes.register_on_first_use(&caller, vec![request]).await?.remove(0)?))
+        Ok(Response::new(recode(&self.nodes.register_on_first_use(&caller, vec![request]).await?.remove(0)?)))
     }
 
     async fn look_up_password(

@@ -361,6 +361,12 @@ impl View {
         own.or_else(|| self.values.get(setting.key)).map_or(setting.default, String::as_str)
     }
 
+    /// Whether a [setting](View::setting) differs from its default in the cluster or in any tenant.
+    pub fn is_changed_anywhere(&self, setting: &Setting) -> bool {
+        let mut values = self.values.iter();
+        values.any(|(key, value)| key.split('/').next() == Some(setting.key) && value != setting.default)
+    }
+
     /// Whether a [setting](View::setting) is on.
     pub fn is_on(&self, setting: &Setting, tenant: &TenantName) -> bool {
         self.setting(setting, tenant) == ON

@@ -148,6 +148,11 @@ settings! {
     /// How a broker node handles new sessions after its lease expires: refuse or serve.
     STALE_NEW = "stale_new": Keywords(&["refuse", "serve"]), "refuse", Cluster, Nodes,;
 
+    /// How to turn away a client that is suspended or awaits approval. refuse: with a CONNACK. close: without one, for clients
+    /// that never retry after a refusal.
+    SUSPENDED_CLIENTS = "suspended_clients":
+        Keywords(&["refuse", "close"]), "refuse", PerTenant(TenantAdministrator), Nodes, Format7;
+
     /// How often TLS session ticket keys are rotated: 1s to 7d. A ticket is accepted for two to three times as long, but never
     /// bypasses a suspension or revocation.
     TICKET_ROTATION = "ticket_rotation": Duration(&[]), "6h", Cluster, Nodes,;

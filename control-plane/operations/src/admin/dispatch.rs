@@ -5,7 +5,7 @@ use std::sync::Arc;
 use futures_util::TryFutureExt as _;
 use prost::Message;
 use revoq_api::{AdminAction, Api, ApiError, ApiFuture, AuthenticatedCaller, Operations, TenantField as _};
-use revoq_proto::v1;
+use revoq_proto::current as v1;
 
 use super::AdminOperations;
 use super::change_rate::Metering;

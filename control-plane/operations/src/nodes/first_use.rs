@@ -5,7 +5,8 @@ use async_recursion::async_recursion as boxed;
 use revoq_api::AuthenticatedCaller;
 use revoq_credentials::{DeviceName, Fingerprint, Millis, Revision, TenantName, UnregisteredCertificate};
 use revoq_pki::signer::device;
-use revoq_proto::v1;
+use revoq_proto::cause::{Cause, CauseField};
+use revoq_proto::current as v1;
 use revoq_replica::Error;
 use revoq_replica::cluster::ACTOR;
 use revoq_state::apply::BatchDryRun;
@@ -35,7 +36,7 @@ struct SubmittedLeaf {
     /// The device that the certificate would belong to. It is not set for one that was already registered.
     device: Option<v1::DeviceName>,
     /// Why no rule accepts the certificate.
-    refusal: Option<String>,
+    refusal: Option<(Cause, String)>,
 }
 
 impl NodeOperations {
@@ -115,7 +116,7 @@ impl FirstUseBatch {
         let matched = match self.planner.match_rule(&chain, snapshot.now) {
             Ok(matched) => matched,
             Err(not_taken) => {
-                leaf.refusal = Some(not_taken.to_string());
+                leaf.refusal = Some(((&not_taken).into(), not_taken.to_string()));
                 return Ok(());
             }
         };
@@ -177,13 +178,22 @@ impl SubmittedLeaf {
     ) -> Result<v1::LookUpResponse, Error> {
         let refusal = match failure {
             None => self.refusal,
-            Some(Error::Refused(refusal)) => Some(refusal.to_string()),
-            Some(error @ Error::LowDisk) => Some(error.to_string()),
+            Some(error @ (Error::Refused(_) | Error::LowDisk)) => Some((
+                error.cause().with(CauseField::Summary, "certificate not registered"),
+                error.to_string(),
+            )),
             Some(error) => return Err(error),
         };
         let mut response = snapshot.certificate(&self.fingerprint)?;
         match (&response.certificate, refusal) {
-            (None, Some(refusal)) => (response.refusal, response.refused_device) = (refusal, self.device),
+            (None, Some((cause, refusal))) => {
+                response = v1::LookUpResponse {
+                    refusal,
+                    typed_cause: Some(cause),
+                    refused_device: self.device,
+                    ..response
+                };
+            }
             (Some(new), None) if response.awaits_approval && self.device.is_some() => {
                 let device = format!("{}/{}", new.tenant, new.device);
                 let approve = format!("revoqctl certificate approve {}", new.id);

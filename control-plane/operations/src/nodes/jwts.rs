@@ -4,11 +4,12 @@ use async_recursion::async_recursion as boxed;
 use bytes::Bytes;
 use revoq_api::AuthenticatedCaller;
 use revoq_credentials::login::jwt::{InvalidJwt, VerifiedJwt};
-use revoq_credentials::{Fingerprint, TenantName};
+use revoq_credentials::{Fingerprint, State, TenantName};
 use revoq_pki::Seal as _;
+use revoq_proto::cause::{Cause, CauseCode};
 use revoq_proto::convert::parse;
-use revoq_proto::v1;
-use revoq_proto::v1::jwt_login_response::{Accepted, Missing};
+use revoq_proto::current as v1;
+use revoq_proto::current::jwt_login_response::{Accepted, Missing};
 use revoq_replica::Error;
 use revoq_state::logins::JwtStep;
 use revoq_state::query::jwt::{JwtRejection, evaluate};
@@ -93,7 +94,11 @@ fn evaluate_jwt(snapshot: &LookupSnapshot<'_>, request: &v1::JwtLoginRequest) ->
 
 fn respond(evaluated: JwtEvaluation) -> Result<v1::JwtLoginResponse, Error> {
     if let Err(error @ Error::LowDisk) = evaluated {
-        return Ok(v1::JwtLoginResponse { refusal: error.to_string(), ..Default::default() });
+        return Ok(v1::JwtLoginResponse {
+            refusal: error.to_string(),
+            typed_cause: Some(error.cause()),
+            ..Default::default()
+        });
     }
     match evaluated? {
         Ok(jwt) if jwt.is_first_use => {
@@ -131,7 +136,15 @@ fn rejected(rejection: &JwtRejection) -> v1::JwtLoginResponse {
         | JwtRejection::DeviceQuota(device, _)
         | JwtRejection::Denied(device, _) => (Missing::Unspecified, Some(device)),
     };
+    let cause = match rejection {
+        JwtRejection::Denied(_, cause) => (*cause).into(),
+        JwtRejection::Deleted(..) => Cause::denied("jwt", State::Deleted),
+        JwtRejection::DeviceQuota(_, refusal) => refusal.into(),
+        JwtRejection::UnknownDevice(_) => CauseCode::NotRegistered.into(),
+        _ => CauseCode::InvalidCredential.into(),
+    };
     v1::JwtLoginResponse {
+        typed_cause: Some(cause),
         accepted: None,
         device: device.map(ToString::to_string).unwrap_or_default(),
         refusal: rejection.to_string(),

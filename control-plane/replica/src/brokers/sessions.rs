@@ -9,6 +9,8 @@ use futures_util::future::join_all;
 use prost::Message as _;
 use revoq_credentials::{AuthorityName, Feature, Fingerprint, NodeKind, TenantName, TopicMap};
 use revoq_proto::convert::policies::to_topic_map;
+use revoq_proto::current::{self, inquiry};
+use revoq_proto::released_text;
 use revoq_proto::session_cursor::SessionCursor;
 use revoq_proto::session_search::{SessionOrder, SessionSearch};
 use revoq_proto::v1;
@@ -117,14 +119,38 @@ impl BrokerNodes {
         &self,
         tenant: Option<&TenantName>,
         limit: u32,
-    ) -> BrokerResponses<v1::Refusal> {
+    ) -> BrokerResponses<current::Refusal> {
+        if !self.state.is_in_use(Feature::Format7) {
+            return self.refused_clients_as_text(tenant, limit).await;
+        }
+        let query = inquiry::Refusals { tenant: tenant.map(ToString::to_string).unwrap_or_default(), limit };
+        let BrokerResponses { items, missing } = self.inquire(inquiry::Query::Refusals(query)).await;
+        let refusals =
+            items.into_iter().flat_map(|current::InquiryReply { node, node_name, refusals, .. }| {
+                refusals.into_iter().map(move |refusal| current::Refusal {
+                    node,
+                    node_name: node_name.clone(),
+                    ..refusal
+                })
+            });
+        BrokerResponses { items: refusals.collect(), missing }
+    }
+
+    /// Uses the query that broker nodes of release 0.6.0 know.
+    async fn refused_clients_as_text(
+        &self,
+        tenant: Option<&TenantName>,
+        limit: u32,
+    ) -> BrokerResponses<current::Refusal> {
         let filter = tenant.cloned().map_or(SessionFilter::All, SessionFilter::Tenant);
         let (replies, missing) = self.query_brokers(filter, Action::Refused, limit).await;
         let refusals = replies.into_iter().flat_map(|reply| reply.refusals);
         // Broker nodes of earlier releases ignore the filter.
         let refusals =
             refusals.filter(|refusal| tenant.is_none_or(|tenant| tenant.as_str() == refusal.tenant));
-        BrokerResponses { items: refusals.collect(), missing }
+        let mut items: Vec<_> = refusals.map(|refusal| current::recode(&refusal)).collect();
+        items.iter_mut().for_each(released_text::complete_refusal);
+        BrokerResponses { items, missing }
     }
 
     /// Returns the TCP and TLS listeners of the broker nodes that respond, in the order of the nodes' ids.

@@ -12,9 +12,9 @@ use revoq_credentials::{Feature, Labels};
 use revoq_message_log::events::{EVENTS_MAX, EventBody, RaisedFinding, TenantEvent};
 use revoq_message_log::findings::StoredFinding;
 use revoq_message_log::{LogCommand, MAINTENANCE_BATCH_MAX, UpgradeRule, query as log};
+use revoq_proto::current as v1;
+use revoq_proto::current::inquiry::{self, Conclusions, Query};
 use revoq_proto::diagnostics::{ClientKey, FINDING_KINDS};
-use revoq_proto::v1;
-use revoq_proto::v1::inquiry::{self, Conclusions, Query};
 use revoq_state::query;
 use tokio::time::timeout;
 use tracing::{debug, info};
@@ -145,7 +145,8 @@ impl Census {
         if findings::is_suppressed(kind, now, &labels) {
             return None;
         }
-        let Some(Confirmation { evidence, next_step, last_ms }) = findings::confirm(kind, report) else {
+        let Some(Confirmation { evidence, next_step, cause, last_ms }) = findings::confirm(kind, report)
+        else {
             self.postponed.extend(findings::is_undecided(kind, report).then_some(key));
             return None;
         };
@@ -170,6 +171,7 @@ impl Census {
             first_ms: earlier.map_or(last_ms, |earlier| earlier.first_ms),
             last_ms,
             suspend_command: String::new(),
+            typed_cause: cause,
         })
     }
 

@@ -4,10 +4,11 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use revoq_api::shortened;
 use revoq_credentials::Labels;
+use revoq_proto::cause::{Cause, CauseField};
+use revoq_proto::current as v1;
 use revoq_proto::diagnostics::{
     DISMISS_ALWAYS, DISMISS_PREFIX, FINDING_KINDS, NEWEST_CLOSED, OLDEST_OPEN, SHARED_LOGIN, network_id,
 };
-use revoq_proto::v1;
 
 use super::reports::ip;
 
@@ -33,6 +34,7 @@ const SETTLING_MS: u64 = 1_000;
 pub(super) struct Confirmation {
     pub(super) evidence: String,
     pub(super) next_step: String,
+    pub(super) cause: Option<Cause>,
     /// The time of the latest evidence.
     pub(super) last_ms: u64,
 }
@@ -90,12 +92,17 @@ pub(super) fn confirm(kind: &str, report: &v1::ClientReport) -> Option<Confirmat
                 last.reason
             );
             let next_step = "Check the client's network, and make it keep its connection open or back off before it reconnects.";
-            Some(Confirmation { evidence, next_step: next_step.to_owned(), last_ms: last.last_ms })
+            Some(Confirmation {
+                evidence,
+                next_step: next_step.to_owned(),
+                cause: None,
+                last_ms: last.last_ms,
+            })
         }
         _ => {
-            let v1::ClientEvent { reason, topic, detail, last_ms, .. } = latest("denied")?;
+            let v1::ClientEvent { reason, topic, detail, last_ms, typed_cause, .. } = latest("denied")?;
             let request = format!("{reason} {topic}");
-            // Lists group denials by the text in the parentheses.
+            // The message log stores only this text, from which `released_text` recovers the cause.
             let evidence = format!(
                 "Within 10 minutes, {} requests were denied. The last was `{}` ({detail}).",
                 recent.denials,
@@ -103,7 +110,10 @@ pub(super) fn confirm(kind: &str, report: &v1::ClientReport) -> Option<Confirmat
             );
             let next_step =
                 "Correct the client or its policy. If it has no reason for such requests, suspend it.";
-            Some(Confirmation { evidence, next_step: next_step.to_owned(), last_ms: *last_ms })
+            let cause = typed_cause
+                .clone()
+                .map(|cause| cause.with(CauseField::Action, reason).with(CauseField::Topic, topic));
+            Some(Confirmation { evidence, next_step: next_step.to_owned(), cause, last_ms: *last_ms })
         }
     }
 }
@@ -114,7 +124,7 @@ fn confirm_clone(report: &v1::ClientReport) -> Option<Confirmation> {
     let evidence = format!("One {credential} was in use from {} at the same time.", addresses.join(" and "));
     let next_step = "Suspend the device, and replace its credential. If the login is shared on purpose, give the \
                      device the label shared-login=yes.";
-    Some(Confirmation { evidence, next_step: next_step.to_owned(), last_ms })
+    Some(Confirmation { evidence, next_step: next_step.to_owned(), cause: None, last_ms })
 }
 
 /// `history` is sorted newest first, and `count` is the number of recent takeovers.
@@ -137,7 +147,7 @@ fn confirm_conflict(history: &[v1::ClientEvent], count: u64) -> Option<Confirmat
     );
     let next_step =
         "Give each client its own ID. If there should be only one, its credential may have been copied.";
-    Some(Confirmation { evidence, next_step: next_step.to_owned(), last_ms: last.last_ms })
+    Some(Confirmation { evidence, next_step: next_step.to_owned(), cause: None, last_ms: last.last_ms })
 }
 
 /// Returns whether a clone may still be confirmed, by the next packet of an older connection.
@@ -248,13 +258,18 @@ mod tests {
     }
 
     #[test]
-    fn the_evidence_of_denials_ends_with_the_statement() {
+    fn the_cause_of_denials_can_be_recovered_from_the_stored_evidence() {
         let [kind, reason, topic, detail] =
             ["denied", "publish", "a", "policy p: `deny publish a`"].map(str::to_owned);
-        let history = vec![v1::ClientEvent { kind, reason, topic, detail, ..Default::default() }];
+        let mut history = vec![v1::ClientEvent { kind, reason, topic, detail, ..Default::default() }];
+        revoq_proto::released_text::complete_event(&mut history[0]);
         let found = confirm("policy_denials", &v1::ClientReport { history, ..Default::default() })
             .expect("a finding");
-        assert!(found.evidence.ends_with("`publish a` (policy p: `deny publish a`)."), "{}", found.evidence);
+        let mut stored =
+            v1::Finding { kind: "policy_denials".into(), evidence: found.evidence, ..Default::default() };
+        revoq_proto::released_text::complete_finding(&mut stored);
+        assert_eq!(stored.typed_cause, found.cause);
+        assert_eq!(found.cause.expect("a cause").field(CauseField::Statement), "deny publish a");
     }
 
     #[test]

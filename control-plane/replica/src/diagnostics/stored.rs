@@ -2,8 +2,9 @@
 
 use revoq_message_log::findings::{LIFETIME_MS, StoredFinding};
 use revoq_message_log::{Client, query};
+use revoq_proto::current as v1;
 use revoq_proto::diagnostics::FINDING_KINDS;
-use revoq_proto::v1;
+use revoq_proto::released_text;
 use revoq_rows::{ReadError, Reader};
 
 /// Returns up to `limit` findings of each kind, for one tenant or for all.
@@ -38,7 +39,8 @@ pub(super) fn copy(finding: &v1::Finding) -> Option<StoredFinding> {
 fn current(stored: StoredFinding, now: u64) -> Option<v1::Finding> {
     let StoredFinding { tenant, device, client_id, kind, evidence, next_step, first_ms, last_ms } = stored;
     let client = Some(v1::ClientName { tenant, device, client_id });
-    let finding =
-        v1::Finding { client, kind, evidence, next_step, first_ms, last_ms, suspend_command: String::new() };
+    let mut finding =
+        v1::Finding { client, kind, evidence, next_step, first_ms, last_ms, ..Default::default() };
+    released_text::complete_finding(&mut finding);
     (now < last_ms + LIFETIME_MS).then_some(finding)
 }

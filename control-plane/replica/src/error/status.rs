@@ -7,6 +7,7 @@ use revoq_api::ApiError;
 use revoq_consensus::Error as Consensus;
 use revoq_credentials::Refusal;
 use revoq_proto::CONFIGURATION_CHANGED;
+use revoq_proto::cause::{Cause, CauseCode};
 use revoq_state::OVERTAKEN_RUN;
 use tonic::{Code, Status};
 use tracing::error;
@@ -23,7 +24,7 @@ impl From<Error> for ApiError {
             error!(%error, "internal error");
             return ApiError::new(code, "internal error; see the replica's log");
         }
-        let plain = ApiError::new(code, message(&error));
+        let plain = ApiError::new(code, message(&error)).with_cause(error.cause());
         match &error {
             Error::Invalid { field, remedy, .. } => plain.with_field(field, remedy),
             Error::Refused(Refusal::Invalid { field, remedy, .. }) => plain.with_field(field, remedy),
@@ -52,6 +53,23 @@ impl From<Error> for ApiError {
 impl From<Error> for Status {
     fn from(error: Error) -> Status {
         ApiError::from(error).into()
+    }
+}
+
+impl Error {
+    /// Returns the cause, as data.
+    pub fn cause(&self) -> Cause {
+        match self {
+            Error::Invalid { field, value, .. } => Cause::invalid(field, value),
+            Error::NotFound { what, value } => Cause::not_found(what, value),
+            Error::NothingToDelete { cause, .. } => cause.cause(),
+            Error::Limit { name, limit, .. } => Cause::limit(name, *limit),
+            Error::ChangeRate { per_minute, .. } => Cause::limit("quota_change_rate", *per_minute),
+            Error::LowDisk => CauseCode::LowDisk.into(),
+            Error::Refused(refusal) => refusal.into(),
+            _ if code(self) == Code::Unavailable => CauseCode::Unavailable.into(),
+            _ => CauseCode::Other.into(),
+        }
     }
 }
 

@@ -1,4 +1,5 @@
-//! Parses the text of the audit entries that precede format 5, and so have no typed target.
+//! Parses the frozen text of stored audit entries: the subjects of those that precede format 5, and so have no typed
+//! target, and refusals.
 
 use revoq_credentials::records::AuditTarget;
 use revoq_credentials::{AuditEntry, Fingerprint, TenantName};
@@ -17,6 +18,21 @@ pub fn audit_target(entry: &AuditEntry) -> AuditTarget {
 /// Whether an entry records that this replica bootstrapped the cluster. Every cluster begins in the first format.
 pub fn is_bootstrap_by(entry: &AuditEntry, replica: &str) -> bool {
     entry.action == "initialize" && entry.detail.ends_with(&format!("({replica})"))
+}
+
+/// The conflict for which a command was refused.
+#[derive(Debug)]
+pub struct AuditedConflict<'a> {
+    /// As in [`Refusal::Exists`](revoq_credentials::Refusal::Exists).
+    pub what: &'a str,
+    /// The device that the subject names, if any.
+    pub device: Option<&'a str>,
+}
+
+/// Returns the conflict that an entry records, if any.
+pub fn audited_conflict(entry: &AuditEntry) -> Option<AuditedConflict<'_>> {
+    let what = entry.detail.split(" `").next().filter(|_| entry.outcome == "exists")?;
+    Some(AuditedConflict { what, device: entry.subject.split_once(" of device ").map(|(_, device)| device) })
 }
 
 fn node_certificate(entry: &AuditEntry) -> Option<Fingerprint> {

@@ -9,7 +9,7 @@ use maud::{Markup, html};
 use revoq_api::view::Device;
 use revoq_api::{AdminAction, ApiError};
 use revoq_credentials::State;
-use revoq_proto::v1;
+use revoq_proto::current as v1;
 use serde::Deserialize;
 
 use super::badge::Tone;

@@ -4,7 +4,7 @@ use maud::{Markup, html};
 use revoq_api::AdminAction;
 use revoq_api::view::time_span;
 use revoq_credentials::Millis;
-use revoq_proto::v1;
+use revoq_proto::current as v1;
 use serde::Deserialize;
 
 use super::client::ClientBacklog;
@@ -34,6 +34,8 @@ pub(super) async fn anonymous_page(
     let (title, trace) = (format!("Anonymous client {id}"), link::trace(&tenant, "client_id", &id));
     let request = v1::DiagnoseRequest { tenant, client_id: id, ..Default::default() };
     let found = browser.api().diagnose(browser.caller(), request).await?;
+    let device = found.client.as_ref().filter(|client| !client.device.is_empty());
+    let title = device.map_or(title, |client| format!("Device {}", client.device));
     let content = html! {
         (summary(&browser, &found))
         @if browser.may(AdminAction::Trace) { p .actions { a .button href=(trace) { "Live trace" } } }
@@ -44,7 +46,7 @@ pub(super) async fn anonymous_page(
 
 /// Renders the status, the findings and the other problems.
 pub(super) fn summary(browser: &ConsoleSession, found: &v1::Diagnosis) -> Markup {
-    let others = found.problems.iter().filter(|problem| !is_in_findings(&problem.cause, &found.findings));
+    let others = found.problems.iter().filter(|problem| !is_in_findings(problem, &found.findings));
     let client = found.client.clone().unwrap_or_default();
     html! {
         p .why .on[found.is_connected] role="status" { (parts::prose(&found.status)) }
@@ -52,7 +54,7 @@ pub(super) fn summary(browser: &ConsoleSession, found: &v1::Diagnosis) -> Markup
         (parts::missing_log(found.is_log_missing, "persistent sessions and older disconnects"))
         @for problem in others {
             div .warning {
-                @if !is_in_status(&problem.cause, &found.status) { p { (parts::prose(&problem.cause)) } }
+                @if problem.typed_cause != found.typed_cause { p { (parts::prose(&problem.cause)) } }
                 p { strong { "Next step: " } (remedy::advice(browser, &client, &problem.next_step)) }
             }
         }
@@ -60,19 +62,10 @@ pub(super) fn summary(browser: &ConsoleSession, found: &v1::Diagnosis) -> Markup
     }
 }
 
-/// Returns whether the status ends with the cause, or with the same detail in parentheses.
-fn is_in_status(cause: &str, status: &str) -> bool {
-    let end = cause.rfind(" (").filter(|_| cause.ends_with(").")).map_or(cause, |start| &cause[start..]);
-    status.to_lowercase().ends_with(&end.to_lowercase())
-}
-
-/// Returns whether a finding states the cause, or quotes the denied request with which the cause begins.
-fn is_in_findings(cause: &str, findings: &[v1::Finding]) -> bool {
-    let request = cause.strip_prefix('`').and_then(|rest| rest.split_once("` was denied"));
-    findings.iter().any(|finding| {
-        finding.evidence == cause
-            || request.is_some_and(|(request, _)| finding.evidence.contains(&format!("`{request}`")))
-    })
+/// Returns whether a problem is one of the findings, or the denial that one of them quotes.
+fn is_in_findings(problem: &v1::ClientProblem, findings: &[v1::Finding]) -> bool {
+    let Some(cause) = &problem.typed_cause else { return false };
+    findings.iter().any(|finding| finding.kind == cause.code || finding.typed_cause.as_ref() == Some(cause))
 }
 
 /// Renders the connections, persistent sessions, history, traffic and limits.

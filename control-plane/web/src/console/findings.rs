@@ -5,8 +5,8 @@ use std::time::Duration;
 use maud::{Markup, html};
 use revoq_api::AdminAction;
 use revoq_api::view::{FINDINGS_MAX, findings_by_cause, select_findings};
+use revoq_proto::current as v1;
 use revoq_proto::diagnostics::FINDING_KINDS;
-use revoq_proto::v1;
 use serde::Deserialize;
 
 use super::change::{CredentialTransitionKind, TransitionTargetKind};

@@ -39,6 +39,7 @@ mod policy_editor;
 mod policy_preview;
 mod policy_test_form;
 mod prerequisites;
+mod refusals;
 mod register;
 mod remedy;
 mod response;

@@ -1,21 +1,18 @@
 //! The overview page.
 
-use std::cmp::Reverse;
-use std::collections::{BTreeMap, BTreeSet};
-use std::net::SocketAddr;
 use std::time::Duration;
 
 use axum::response::Response;
 use maud::{Markup, html};
 use revoq_api::AdminAction;
-use revoq_api::view::{ArchiveStatus, AuditEntry, NodeState, Refusal, plural, time_span};
-use revoq_credentials::{Event, Millis, NodeKind};
-use revoq_proto::v1;
+use revoq_api::view::{ArchiveStatus, AuditEntry, NodeState, plural, time_span};
+use revoq_credentials::{Event, NodeKind};
+use revoq_proto::current as v1;
 
 use super::layout::MenuItem;
 use super::response::HtmlResult;
 use super::signed_in::ConsoleSession;
-use super::{Problem, audit, findings, live, nodes, parts, remedy, traffic};
+use super::{Problem, audit, findings, live, nodes, parts, refusals, remedy, traffic};
 
 /// The number of refusals fetched per broker node.
 const REFUSALS_FETCHED: u32 = 100;
@@ -68,7 +65,7 @@ async fn render_overview(browser: &ConsoleSession, timeout: Duration) -> Result<
             h2 { "Refused clients" }
             @match refused? {
                 Some(all) => {
-                    (causes(&all.refusals.into_iter().map(Refusal::from).collect::<Vec<_>>(), browser.api().now()))
+                    (refusals::table(browser, &all.refusals))
                     (parts::missing_nodes(&all.missing))
                 },
                 None => p { "Querying the broker nodes …" },
@@ -151,69 +148,9 @@ fn fences(running: &[Event]) -> Markup {
     }
 }
 
-/// Identifies a client across its attempts, which differ in their source port and broker node.
-#[derive(PartialEq, Eq, PartialOrd, Ord)]
-enum RefusedClient<'a> {
-    Device { tenant: Option<&'a str>, name: &'a str },
-    Unidentified { host: String, client_id: Option<&'a str> },
-}
-
-impl<'a> RefusedClient<'a> {
-    fn of(refusal: &'a Refusal) -> Self {
-        if let Some(name) = refusal.device.as_deref() {
-            return Self::Device { tenant: refusal.tenant.as_deref(), name };
-        }
-        let address = refusal.address.parse::<SocketAddr>();
-        let host = address.map_or_else(|_| refusal.address.clone(), |address| address.ip().to_string());
-        Self::Unidentified { host, client_id: refusal.client_id.as_deref() }
-    }
-}
-
-fn causes(refusals: &[Refusal], now: Millis) -> Markup {
-    let mut causes: BTreeMap<&str, (BTreeSet<RefusedClient<'_>>, &Refusal)> = BTreeMap::new();
-    for refusal in refusals {
-        let (clients, latest) = causes.entry(&refusal.cause).or_insert((BTreeSet::new(), refusal));
-        clients.insert(RefusedClient::of(refusal));
-        if refusal.time > latest.time {
-            *latest = refusal;
-        }
-    }
-    let mut causes: Vec<_> = causes.into_iter().collect();
-    causes.sort_by_key(|(_, (_, latest))| Reverse(latest.time));
-    let rows = causes.iter().map(|(cause, (clients, latest))| {
-        let who = match (&latest.tenant, &latest.device) {
-            (Some(tenant), Some(device)) => parts::device(tenant, device),
-            _ => parts::cell(latest.client_id.as_deref().unwrap_or(&latest.address)),
-        };
-        [parts::cell(cause), parts::cell(clients.len()), who, parts::cell(parts::ago(latest.time, now))]
-    });
-    match causes.is_empty() {
-        true => parts::empty("No clients were refused recently.", ""),
-        false => parts::table("Refused clients", ["Cause", "Clients", "Latest client", "When"], rows),
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn repeated_attempts_count_as_one_refused_client() {
-        let attempts = [
-            ["pump", "192.0.2.1:1", "a"],
-            ["pump", "192.0.2.2:2", "b"],
-            ["", "[2001:db8::1]:1", "a"],
-            ["", "[2001:db8::1]:2", "a"],
-            ["", "[2001:db8::1]:3", "b"],
-            ["", "[2001:db8::2]:1", "a"],
-        ];
-        let refusals = attempts.map(|attempt| {
-            let [device, address, client_id] = attempt.map(str::to_owned);
-            Refusal::from(v1::Refusal { device, address, client_id, ..Default::default() })
-        });
-        let shown = causes(&refusals, Millis(0)).into_string();
-        assert!(shown.contains("data-head=\"Clients\">4<"), "{shown}");
-    }
 
     #[test]
     fn a_backup_that_is_absent_unknown_or_failing_does_not_look_current() {

@@ -1,5 +1,6 @@
 //! Problem details (RFC 9457).
 
+use std::collections::BTreeMap;
 use std::num::NonZeroU32;
 
 use axum::Json;
@@ -25,9 +26,13 @@ pub(super) struct Problem {
     /// The invalid field, parameter or header.
     #[serde(skip_serializing_if = "Option::is_none")]
     field: Option<String>,
+    /// The values that `detail` names, such as `what` and `value` of a missing object.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[expect(clippy::box_collection, reason = "every handler returns this type")]
+    fields: Option<Box<BTreeMap<String, String>>>,
     /// How to fix the error.
     #[serde(skip_serializing_if = "Option::is_none")]
-    remedy: Option<String>,
+    remedy: Option<Box<str>>,
     /// When there is nothing to delete: a revision whose fence covers any earlier deletion.
     #[serde(skip_serializing_if = "Option::is_none")]
     revision: Option<u64>,
@@ -45,6 +50,7 @@ impl Problem {
             code: code_of_status(status).into(),
             detail: detail.into().into_boxed_str(),
             field: None,
+            fields: None,
             remedy: None,
             revision: None,
             retry_after_s: None,
@@ -73,7 +79,11 @@ impl Problem {
     pub(super) fn invalid_field(field: &str, remedy: impl Into<String>) -> Problem {
         let (field, remedy) = (field.to_owned(), remedy.into());
         let detail = format!("{field} is not valid: {remedy}");
-        Problem { field: Some(field), remedy: Some(remedy), ..Problem::new(StatusCode::BAD_REQUEST, detail) }
+        Problem {
+            field: Some(field),
+            remedy: Some(remedy.into()),
+            ..Problem::new(StatusCode::BAD_REQUEST, detail)
+        }
     }
 
     /// Returns a 404 for a resource that was deleted after its creation.
@@ -90,11 +100,12 @@ impl From<ApiError> for Problem {
     fn from(error: ApiError) -> Problem {
         let plain = Problem::new(http_code(error.code()), error.message());
         let general = code_of_error(error.code());
-        let ErrorDetails { reason, field, remedy, revision, retry_after_s, .. } = *error.details;
+        let ErrorDetails { reason, cause, field, remedy, revision, retry_after_s, .. } = *error.details;
         Problem {
             code: reason.as_deref().unwrap_or(general).into(),
             field,
-            remedy,
+            fields: cause.map(|cause| Box::new(cause.fields)).filter(|fields| !fields.is_empty()),
+            remedy: remedy.map(Into::into),
             revision,
             retry_after_s,
             ..plain

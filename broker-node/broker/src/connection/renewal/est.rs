@@ -137,7 +137,7 @@ impl EstClient<'_> {
     async fn principal(&self) -> Result<Principal, RenewalError> {
         let identified = admission::principal(&self.server.access, &self.peer.identity).await;
         identified.map_err(|rejection| match rejection.reason {
-            ReasonCode::NotAuthorized => RenewalError::Denied(rejection.into_client_text()),
+            ReasonCode::NotAuthorized => RenewalError::Denied(rejection.why.summary),
             _ => NO_CONTROL_PLANE,
         })
     }

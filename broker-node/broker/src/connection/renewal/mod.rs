@@ -13,6 +13,7 @@ use revoq_credentials::limits::CSR_BYTES_MAX;
 use revoq_credentials::{Principal, TenantName};
 use revoq_mqtt::ClientId;
 use revoq_overload::Share;
+use revoq_proto::cause::CauseCode;
 use revoq_proto::client::{ControlChannel, Persistence};
 use revoq_proto::v1;
 use revoq_proto::v1::enrol_request::Proof;
@@ -20,6 +21,7 @@ use revoq_proto::v1::enrolment_client::EnrolmentClient;
 use tonic::{Code, Response, Status};
 
 use super::MqttServer;
+use crate::history::Explanation;
 use crate::pool::{Tenancy, TenantPool};
 pub(super) use mqtt::REQUEST_TOPIC;
 
@@ -163,7 +165,7 @@ impl MqttServer {
             self.record_rejection(
                 address,
                 client_id,
-                &format!("certificate request failed; {error}"),
+                &Explanation::new(CauseCode::RenewalFailed, "certificate request failed").detailed(error),
                 device,
             );
         }

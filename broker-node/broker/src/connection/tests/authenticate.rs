@@ -105,7 +105,7 @@ fn set_password(broker: &TestBroker, client_key: [u8; 32], version: u8) {
 /// Returns the device, client ID and cause of each rejection, oldest first.
 fn rejections(broker: &TestBroker) -> Vec<(String, String, String)> {
     let last = broker.node.access.refusals.last(usize::MAX).into_iter().rev();
-    last.map(|refusal| (refusal.device_path(), refusal.client_id, refusal.cause)).collect()
+    last.map(|refusal| (refusal.device_path(), refusal.client_id, refusal.why.text)).collect()
 }
 
 #[tokio::test]

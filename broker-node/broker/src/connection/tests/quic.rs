@@ -154,7 +154,8 @@ async fn a_rejected_certificate_is_recorded_with_its_own_cause_and_device() {
             .until("all rejections to be recorded", |_| refusals.last(usize::MAX).len() == expected.len())
             .await;
         let recorded = refusals.last(usize::MAX).into_iter();
-        let mut recorded: Vec<_> = recorded.map(|refusal| (refusal.device_path(), refusal.cause)).collect();
+        let mut recorded: Vec<_> =
+            recorded.map(|refusal| (refusal.device_path(), refusal.why.text)).collect();
         recorded.sort();
         expected.sort_unstable();
         let recorded: Vec<_> = recorded.iter().map(|(who, cause)| (&who[..], &cause[..])).collect();

@@ -4,6 +4,7 @@ use std::io;
 
 use quinn::{ConnectionError, TransportErrorCode};
 use revoq_credentials::x509::X509Error;
+use revoq_proto::cause::CauseCode;
 use rustls::{AlertDescription, CertificateError, Error, PeerIncompatible};
 
 use super::CertificateRejection;
@@ -16,16 +17,18 @@ pub(crate) struct HandshakeFailureCause {
     pub(crate) name: &'static str,
     /// Advice for the operator, or empty if there is none.
     pub(crate) remedy: &'static str,
+    pub(crate) code: CauseCode,
 }
 
 const fn cause(name: &'static str, remedy: &'static str) -> HandshakeFailureCause {
-    HandshakeFailureCause { name, remedy }
+    HandshakeFailureCause::new(name, remedy)
 }
 
 const SERVER_CERTIFICATE_REFUSED: HandshakeFailureCause = cause(
     "server certificate refused",
     "make the client trust the issuing CA, and connect to a name in the certificate (tls_names)",
-);
+)
+.with_code(CauseCode::TlsAlert);
 const CLOSED_BY_BROWSER: HandshakeFailureCause = cause(
     "connection closed after the certificate request",
     "browsers need a listener with request_certificate = false (ERR_SSL_CLIENT_AUTH_CERT_NEEDED); \
@@ -56,6 +59,14 @@ impl HandshakeFailureCause {
         "the client's private key does not match its certificate, or its chip signed with another scheme",
     );
 
+    pub(crate) const fn new(name: &'static str, remedy: &'static str) -> HandshakeFailureCause {
+        HandshakeFailureCause { name, remedy, code: CauseCode::HandshakeFailed }
+    }
+
+    pub(crate) const fn with_code(self, code: CauseCode) -> HandshakeFailureCause {
+        HandshakeFailureCause { code, ..self }
+    }
+
     /// Returns whether the client's certificate should name the client. Without the key, anyone can present one.
     pub(crate) fn identifies_client(self) -> bool {
         self != HandshakeFailureCause::WRONG_KEY
@@ -76,7 +87,8 @@ impl HandshakeFailureCause {
         };
         let (cause, detail) = match alert {
             None | Some(AlertDescription::InternalError) if known.has_certificate() => (
-                cause("no signature", "check that the client can reach its key, and that the key signs with SHA-256"),
+                cause("no signature", "check that the client can reach its key, and that the key signs with SHA-256")
+                    .with_code(CauseCode::TlsAbandoned),
                 "the client sent its certificate but did not sign, so its TPM or secure element may have refused"
                     .to_owned(),
             ),
@@ -225,11 +237,13 @@ fn certificate(reason: &CertificateError) -> HandshakeFailureCause {
         "`revoqctl certificate explain FILE` names the part that is malformed",
     );
     match reason {
-        CertificateError::Expired => cause("certificate expired", "issue a new certificate"),
+        CertificateError::Expired => {
+            cause("certificate expired", "issue a new certificate").with_code(CauseCode::Expired)
+        }
         CertificateError::NotValidYet => {
             cause("certificate not valid yet", "check the clocks of the issuer and this node")
         }
-        CertificateError::Revoked => cause("certificate denied", EXPLAIN),
+        CertificateError::Revoked => cause("certificate denied", EXPLAIN).with_code(CauseCode::Denied),
         CertificateError::BadSignature => HandshakeFailureCause::WRONG_KEY,
         CertificateError::BadEncoding => UNREADABLE,
         CertificateError::Other(other) => match other.0.downcast_ref::<X509Error>() {
@@ -265,4 +279,5 @@ fn rejected_by_client(alert: AlertDescription) -> HandshakeFailureCause {
         }
         _ => cause("refused by the client", ""),
     }
+    .with_code(CauseCode::TlsAlert)
 }

@@ -52,7 +52,7 @@ impl HttpErrorResponse {
     const INVALID: &str = "invalid WebSocket request";
 
     fn new(status: StatusCode, name: &'static str, remedy: &'static str) -> HttpErrorResponse {
-        HttpErrorResponse { status, header: "", cause: HandshakeFailureCause { name, remedy } }
+        HttpErrorResponse { status, header: "", cause: HandshakeFailureCause::new(name, remedy) }
     }
 
     fn invalid(remedy: &'static str) -> HttpErrorResponse {
@@ -144,10 +144,10 @@ async fn read<S: AsyncRead + Unpin>(
 fn other_protocol(text: &[u8]) -> Option<HandshakeFailureCause> {
     match OpeningBytes::of(text) {
         OpeningBytes::Http => None,
-        OpeningBytes::Mqtt => Some(HandshakeFailureCause {
-            name: "no WebSocket",
-            remedy: "MQTT without WebSocket needs a tcp or tls listener",
-        }),
+        OpeningBytes::Mqtt => Some(HandshakeFailureCause::new(
+            "no WebSocket",
+            "MQTT without WebSocket needs a tcp or tls listener",
+        )),
         other => other.mismatch(),
     }
 }

@@ -10,9 +10,9 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use futures_util::TryStreamExt as _;
-use revoq_proto::v1::inquiries_client::InquiriesClient;
-use revoq_proto::v1::inquiry::Query;
-use revoq_proto::{GRPC_PAGE_MAX, v1};
+use revoq_proto::current::inquiries_client::InquiriesClient;
+use revoq_proto::current::inquiry::Query;
+use revoq_proto::{GRPC_PAGE_MAX, current as v1};
 use tokio::sync::mpsc;
 use tokio::task::spawn_blocking;
 use tokio_stream::wrappers::ReceiverStream;
@@ -20,6 +20,7 @@ use tonic::Status;
 use tonic::transport::Channel;
 
 use super::WatchContext;
+use super::sessions::latest_refusals;
 use crate::clock;
 
 const CONCURRENT_MAX: usize = 16;
@@ -86,6 +87,9 @@ impl Responder {
             }
             Query::Subscribers(query) => {
                 reply.subscribers = self.subscribers(&query).await.unwrap_or_default();
+            }
+            Query::Refusals(query) => {
+                reply.refusals = latest_refusals(&self.context, &query.tenant, query.limit as usize);
             }
             Query::Trace(trace) => {
                 (reply.events, reply.events_count) = traces.poll(trace, self.now)?;

@@ -2,7 +2,7 @@
 
 use std::collections::{HashMap, HashSet};
 
-use revoq_proto::{traffic_inquiry, v1};
+use revoq_proto::{current as v1, traffic_inquiry};
 
 use super::Responder;
 use crate::router::TenantUsage;

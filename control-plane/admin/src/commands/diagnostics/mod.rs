@@ -8,8 +8,9 @@ use std::time::Duration;
 use clap::Args;
 use revoq_credentials::{DeviceName, LabelKey, LabelValue};
 use revoq_proto::convert::values::to_label;
-use revoq_proto::v1;
-use revoq_proto::v1::diagnostics_client::DiagnosticsClient;
+use revoq_proto::current as v1;
+use revoq_proto::current::diagnostics_client::DiagnosticsClient;
+use revoq_proto::released_text;
 
 use super::arguments::{LimitArg, ttl_ms};
 use super::certificates::CredentialStateArg;
@@ -31,7 +32,7 @@ use crate::view::{
 pub struct DiagnoseArgs {
     /// The device's name
     pub name: Option<DeviceName>,
-    /// Diagnose the anonymous client with this client id instead
+    /// Diagnose the anonymous client with this client id instead, or else the device that is connected with it
     #[arg(long, value_name = "ID")]
     pub client_id: Option<String>,
 }
@@ -147,7 +148,8 @@ pub(super) async fn findings(
     limit: u32,
 ) -> Result<(), Error> {
     let request = v1::ListFindingsRequest { tenant: String::new(), limit: FINDINGS_MAX };
-    let all = app.api()?.read(request, rpc!(DiagnosticsClient::list_findings)).await?;
+    let mut all = app.api()?.read(request, rpc!(DiagnosticsClient::list_findings)).await?;
+    all.findings.iter_mut().for_each(released_text::complete_finding);
     let all = select_findings(all, &kind.unwrap_or_default(), FINDINGS_MAX);
     app.note(&report::incomplete(&all.missing, false));
     let list = FindingList::from(select_findings(all.clone(), "", limit));

@@ -1,5 +1,5 @@
 //! The text form of diagnoses and findings.
-use revoq_proto::v1;
+use revoq_proto::current as v1;
 
 use crate::output::{details, rows};
 use crate::view::{Diagnosis, Finding, Tabular, findings_by_cause, non_empty, plural, printable};
@@ -105,7 +105,7 @@ fn wrap(line: &str) -> String {
 
 #[cfg(test)]
 mod tests {
-    use revoq_proto::v1;
+    use revoq_proto::current as v1;
 
     use super::*;
 
@@ -115,6 +115,7 @@ mod tests {
         let wire = v1::Diagnosis {
             status: "Not connected: \x1b.".to_owned(),
             problems: vec![v1::ClientProblem {
+                typed_cause: None,
                 cause: "a\nb".to_owned(),
                 next_step: format!("{long} `revoqctl device reactivate pump`."),
             }],

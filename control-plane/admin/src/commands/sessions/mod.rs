@@ -4,8 +4,8 @@ mod persistent;
 use std::collections::BTreeMap;
 
 use clap::{Args, Subcommand};
-use revoq_proto::v1;
-use revoq_proto::v1::sessions_client::SessionsClient;
+use revoq_proto::current as v1;
+use revoq_proto::current::sessions_client::SessionsClient;
 use serde::Serialize;
 
 use super::arguments::SelectorArgs;

@@ -12,6 +12,7 @@ use revoq_credentials::{
     Certificate, Issuer, Refusal, RevocationReason, RevokedSerial, Selector, Serial, State, TenantName, x509,
 };
 use revoq_pki::signer::device;
+use revoq_proto::cause;
 use revoq_proto::convert::values;
 use revoq_proto::v1;
 use revoq_proto::v1::selector::Selector as Wire;
@@ -149,7 +150,7 @@ fn ensure_within_tenant(reader: &dyn Reader, selector: &Selector, own: &TenantNa
     if is_within {
         return Ok(());
     }
-    Err(Error::NotFound { what: "credential of your tenant that matches", value: format_selector(selector) })
+    Err(Error::NotFound { what: cause::OWN_SELECTION, value: format_selector(selector) })
 }
 
 /// Formats a selector, showing the issuer's name as text even if it was given as DER.
@@ -219,7 +220,7 @@ impl SerialNumberSearch {
         }
         found.retain(|found| !found.certificates.is_empty());
         match found.as_slice() {
-            [] => Err(Error::NotFound { what: "certificate with serial number", value: self.to_string() }),
+            [] => Err(Error::NotFound { what: cause::SERIAL, value: self.to_string() }),
             [found] => {
                 let serial = self.in_hexadecimal.is_some().then(|| found.serial.clone());
                 Ok(ResolvedSelector { selector: self.selector(found)?, serial })

@@ -1,11 +1,16 @@
 //! Collects the facts about one client.
 
+use revoq_proto::cause::CauseCode;
+use revoq_replica::brokers::sessions::SessionFilter;
+use std::collections::BTreeSet;
+
 use revoq_api::{AdminAction, AuthenticatedCaller};
+use revoq_consensus::StateReader;
 use revoq_credentials::policy::ClientLimits;
 use revoq_credentials::{Device, Millis, State, TenantName};
 use revoq_message_log::{Client, query as log};
 use revoq_proto::convert::parse;
-use revoq_proto::v1;
+use revoq_proto::current as v1;
 use revoq_replica::Error;
 use revoq_replica::diagnostics::reports::{self, Detail};
 use revoq_replica::diagnostics::stored::of_client as stored_findings;
@@ -22,6 +27,8 @@ use crate::admin::token_mask::TokenMask;
 
 /// The most connections, and the most persistent sessions, in a diagnosis.
 const SESSIONS_MAX: usize = 20; // limit: diagnostics
+/// The sessions that are examined to find the device of a client ID.
+const CLIENT_ID_SESSIONS: u32 = 5;
 /// The most events in a diagnosis.
 const EVENTS_MAX: usize = 200; // limit: diagnostics
 /// The queued messages, and their bytes, that are counted for all sessions together.
@@ -35,21 +42,7 @@ impl AdminOperations {
     ) -> Result<v1::Diagnosis, Error> {
         let tenant: TenantName = parse("tenant", &request.tenant)?;
         let (permit, _, reader) = self.read_visible(caller, AdminAction::Diagnose, tenant.as_str()).await?;
-        if request.device.is_empty() == request.client_id.is_empty() {
-            return Err(Error::invalid(
-                "device",
-                request.device,
-                "give either a device or the client_id of an anonymous client",
-            ));
-        }
-        let device = request
-            .client_id
-            .is_empty()
-            .then(|| existing_device(&reader, &tenant, &request.device))
-            .transpose()?;
-        let name = device.as_ref().map(|device| device.name.to_string()).unwrap_or_default();
-        let client =
-            v1::ClientName { tenant: tenant.to_string(), device: name, client_id: request.client_id };
+        let (client, device) = self.find_client(&reader, &tenant, request).await?;
         let (keys, verdicts) = match &device {
             Some(device) => (
                 keys_of(&reader, device)?,
@@ -95,6 +88,43 @@ impl AdminOperations {
         conclude(&mut diagnosis, device.as_ref(), &rules, expired)?;
         Ok(diagnosis)
     }
+
+    /// Returns the client that a request means. A client ID stands for its device, if only devices are connected with it.
+    async fn find_client(
+        &self,
+        reader: &StateReader,
+        tenant: &TenantName,
+        request: v1::DiagnoseRequest,
+    ) -> Result<(v1::ClientName, Option<Device>), Error> {
+        let v1::DiagnoseRequest { device: mut name, client_id, .. } = request;
+        if name.is_empty() == client_id.is_empty() {
+            return Err(Error::invalid("device", name, "give either a device or a client_id"));
+        }
+        if name.is_empty() {
+            let filter = SessionFilter::TenantClient(tenant.clone(), client_id.clone());
+            let sessions = self.brokers.list_sessions(filter, CLIENT_ID_SESSIONS).await.sessions;
+            let devices: BTreeSet<_> = sessions.into_iter().map(|session| session.device).collect();
+            if devices.is_empty() || devices.contains("") {
+                return Ok((v1::ClientName { tenant: tenant.to_string(), device: name, client_id }, None));
+            }
+            let several = devices.len() > 1;
+            name = Vec::from_iter(devices).join(", ");
+            if several {
+                return Err(Error::invalid(
+                    "client_id",
+                    client_id,
+                    format!("several devices use it; name one of {name}"),
+                ));
+            }
+        }
+        let device = existing_device(reader, tenant, &name)?;
+        let client = v1::ClientName {
+            tenant: tenant.to_string(),
+            device: device.name.to_string(),
+            ..Default::default()
+        };
+        Ok((client, Some(device)))
+    }
 }
 
 /// Adds the status and the problems to the facts.
@@ -104,18 +134,19 @@ fn conclude(
     rules: &CurrentRules<'_>,
     expired: Option<log::ExpiredSession>,
 ) -> Result<(), Error> {
-    let (status, offline) = match bridge_status(rules.reader, device.filter(|_| !diagnosis.is_connected))? {
-        Some(status) => (status, None),
+    let status = match bridge_status(rules.reader, device.filter(|_| !diagnosis.is_connected))? {
+        Some(text) => text.into(),
         None => {
             status::explain(rules.client, device.map(|own| (own.status.state, rules.verdicts)), diagnosis)
         }
     };
-    let mut found = problems::list(rules.client, offline, diagnosis, &|event| rules.have_remedied(event));
+    let mut found =
+        problems::list(rules.client, status.problem, diagnosis, &|event| rules.have_remedied(event));
     // An earlier session is that of a deleted device with the same name.
     let expired = expired.filter(|expired| device.is_some_and(|own| own.created.0 <= expired.time));
     found.extend(expired.and_then(|expired| problems::expired_session(&expired, diagnosis)));
     found.extend(shared_device(rules.reader, device, rules.now)?);
-    (diagnosis.status, diagnosis.problems) = (status, found);
+    (diagnosis.status, diagnosis.typed_cause, diagnosis.problems) = (status.text, status.cause, found);
     Ok(())
 }
 
@@ -125,7 +156,9 @@ fn shared_device(
     now: Millis,
 ) -> Result<Option<v1::ClientProblem>, Error> {
     let shared = device.map(|device| shared_devices::check(reader, device, now)).transpose()?.flatten();
-    Ok(shared.and_then(|SharedDevice { cause, remedy }| problems::problem(&cause, &format!("{remedy}."))))
+    Ok(shared.and_then(|SharedDevice { cause, remedy }| {
+        problems::problem(CauseCode::SharedDevice, &cause, &format!("{remedy}."))
+    }))
 }
 
 /// Returns the status of an active device that stands for a bridge. No broker node knows about its connection.

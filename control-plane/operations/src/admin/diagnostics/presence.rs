@@ -5,7 +5,8 @@ use revoq_credentials::{Device, DeviceCredential, Selector, TenantName};
 use revoq_message_log::query as log;
 use revoq_proto::convert::parse;
 use revoq_proto::convert::values::label;
-use revoq_proto::v1;
+use revoq_proto::current as v1;
+use revoq_proto::released_text;
 use revoq_replica::Error;
 use revoq_replica::blocking::run_blocking;
 use revoq_replica::diagnostics::reports::{self, Detail};
@@ -108,6 +109,7 @@ impl Presence {
         missing: &[String],
     ) -> Presence {
         let logged = stored.last_disconnect.map(|last| v1::LastDisconnect {
+            typed_cause: released_text::disconnect(&last.detail),
             time_ms: last.time,
             reason: last.reason,
             detail: last.detail,
@@ -139,7 +141,7 @@ fn describe(reader: &dyn Reader, device: &Device, presence: Presence) -> Result<
         _ => last_use(reader, device)?.map_or(("never", None), |time_ms| {
             (
                 "offline",
-                Some(v1::LastDisconnect { time_ms, reason: "unknown".to_owned(), detail: String::new() }),
+                Some(v1::LastDisconnect { time_ms, reason: "unknown".to_owned(), ..Default::default() }),
             )
         }),
     };

@@ -3,8 +3,8 @@
 use revoq_api::shortened;
 use revoq_api::view::{plural, time_span};
 use revoq_message_log::query::ExpiredSession;
-use revoq_proto::diagnostics::THROTTLED_BY;
-use revoq_proto::v1;
+use revoq_proto::cause::{Cause, CauseCode, CauseField};
+use revoq_proto::current as v1;
 use revoq_replica::diagnostics::reports::ip;
 
 use super::command;
@@ -17,8 +17,6 @@ const EXPIRED_MS: u64 = 24 * RECENT_MS;
 const BEHIND_MESSAGES: u64 = 100;
 const BEHIND_MS: u64 = 10_000;
 
-/// How a broker node begins the description of an alert from a client.
-const TLS_ALERT: &str = "TLS alert";
 const CHECK_TLS: &str =
     "Check the device's TLS log. The manual's page on embedded TLS has the settings for each stack.";
 const PUBLISH_LESS: &str = "Make the client publish less, or raise the `limit` in its policy, the tenant's quota or the node's \
@@ -27,13 +25,33 @@ const READ_FASTER: &str = "Make the client read and acknowledge faster, or subsc
 const RECONNECT: &str =
     "Nothing is wrong with the client. If it stays offline, make it reconnect after a disconnect.";
 
-/// Makes a sentence of `cause`. Without a next step, nothing is wrong.
-pub(super) fn problem(cause: &str, next_step: &str) -> Option<v1::ClientProblem> {
-    let (first, rest) = cause.split_at_checked(1).filter(|_| !next_step.is_empty())?;
+/// Makes a sentence of `text`. Without a next step, nothing is wrong.
+pub(super) fn problem(cause: impl Into<Cause>, text: &str, next_step: &str) -> Option<v1::ClientProblem> {
+    let (first, rest) = text.split_at_checked(1).filter(|_| !next_step.is_empty())?;
     Some(v1::ClientProblem {
         cause: format!("{}{rest}.", first.to_uppercase()),
         next_step: next_step.to_owned(),
+        typed_cause: Some(cause.into()),
     })
+}
+
+/// Returns the cause of the problem that an event amounts to.
+pub(super) fn cause_of(event: &v1::ClientEvent) -> Cause {
+    let own = || event.typed_cause.clone().unwrap_or_else(|| CauseCode::Other.into());
+    match event.kind.as_str() {
+        "denied" => own().with(CauseField::Action, &event.reason).with(CauseField::Topic, &event.topic),
+        "dropped" => CauseCode::Dropped.with(CauseField::Reason, &event.reason),
+        "disconnected" => cause_of_disconnect(&event.reason, event.typed_cause.as_ref()),
+        _ => own(),
+    }
+}
+
+pub(super) fn cause_of_disconnect(reason: &str, detail: Option<&Cause>) -> Cause {
+    detail.filter(|cause| cause.kind() != CauseCode::Other).cloned().unwrap_or_else(|| Cause::named(reason))
+}
+
+fn counted(code: CauseCode, client_id: &str, count: u64) -> Cause {
+    code.with(CauseField::ClientId, client_id).with(CauseField::Count, count)
 }
 
 /// Lists the problems, beginning with the one that keeps the client `offline`. Events with the same next step are
@@ -46,12 +64,16 @@ pub(super) fn list(
 ) -> Vec<v1::ClientProblem> {
     let last =
         facts.history.iter().find(|event| event.kind == "disconnected").filter(|_| !facts.is_connected);
-    let offline = offline.filter(|found| found.next_step != PUBLISH_LESS || !last.is_some_and(is_remedied));
+    let offline = offline.filter(|found| {
+        !CauseCode::of(found.typed_cause.as_ref()).is_rate() || !last.is_some_and(is_remedied)
+    });
     let mut all = Vec::from_iter(offline);
     let findings = facts.findings.iter().cloned();
-    all.extend(
-        findings.map(|finding| v1::ClientProblem { cause: finding.evidence, next_step: finding.next_step }),
-    );
+    all.extend(findings.map(|finding| v1::ClientProblem {
+        typed_cause: Some(Cause::named(&finding.kind)),
+        cause: finding.evidence,
+        next_step: finding.next_step,
+    }));
     let open = facts.connections.iter().filter_map(|one| Some(one.session.as_ref()?.connected_ms));
     let starts = open.chain(last.map(|last| last.last_ms.saturating_sub(last.duration_ms)));
     let since = starts.fold(facts.time_ms.saturating_sub(RECENT_MS), u64::min);
@@ -76,7 +98,7 @@ fn is_solved(event: &v1::ClientEvent, facts: &v1::Diagnosis) -> bool {
 }
 
 pub(super) fn awaits_approval(event: &v1::ClientEvent) -> bool {
-    event.reason.starts_with("awaiting approval")
+    CauseCode::of(event.typed_cause.as_ref()) == CauseCode::AwaitingApproval
 }
 
 fn of_event(
@@ -88,7 +110,9 @@ fn of_event(
     let ago = time_span(facts.time_ms.saturating_sub(event.last_ms));
     let when = if *count == 1 { format!("{ago} ago") } else { format!("{count} times, last {ago} ago") };
     let dropped = |because| format!("a message for it was dropped {when}, because {because}");
-    let is_throttled = detail.starts_with(THROTTLED_BY);
+    let (cause, code) = (cause_of(event), CauseCode::of(event.typed_cause.as_ref()));
+    let (is_throttled, is_suspension) = (code.is_rate(), cause.is_suspension());
+    let problem = |text: &str, next_step: &str| problem(cause.clone(), text, next_step);
     match (kind.as_str(), reason.as_str()) {
         ("denied", _) => {
             let explain = if client.device.is_empty() {
@@ -104,21 +128,15 @@ fn of_event(
                     ),
                 );
             }
-            let cause = format!("`{}` was denied {when} ({detail})", format!("{reason} {topic}").trim_end());
+            let text = format!("`{}` was denied {when} ({detail})", format!("{reason} {topic}").trim_end());
             problem(
-                &cause,
+                &text,
                 &format!("Correct the client, or let it {reason}. `{explain}` lists its policies."),
             )
         }
         // The status covers a credential that is still denied.
-        ("refused", _)
-            if (reason.ends_with("suspended") || awaits_approval(event)) && !facts.is_connected =>
-        {
-            None
-        }
-        ("refused", _) => {
-            problem(&format!("it was refused {when} ({reason})"), &after_refusal(client, reason))
-        }
+        ("refused", _) if is_suspension && !facts.is_connected => None,
+        ("refused", _) => problem(&format!("it was refused {when} ({reason})"), &after_refusal(client, code)),
         ("dropped", "too_large") => problem(
             &dropped("it exceeded the client's Maximum Packet Size"),
             "Raise that size in the client, or send smaller messages.",
@@ -131,12 +149,12 @@ fn of_event(
             let limit = if detail.is_empty() { "its publish rate" } else { detail.as_str() };
             problem(&format!("it exceeded {limit}, and was slowed down {when}"), PUBLISH_LESS)
         }
-        ("disconnected", "connection_lost") if !detail.starts_with(TLS_ALERT) && !is_throttled => None,
+        ("disconnected", "connection_lost") if code != CauseCode::TlsAlert && !is_throttled => None,
         (
             "disconnected",
             "connection_lost" | "keep_alive_timeout" | "protocol_error" | "too_slow" | "taken_over",
         ) => {
-            let (because, next_step) = after_disconnect(reason, detail);
+            let (because, next_step) = after_disconnect(reason, detail, code);
             // A device that reconnects before its node has noticed the loss takes over from itself.
             let is_routine = reason == "taken_over" && *count < 3 && !is_throttled;
             problem(&format!("a connection ended {when}, because {because}"), next_step)
@@ -150,6 +168,7 @@ fn stall(event: &v1::ClientEvent, facts: &v1::Diagnosis) -> v1::ClientProblem {
     let (id, waiting) = (shortened(&event.client_id), plural(event.count, "message"));
     let span = time_span(facts.time_ms.saturating_sub(event.first_ms));
     v1::ClientProblem {
+        typed_cause: Some(counted(CauseCode::Stalled, &event.client_id, event.count)),
         cause: format!("Client `{id}` has acknowledged nothing for {span}, with {waiting} in flight."),
         next_step: "Check that the client's message handler returns, and that it acknowledges every message."
             .to_owned(),
@@ -158,7 +177,11 @@ fn stall(event: &v1::ClientEvent, facts: &v1::Diagnosis) -> v1::ClientProblem {
 
 fn backlogs(facts: &v1::Diagnosis) -> Vec<v1::ClientProblem> {
     let behind = |id: &str, count| {
-        problem(&format!("client `{}` is behind by {}", shortened(id), plural(count, "message")), READ_FASTER)
+        problem(
+            counted(CauseCode::Behind, id, count),
+            &format!("client `{}` is behind by {}", shortened(id), plural(count, "message")),
+            READ_FASTER,
+        )
     };
     let mut found = Vec::new();
     for session in facts.connections.iter().filter_map(|one| one.session.as_ref()) {
@@ -176,6 +199,7 @@ fn backlogs(facts: &v1::Diagnosis) -> Vec<v1::ClientProblem> {
                 plural(lost, "message")
             );
             found.extend(problem(
+                counted(CauseCode::QueueQuota, &session.client_id, lost),
                 &cause,
                 "See `revoqctl session queues`. Keep the client online, or raise the quota.",
             ));
@@ -196,29 +220,32 @@ pub(super) fn expired_session(expired: &ExpiredSession, facts: &v1::Diagnosis) -
         if expired.has_more { "at least " } else { "" },
         plural(expired.messages, "queued message"),
     );
-    problem(&cause, "Make the client reconnect sooner, or give it a longer Session Expiry Interval.")
-        .filter(|_| !is_back || age < EXPIRED_MS)
+    problem(
+        counted(CauseCode::SessionExpired, &expired.client_id, expired.messages),
+        &cause,
+        "Make the client reconnect sooner, or give it a longer Session Expiry Interval.",
+    )
+    .filter(|_| !is_back || age < EXPIRED_MS)
 }
 
 /// Returns the next step for the cause of a refusal. A denial by a policy is reported with its statement instead.
-pub(super) fn after_refusal(client: &v1::ClientName, cause: &str) -> String {
-    let has = |words: &[&str]| words.iter().any(|word| cause.contains(word));
-    match () {
-        () if has(&["by policy"]) => String::new(),
-        () if has(&[TLS_ALERT, "no signature", "after the handshake"]) => CHECK_TLS.to_owned(),
-        () if has(&["password"]) => {
+pub(super) fn after_refusal(client: &v1::ClientName, cause: CauseCode) -> String {
+    match cause {
+        CauseCode::PolicyDenied => String::new(),
+        CauseCode::TlsAlert | CauseCode::TlsAbandoned => CHECK_TLS.to_owned(),
+        CauseCode::WrongPassword | CauseCode::TooManyGuesses => {
             "Correct the password in the client, or set a new one with `revoqctl password set`.".to_owned()
         }
-        () if has(&["suspended", "revoked", "denied", "deleted", "expired"]) => {
+        CauseCode::Denied | CauseCode::Expired => {
             format!(
                 "Check which credential the client uses. `{}` shows those that are valid.",
                 command("device show", client)
             )
         }
-        () if has(&["node", "message log", "control plane", "view", "lookups"]) => {
+        CauseCode::Unavailable | CauseCode::Overloaded | CauseCode::LowDisk => {
             "The cause is in the cluster. Run `revoqctl cluster status`.".to_owned()
         }
-        () => format!(
+        _ => format!(
             "Correct that cause. `{}` shows the client's next attempt.",
             command("device trace", client)
         ),
@@ -226,14 +253,14 @@ pub(super) fn after_refusal(client: &v1::ClientName, cause: &str) -> String {
 }
 
 /// Returns the end of the sentence "The connection ended, because", and the next step.
-pub(super) fn after_disconnect(reason: &str, detail: &str) -> (String, &'static str) {
+pub(super) fn after_disconnect(reason: &str, detail: &str, cause: CauseCode) -> (String, &'static str) {
     let violation = "it violated the protocol or a limit";
     let (because, next_step) = match reason {
-        _ if detail.starts_with(THROTTLED_BY) => {
+        _ if cause.is_rate() => {
             return (format!("its packets, including pings, were {detail}"), PUBLISH_LESS);
         }
         "client_disconnect" => ("the client sent DISCONNECT", ""),
-        "connection_lost" if detail.starts_with(TLS_ALERT) => {
+        "connection_lost" if cause == CauseCode::TlsAlert => {
             return (format!("its TLS stack gave up ({detail})"), CHECK_TLS);
         }
         "connection_lost" => (
@@ -244,11 +271,11 @@ pub(super) fn after_disconnect(reason: &str, detail: &str) -> (String, &'static 
             "it missed its keep-alive",
             "Check the device's network, and that nothing blocks its MQTT loop. A longer keep-alive tolerates more.",
         ),
-        "protocol_error" if detail.contains("maximum packet size") => (
+        "protocol_error" if cause == CauseCode::PacketTooLarge => (
             violation,
             "Send smaller messages, or raise `packet_size_max` on the broker nodes. Its default is 1 MiB.",
         ),
-        "protocol_error" if detail.contains("wildcard in a topic name") => {
+        "protocol_error" if cause == CauseCode::WildcardInTopic => {
             (violation, "Publish to a topic without + and #.")
         }
         "protocol_error" => (violation, "Correct the client. `revoqctl device trace` shows its packets."),
@@ -284,6 +311,25 @@ pub(super) fn after_disconnect(reason: &str, detail: &str) -> (String, &'static 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_next_step_follows_from_the_cause_whatever_its_text() {
+        let event = |kind: &str, reason: &str, code: CauseCode| v1::ClientEvent {
+            kind: kind.to_owned(),
+            reason: reason.to_owned(),
+            detail: "reworded".to_owned(),
+            typed_cause: Some(code.into()),
+            ..Default::default()
+        };
+        for (event, next_step) in [
+            (event("refused", "wrong password", CauseCode::TlsAlert), CHECK_TLS),
+            (event("disconnected", "connection_lost", CauseCode::TlsAlert), CHECK_TLS),
+            (event("disconnected", "connection_lost", CauseCode::RateQuota), PUBLISH_LESS),
+        ] {
+            let found = of_event(&Default::default(), &event, &Default::default()).expect("a problem");
+            assert_eq!((found.next_step.as_str(), found.typed_cause), (next_step, event.typed_cause));
+        }
+    }
 
     #[test]
     fn a_refusal_is_a_problem_until_its_address_connects() {

@@ -1,17 +1,13 @@
 //! Decides whether the cause of a past event has been removed, so that its remedy is not advised again.
 
 use revoq_credentials::policy::{ClientLimits, QoS};
-use revoq_credentials::{AdmissionVerdict, DeviceCredential, Millis, RejectionCause, State};
-use revoq_proto::diagnostics::THROTTLED_BY;
-use revoq_proto::v1;
+use revoq_credentials::{AdmissionVerdict, DeviceCredential, Millis};
+use revoq_proto::cause::{Cause, CauseCode, CauseField};
+use revoq_proto::current as v1;
 use revoq_replica::diagnostics::reports::ip;
 use revoq_rows::Reader;
 
-use super::problems::awaits_approval;
 use crate::admin::policies::evaluation::{ClientIdentity, ClientPermissions, resolve_permissions};
-
-/// How a broker node describes a denial that no statement decides.
-const NO_STATEMENT: &str = "no statement allows it";
 
 /// The credentials, policies and limits that a client has at the time of its diagnosis.
 pub(super) struct CurrentRules<'a> {
@@ -25,20 +21,17 @@ pub(super) struct CurrentRules<'a> {
 impl CurrentRules<'_> {
     /// Returns `false` in case of doubt.
     pub(super) fn have_remedied(&self, event: &v1::ClientEvent) -> bool {
-        let detail = event.detail.as_str();
-        let have_changed = |rates: &str| rates.starts_with("limit ") && rates != self.limits.rates();
-        match event.kind.as_str() {
-            "refused" => is_lifted(event, self.verdicts),
-            "throttled" => have_changed(detail),
-            "disconnected" => detail.strip_prefix(THROTTLED_BY).is_some_and(have_changed),
-            "denied" if detail.starts_with("`limit addresses`") => {
+        let Some(cause) = &event.typed_cause else { return false };
+        let limit = cause.field(CauseField::Limit);
+        match cause.kind() {
+            _ if event.kind == "refused" => is_lifted(event, self.verdicts),
+            CauseCode::LimitRate => limit != self.limits.rates(),
+            CauseCode::LimitAddresses => {
                 ip(&event.address).is_some_and(|address| self.limits.allows_address(address))
             }
-            "denied" if detail.starts_with("`limit connections") => {
-                self.limits.lines().iter().all(|line| !detail.starts_with(&format!("`{line}`")))
-            }
-            "denied" if detail == NO_STATEMENT || detail.starts_with("policy ") => {
-                self.permissions(event).is_some_and(|permissions| is_allowed(event, &permissions))
+            CauseCode::LimitConnections => self.limits.connections != limit.parse().ok(),
+            CauseCode::NoStatement | CauseCode::Statement => {
+                self.permissions(event).is_some_and(|permissions| is_allowed(event, cause, &permissions))
             }
             _ => false,
         }
@@ -56,31 +49,35 @@ pub(super) fn is_lifted(
     refusal: &v1::ClientEvent,
     verdicts: &[(DeviceCredential, AdmissionVerdict)],
 ) -> bool {
-    use RejectionCause::{Certificate, Device, Password, Tenant, Token};
-    let count = |wanted: AdmissionVerdict| verdicts.iter().filter(|(_, verdict)| *verdict == wanted).count();
-    let suspended = State::Suspended;
-    let causes =
-        [Certificate(suspended), Device(suspended), Password(suspended), Tenant(suspended), Token(suspended)];
-    let has_ended = if refusal.reason == "certificate denied" {
-        // The TLS handshake does not say in which way.
-        count(AdmissionVerdict::Allow) == verdicts.len()
+    let Some(cause) = &refusal.typed_cause else { return false };
+    let denials = verdicts.iter().filter_map(|(_, verdict)| match verdict {
+        AdmissionVerdict::Deny(cause) => Some(Cause::from(*cause)),
+        AdmissionVerdict::Allow => None,
+    });
+    let has_ended = if is_denied_in_handshake(refusal) {
+        denials.clone().count() == 0
     } else {
-        (awaits_approval(refusal) || causes.iter().any(|cause| cause.to_string() == refusal.reason))
-            && causes.iter().all(|cause| count(AdmissionVerdict::Deny(*cause)) == 0)
+        cause.is_suspension() && !denials.clone().any(|denial| denial.is_suspension())
     };
-    has_ended && count(AdmissionVerdict::Allow) > 0
+    has_ended && denials.count() < verdicts.len()
+}
+
+/// A TLS handshake does not say in which way a certificate is denied.
+pub(super) fn is_denied_in_handshake(refusal: &v1::ClientEvent) -> bool {
+    let cause = refusal.typed_cause.as_ref();
+    cause.is_some_and(|cause| cause.kind() == CauseCode::Denied && cause.field(CauseField::State).is_empty())
 }
 
 /// An event has no QoS or RETAIN flag. Its request counts as allowed if some combination of them is, and none is
 /// denied for the recorded cause.
-fn is_allowed(event: &v1::ClientEvent, permissions: &ClientPermissions) -> bool {
+fn is_allowed(event: &v1::ClientEvent, cause: &Cause, permissions: &ClientPermissions) -> bool {
     let ClientPermissions { statements, rules, is_open, .. } = permissions;
     let topic = event.topic.as_str();
     if *is_open || (event.reason == "subscribe" && rules.accepts_filtered(topic)) {
         return true;
     }
-    // A long detail is shortened.
-    let (recorded, mut is_any_allowed) = (event.detail.trim_end_matches('…'), false);
+    // A long statement is shortened.
+    let (recorded, mut is_any_allowed) = (cause.field(CauseField::Statement).trim_end_matches('…'), false);
     for qos in [QoS::AtMostOnce, QoS::AtLeastOnce, QoS::ExactlyOnce] {
         for retain in [false, true] {
             let decision = match event.reason.as_str() {
@@ -89,8 +86,10 @@ fn is_allowed(event: &v1::ClientEvent, permissions: &ClientPermissions) -> bool 
                 _ => rules.publish(topic, qos, retain),
             };
             let statement = decision.by.and_then(|index| statements.get(index));
-            let cause = statement.map(|one| format!("policy {}: `{}`", one.policy, one.text));
-            if !decision.allowed && cause.as_deref().unwrap_or(NO_STATEMENT).starts_with(recorded) {
+            let is_recorded = statement.map_or(cause.kind() == CauseCode::NoStatement, |one| {
+                one.policy == cause.field(CauseField::Policy) && one.text.starts_with(recorded)
+            });
+            if !decision.allowed && is_recorded {
                 return false;
             }
             is_any_allowed |= decision.allowed;

@@ -4,62 +4,85 @@ use std::collections::BTreeSet;
 
 use revoq_api::view::{plural, time_span};
 use revoq_credentials::{AdmissionVerdict, DeviceCredential, RejectionCause, State};
-use revoq_proto::v1;
+use revoq_proto::cause::{Cause, CauseCode};
+use revoq_proto::current as v1;
 
 use super::command;
-use super::problems::{after_disconnect, after_refusal, awaits_approval, problem};
-use super::remedies::is_lifted;
+use super::problems::{
+    after_disconnect, after_refusal, awaits_approval, cause_of, cause_of_disconnect, problem,
+};
+use super::remedies::{is_denied_in_handshake, is_lifted};
 
 type Verdicts<'a> = &'a [(DeviceCredential, AdmissionVerdict)];
 
 const UNIDENTIFIED: &str = "No responding broker node remembers an attempt. If the client is trying, look for its address in \
     `revoqctl session refused`, as an administrator of the cluster and without a tenant.";
 
-/// Returns the status, and the problem that keeps the client offline. `device` is `None` for an anonymous client.
+/// A client's connection status.
+#[derive(Default)]
+pub(super) struct ConnectionStatus {
+    pub(super) text: String,
+    /// Why the client is offline.
+    pub(super) cause: Option<Cause>,
+    /// The problem that keeps it offline.
+    pub(super) problem: Option<v1::ClientProblem>,
+}
+
+impl From<String> for ConnectionStatus {
+    fn from(text: String) -> ConnectionStatus {
+        ConnectionStatus { text, ..ConnectionStatus::default() }
+    }
+}
+
+fn offline(cause: impl Into<Cause>, because: &str, next_step: &str) -> ConnectionStatus {
+    let cause = cause.into();
+    ConnectionStatus {
+        text: format!("Not connected: {because}."),
+        problem: problem(cause.clone(), because, next_step),
+        cause: Some(cause),
+    }
+}
+
+/// `device` is `None` for an anonymous client.
 pub(super) fn explain(
     client: &v1::ClientName,
     device: Option<(State, Verdicts<'_>)>,
     facts: &v1::Diagnosis,
-) -> (String, Option<v1::ClientProblem>) {
+) -> ConnectionStatus {
     if let Some(session) = facts.connections.first().and_then(|newest| newest.session.as_ref()) {
         let since = time_span(facts.time_ms.saturating_sub(session.connected_ms));
         let more = match facts.connections_count {
             0 | 1 => String::new(),
             total => format!(", with {} in the cluster", plural(total, "session")),
         };
-        return (format!("Connected to {} for {since}{more}.", session.node_name), None);
+        return format!("Connected to {} for {since}{more}.", session.node_name).into();
     }
     if facts.is_connected {
-        return (
-            "Connected to a broker node that does not respond, according to the message log.".to_owned(),
-            None,
-        );
+        return "Connected to a broker node that does not respond, according to the message log."
+            .to_owned()
+            .into();
     }
     let is_new = facts.history.first().is_some_and(awaits_approval);
     let denied = device.and_then(|(state, verdicts)| denial(client, state, verdicts, is_new));
-    let (cause, next_step) =
-        denied.unwrap_or_else(|| last_attempt(client, device.map(|(_, verdicts)| verdicts), facts));
-    let cause =
-        if is_new { cause.replace("certificate is suspended", "certificate awaits approval") } else { cause };
-    (format!("Not connected: {cause}."), problem(&cause, &next_step))
+    denied.unwrap_or_else(|| last_attempt(client, device.map(|(_, verdicts)| verdicts), facts))
 }
 
-/// Returns the cause and the next step if no credential of the device would be accepted. `is_new` says that a
+/// Returns the status if no credential of the device would be accepted. `is_new` says that a
 /// suspended certificate awaits approval.
 fn denial(
     client: &v1::ClientName,
     state: State,
     verdicts: Verdicts<'_>,
     is_new: bool,
-) -> Option<(String, String)> {
+) -> Option<ConnectionStatus> {
     let mut denials = Vec::new();
     for (credential, verdict) in verdicts {
         let AdmissionVerdict::Deny(cause) = verdict else { return None };
         denials.push((credential, *cause));
     }
     let texts: BTreeSet<_> =
-        denials.iter().map(|(credential, cause)| denial_text(credential, *cause)).collect();
-    let cause = match state {
+        denials.iter().map(|(credential, cause)| denial_text(credential, *cause, is_new)).collect();
+    let because = match state {
         State::Active if texts.is_empty() => "it has no certificate, password or token yet".to_owned(),
         State::Active => Vec::from_iter(texts).join("; "),
         // A denied device denies all its credentials.
@@ -74,7 +97,13 @@ fn denial(
         (State::Active, None) => "Give it a new certificate, password or token.".to_owned(),
         _ => "A revocation is permanent. Delete the device or choose another name, and give it a new credential.".to_owned(),
     };
-    Some((cause, next_step))
+    let cause = match (state, denials.first()) {
+        (State::Active, None) => CauseCode::NoCredential.into(),
+        (State::Active, Some(_)) if is_new => CauseCode::AwaitingApproval.into(),
+        (State::Active, Some((_, cause))) => Cause::from(*cause),
+        _ => RejectionCause::Device(state).into(),
+    };
+    Some(offline(cause, &because, &next_step))
 }
 
 /// Returns how a denied credential can be made to work again, if it can.
@@ -106,7 +135,7 @@ fn remedy(credential: &DeviceCredential, cause: RejectionCause, is_new: bool) ->
     Some(format!("`revoqctl audit list` shows who suspended the {noun}. Reactivate it to undo that."))
 }
 
-fn denial_text(credential: &DeviceCredential, cause: RejectionCause) -> String {
+fn denial_text(credential: &DeviceCredential, cause: RejectionCause, is_new: bool) -> String {
     let noun = match credential {
         DeviceCredential::Certificate(_) => "certificate",
         DeviceCredential::Password(_) => "password",
@@ -114,6 +143,9 @@ fn denial_text(credential: &DeviceCredential, cause: RejectionCause) -> String {
         DeviceCredential::Jwt(_) => "JWT",
     };
     match cause {
+        RejectionCause::Certificate(State::Suspended) if is_new => {
+            "its certificate awaits approval".to_owned()
+        }
         RejectionCause::Certificate(state)
         | RejectionCause::Password(state)
         | RejectionCause::Jwt(state)
@@ -144,7 +176,7 @@ fn last_attempt(
     client: &v1::ClientName,
     verdicts: Option<Verdicts<'_>>,
     facts: &v1::Diagnosis,
-) -> (String, String) {
+) -> ConnectionStatus {
     let ago = |time: u64| time_span(facts.time_ms.saturating_sub(time));
     let used = verdicts
         .into_iter()
@@ -159,42 +191,49 @@ fn last_attempt(
         })
     };
     match (latest("refused", ""), latest("denied", "connect"), &facts.last_disconnect, used) {
-        (Some(refused), ..) if verdicts.is_some_and(|verdicts| is_lifted(refused, verdicts)) => (
-            format!(
+        (Some(refused), ..) if verdicts.is_some_and(|verdicts| is_lifted(refused, verdicts)) => offline(
+            CauseCode::Reactivated,
+            &format!(
                 "it was refused {} ago, but has been approved or reactivated since",
                 ago(refused.last_ms)
             ),
-            "Wait for the client's next attempt, or make it reconnect.".to_owned(),
+            "Wait for the client's next attempt, or make it reconnect.",
         ),
-        (Some(refused), ..) => (
-            format!(
-                "it was refused {} ago ({}){}",
-                ago(refused.last_ms),
-                refused.reason,
-                denied_certificates(refused, verdicts)
-            ),
-            after_refusal(client, &refused.reason),
-        ),
-        (_, Some(denied), ..) => {
-            (format!("it was refused {} ago ({})", ago(denied.last_ms), denied.detail), String::new())
+        (Some(refused), ..) => {
+            let (cause, more) = (cause_of(refused), denied_certificates(refused, verdicts));
+            let because = format!("it was refused {} ago ({}){more}", ago(refused.last_ms), refused.reason);
+            let next_step = after_refusal(client, cause.kind());
+            offline(cause, &because, &next_step)
         }
+        (_, Some(denied), ..) => offline(
+            cause_of(denied),
+            &format!("it was refused {} ago ({})", ago(denied.last_ms), denied.detail),
+            "",
+        ),
         (_, _, Some(last), _) => {
-            let (because, next_step) = after_disconnect(&last.reason, &last.detail);
-            (
-                format!("its connection ended {} ago, because {because}", ago(last.time_ms)),
-                next_step.to_owned(),
+            let cause = cause_of_disconnect(&last.reason, last.typed_cause.as_ref());
+            let (because, next_step) = after_disconnect(&last.reason, &last.detail, cause.kind());
+            offline(
+                cause,
+                &format!("its connection ended {} ago, because {because}", ago(last.time_ms)),
+                next_step,
             )
         }
-        (.., Some(used)) => (
-            format!("its credentials are valid and were last used {} ago, or up to an hour later", ago(used)),
-            UNIDENTIFIED.to_owned(),
+        (.., Some(used)) => offline(
+            CauseCode::NoAttempt,
+            &format!(
+                "its credentials are valid and were last used {} ago, or up to an hour later",
+                ago(used)
+            ),
+            UNIDENTIFIED,
         ),
         _ if verdicts.is_some() => {
-            ("its credentials are valid but have never been used".to_owned(), UNIDENTIFIED.to_owned())
+            offline(CauseCode::NoAttempt, "its credentials are valid but have never been used", UNIDENTIFIED)
         }
-        _ => (
-            "no broker node remembers an anonymous client with this ID".to_owned(),
-            format!("A client with a credential is diagnosed by the name of its device. {UNIDENTIFIED}"),
+        _ => offline(
+            CauseCode::NoAttempt,
+            "no broker node remembers an anonymous client with this ID",
+            &format!("A client with a credential is diagnosed by the name of its device. {UNIDENTIFIED}"),
         ),
     }
 }
@@ -202,9 +241,7 @@ fn last_attempt(
 /// A TLS handshake reports only that a certificate is denied, so this returns a clause that says in which way.
 fn denied_certificates(refused: &v1::ClientEvent, verdicts: Option<Verdicts<'_>>) -> String {
     let states = verdicts.into_iter().flatten().filter_map(|(_, verdict)| match verdict {
-        AdmissionVerdict::Deny(RejectionCause::Certificate(state))
-            if refused.reason == "certificate denied" =>
-        {
+        AdmissionVerdict::Deny(RejectionCause::Certificate(state)) if is_denied_in_handshake(refused) => {
             Some(format!("; it has a {state} certificate"))
         }
         _ => None,
@@ -215,6 +252,7 @@ fn denied_certificates(refused: &v1::ClientEvent, verdicts: Option<Verdicts<'_>>
 #[cfg(test)]
 mod tests {
     use revoq_credentials::{Fingerprint, Millis, Revision, Status, TenantName, Token};
+    use revoq_proto::released_text::complete_event;
 
     use super::*;
 
@@ -235,8 +273,9 @@ mod tests {
         (DeviceCredential::Token(Box::new(token)), verdict)
     }
 
-    fn cause(state: State, verdicts: Verdicts<'_>, facts: v1::Diagnosis) -> String {
-        let (status, problem) =
+    fn cause(state: State, verdicts: Verdicts<'_>, mut facts: v1::Diagnosis) -> String {
+        facts.history.iter_mut().for_each(complete_event);
+        let ConnectionStatus { text: status, problem, .. } =
             explain(&Default::default(), Some((state, verdicts)), &v1::Diagnosis { time_ms: NOW, ..facts });
         assert!(problem.is_some(), "{status} has no next step");
         status.strip_prefix("Not connected: ").expect("the prefix is present").to_owned()
@@ -283,7 +322,9 @@ mod tests {
         let valid = token(AdmissionVerdict::Allow, None);
         for reason in ["token suspended", "awaiting approval; `revoqctl certificate approve 1` approves it"] {
             let (kind, reason) = ("refused".to_owned(), reason.to_owned());
-            let history = vec![v1::ClientEvent { kind, reason, last_ms: NOW - 5_000, ..Default::default() }];
+            let mut history =
+                vec![v1::ClientEvent { kind, reason, last_ms: NOW - 5_000, ..Default::default() }];
+            complete_event(&mut history[0]);
             assert!(!is_lifted(&history[0], &[valid.clone(), suspended.clone()]));
             assert_eq!(
                 cause(
@@ -301,7 +342,7 @@ mod tests {
         let last = v1::LastDisconnect {
             time_ms: NOW - 60_000,
             reason: "keep_alive_timeout".into(),
-            detail: String::new(),
+            ..Default::default()
         };
         for (age, expected) in [
             (5_000, "it was refused 5s ago (wrong password)."),

@@ -8,8 +8,9 @@ use std::collections::BTreeSet;
 use revoq_api::{AdminAction, AuthenticatedCaller, InspectedClients, Traffic};
 use revoq_credentials::ids::PageToken;
 use revoq_credentials::{Feature, Selector, TenantName};
+use revoq_proto::cause::{CauseCode, CauseField};
+use revoq_proto::current as v1;
 use revoq_proto::session_search::{SessionOrder, SessionSearch};
-use revoq_proto::v1;
 use revoq_replica::Error;
 use revoq_replica::brokers::sessions::{BrokerResponses, SessionFilter};
 use revoq_rows::Reader;
@@ -89,7 +90,13 @@ impl AdminOperations {
         let v1::ListRefusalsRequest { limit } = request;
         let permit = self.access.permit(caller, AdminAction::ListRefusals)?;
         let limit = if limit == 0 { REFUSALS_DEFAULT } else { limit.min(REFUSALS_MAX) };
-        Ok(newest_refusals(self.brokers.refused_clients(self.existing_scope(permit).await?, limit).await))
+        let mut refused = self.brokers.refused_clients(self.existing_scope(permit).await?, limit).await;
+        // The list must work without a quorum.
+        let reader = self.state.stale_read()?;
+        for refusal in &mut refused.items {
+            refusal.is_resolved = is_decided(&reader, refusal)?;
+        }
+        Ok(newest_refusals(refused))
     }
 
     /// Returns the connected clients that are furthest behind. Works without the message log.
@@ -233,6 +240,16 @@ fn filter(reader: &dyn Reader, selector: &Selector) -> Result<SessionFilter, Err
             SessionFilter::Credentials(selection.fingerprints())
         }
     })
+}
+
+/// Returns whether a refusal was for a pending approval that has been granted or denied since.
+fn is_decided(reader: &dyn Reader, refusal: &v1::Refusal) -> Result<bool, Error> {
+    let cause = refusal.typed_cause.as_ref().filter(|cause| cause.kind() == CauseCode::AwaitingApproval);
+    let Some(id) = cause.and_then(|cause| cause.field(CauseField::Certificate).parse().ok()) else {
+        return Ok(false);
+    };
+    let Some(certificate) = query::certificate_by_id(reader, &id)? else { return Ok(true) };
+    Ok(!query::awaits_approval(reader, &certificate)?)
 }
 
 /// Returns the refusals that fit in a response. A node with refusals that do not fit counts as missing.

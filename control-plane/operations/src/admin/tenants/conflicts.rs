@@ -35,13 +35,14 @@ pub(crate) fn redact_refusal(
 
 /// Redacts an entry for a scoped call. Its hash still covers the original text.
 pub(crate) fn redact_entry(entry: &mut AuditEntry) {
-    let what = entry.detail.split(" `").next().unwrap_or_default();
-    if entry.outcome == "exists" && !UNIQUE_PER_TENANT.contains(&what) {
+    let Some(query::AuditedConflict { what, device }) = query::audited_conflict(entry) else { return };
+    if !UNIQUE_PER_TENANT.contains(&what) {
+        let detail = format!("{what} exists already; {IN_USE}");
         // The id in the subject of a duplicate token is the id of the existing token.
-        if let ("token", Some((_, owner))) = (what, entry.subject.split_once(" of device ")) {
-            entry.subject = format!("token … of device {owner}");
+        if let ("token", Some(device)) = (what, device) {
+            entry.subject = format!("token … of device {device}");
         }
-        entry.detail = format!("{what} exists already; {IN_USE}");
+        entry.detail = detail;
     }
 }
 

@@ -6,7 +6,7 @@ use revoq_api::{AdminAction, AuthenticatedCaller};
 use revoq_consensus::StateReader;
 use revoq_credentials::TenantName;
 use revoq_proto::convert::parse_optional;
-use revoq_proto::{traffic_inquiry, v1};
+use revoq_proto::{current as v1, traffic_inquiry};
 use revoq_replica::Error;
 use revoq_replica::blocking::run_blocking;
 use revoq_replica::usage::stored_usage;

@@ -6,6 +6,7 @@ pub(crate) mod revoke;
 
 use futures_util::{StreamExt as _, stream};
 use serde::Serialize;
+use tonic::Code;
 
 use crate::app::CommandContext;
 use crate::bulk_list::Findings;
@@ -33,11 +34,7 @@ fn split<T>(entries: &[T], entries_max: usize, size: impl Fn(&T) -> usize) -> Ve
     entries.split_inclusive(is_last).collect()
 }
 
-/// The start of a replica's error for a denial that is committed, but may miss certificates.
-const COMMITTED: &str = "the change is committed, but";
-
-/// Sends a request for each part behind a progress bar, and returns the responses in order. A part that is
-/// committed but not fully enforced fails the command only after the other parts are committed too.
+/// Sends a request for each part behind a progress bar, and returns the responses in order.
 async fn send_all<'a, T, R, F: Future<Output = Result<R, Error>>>(
     parts: &[&'a [T]],
     dry_run: bool,
@@ -46,18 +43,17 @@ async fn send_all<'a, T, R, F: Future<Output = Result<R, Error>>>(
     let total: usize = parts.iter().map(|part| part.len()).sum();
     let progress = ProgressIndicator::bar(total as u64, if dry_run { "checking" } else { "committing" });
     let mut pending = stream::iter(parts.iter().copied()).map(send).buffered(IN_FLIGHT_MAX);
-    let (mut responses, mut done, mut unenforced) = (Vec::new(), 0, None);
+    let (mut responses, mut done) = (Vec::new(), 0);
     for part in parts {
         let Some(response) = pending.next().await else { break };
         let interrupted = |error| {
             if dry_run { error } else { Error::BulkInterrupted { done, total, source: Box::new(error) } }
         };
         match response {
-            Err(Error::Status(status)) if status.message().starts_with(COMMITTED) => {
-                unenforced = Some(Error::Status(status));
-            }
+            // The replica has refused the whole change.
             Err(Error::Status(status))
-                if parts.len() == 1 && status.message().starts_with("nothing changed") =>
+                if parts.len() == 1
+                    && matches!(status.code(), Code::FailedPrecondition | Code::PermissionDenied) =>
             {
                 return Err(Error::Status(status));
             }
@@ -66,7 +62,7 @@ async fn send_all<'a, T, R, F: Future<Output = Result<R, Error>>>(
         done += part.len();
         progress.set(done as u64);
     }
-    unenforced.map_or(Ok(responses), Err)
+    Ok(responses)
 }
 
 /// The entry that a response refers to.

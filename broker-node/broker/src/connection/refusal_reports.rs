@@ -6,12 +6,13 @@ use std::net::SocketAddr;
 
 use revoq_credentials::{DeviceName, TenantName};
 use revoq_mqtt::ClientId;
+use revoq_proto::cause::CauseCode;
 use revoq_session::{CloseCause, Error, is_transient};
 
 use super::admission::ConnectRejection;
 use super::{MqttConnection, MqttServer};
 use crate::clock;
-use crate::history::RefusedClient;
+use crate::history::{Explanation, RefusedClient};
 use crate::transport::tls::{describe_alert, received_alert};
 use crate::transport::{HandshakeIdentity, OpeningBytes, PeerInfo, network};
 
@@ -28,14 +29,14 @@ impl MqttServer {
         &self,
         address: SocketAddr,
         client_id: Option<&ClientId>,
-        cause: &str,
+        why: &Explanation,
         device: Option<(TenantName, DeviceName)>,
     ) {
-        self.record(refusal(address, client_id, cause, device));
+        self.record(refusal(address, client_id, why, device));
     }
 
     fn record(&self, refusal: RefusedClient) {
-        let (owner, address, cause) = (refusal.device_path(), refusal.address, refusal.cause.clone());
+        let (owner, address, cause) = (refusal.device_path(), refusal.address, refusal.why.text.clone());
         if self.access.refusals.record(refusal, network(address.ip()), clock::now().boot) {
             tracing::info!(address = %address.ip(), device = owner, cause, "client rejected");
         } else {
@@ -47,19 +48,11 @@ impl MqttServer {
 fn refusal(
     address: SocketAddr,
     client_id: Option<&ClientId>,
-    cause: &str,
+    why: &Explanation,
     device: Option<(TenantName, DeviceName)>,
 ) -> RefusedClient {
     let (time, client_id) = (clock::now().millis(), client_id.map_or("", ClientId::as_str).to_owned());
-    RefusedClient {
-        time,
-        address,
-        device,
-        certificate: None,
-        client_id,
-        masked_id: None,
-        cause: cause.to_owned(),
-    }
+    RefusedClient { time, address, device, certificate: None, client_id, masked_id: None, why: why.clone() }
 }
 
 impl MqttConnection {
@@ -68,10 +61,10 @@ impl MqttConnection {
         &mut self,
         peer_info: &PeerInfo,
         (client_id, masked_id): (Option<&ClientId>, Option<ClientId>),
-        cause: &str,
+        why: &Explanation,
         device: Option<(TenantName, DeviceName)>,
     ) {
-        let mut refusal = RefusedClient { masked_id, ..refusal(peer_info.address, client_id, cause, device) };
+        let mut refusal = RefusedClient { masked_id, ..refusal(peer_info.address, client_id, why, device) };
         match &peer_info.identity {
             HandshakeIdentity::Issued(principal) if refusal.device.is_none() => {
                 refusal.device = principal.device.clone().map(|name| (principal.tenant.clone(), name));
@@ -86,29 +79,36 @@ impl MqttConnection {
     /// Returns the reason to report for a connection that ended before admission or failed to re-authenticate.
     /// A peer without a certificate that disconnects without having sent anything is a health check, and is not
     /// reported.
-    pub(super) fn rejection_cause(&self, cause: &CloseCause) -> Option<String> {
+    pub(super) fn rejection_cause(&self, cause: &CloseCause) -> Option<Explanation> {
         let awaits_admission = self.peer_info.is_some();
         Some(match cause {
-            CloseCause::Refused(reason) => reason.name().to_owned(),
+            CloseCause::Refused(reason) => *ConnectRejection::new(*reason, reason.name()).why,
             CloseCause::Failed(error @ (Error::NotAuthenticated(_) | Error::AuthenticationTimeout(_))) => {
-                error.to_string()
+                Explanation::new(CauseCode::InvalidCredential, error.to_string())
             }
             CloseCause::Failed(error) if awaits_admission => {
+                let violation = |summary| Explanation::new(CauseCode::ProtocolError, summary);
                 match (self.opening.and_then(OpeningBytes::mismatch), error.source()) {
-                    (Some(mismatch), _) => format!("{}; {}", mismatch.name, mismatch.remedy),
-                    (None, Some(source)) => format!("{error}; {source}"),
-                    (None, None) => error.to_string(),
+                    (Some(mismatch), _) => violation(mismatch.name.to_owned()).detailed(mismatch.remedy),
+                    (None, Some(source)) => violation(error.to_string()).detailed(source),
+                    (None, None) => violation(error.to_string()),
                 }
             }
-            CloseCause::ConnectionLost => match (self.alert, self.opening, &self.peer_info.as_ref()?.identity) {
-                (Some(alert), ..) => format!("refused by the client; {}", describe_alert(alert)),
-                (_, Some(_), _) => "the client disconnected before CONNECT or authentication was complete".to_owned(),
-                (.., HandshakeIdentity::Issued(_) | HandshakeIdentity::UnknownLeaf { .. }) => {
-                    "connection closed after the handshake; the client may not accept the server certificate's name"
-                        .to_owned()
+            CloseCause::ConnectionLost => {
+                match (self.alert, self.opening, &self.peer_info.as_ref()?.identity) {
+                    (Some(alert), ..) => Explanation::new(CauseCode::TlsAlert, "refused by the client")
+                        .detailed(describe_alert(alert)),
+                    (_, Some(_), _) => Explanation::new(
+                        CauseCode::ClientLeft,
+                        "the client disconnected before CONNECT or authentication was complete",
+                    ),
+                    (.., HandshakeIdentity::Issued(_) | HandshakeIdentity::UnknownLeaf { .. }) => {
+                        Explanation::new(CauseCode::TlsAbandoned, "connection closed after the handshake")
+                            .detailed("the client may not accept the server certificate's name")
+                    }
+                    _ => return None,
                 }
-                _ => return None,
-            },
+            }
             _ => return None,
         })
     }
@@ -122,7 +122,8 @@ impl MqttConnection {
             && self.opening.is_none()
             && error.kind() == io::ErrorKind::InvalidData
         {
-            self.server.record_rejection(peer_info.address, None, &format!("transport error; {error}"), None);
+            let why = Explanation::new(CauseCode::ProtocolError, "transport error").detailed(error);
+            self.server.record_rejection(peer_info.address, None, &why, None);
             // Its end needs no second report.
             self.peer_info = None;
         }

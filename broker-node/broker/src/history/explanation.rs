@@ -1,0 +1,33 @@
+//! A cause with the words that describe it.
+
+use std::fmt::Display;
+
+use revoq_proto::cause::{Cause, CauseField};
+
+/// Why a client or its request was refused, slowed or disconnected.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Explanation {
+    pub(crate) cause: Cause,
+    /// What the client may be told. Repeats have the same summary.
+    pub(crate) summary: String,
+    /// What the operator is told.
+    pub(crate) text: String,
+}
+
+impl Explanation {
+    pub(crate) fn new(cause: impl Into<Cause>, summary: impl Into<String>) -> Explanation {
+        let summary = summary.into();
+        Explanation { cause: cause.into(), text: summary.clone(), summary }
+    }
+
+    /// Creates the explanation for a cause that has its summary in a field, unless the client may be told all of `text`.
+    pub(crate) fn with_text(mut cause: Cause, text: String) -> Explanation {
+        let summary = cause.take(CauseField::Summary).unwrap_or_else(|| text.clone());
+        Explanation { cause, summary, text }
+    }
+
+    /// Adds details or advice for the operator.
+    pub(crate) fn detailed(self, detail: impl Display) -> Explanation {
+        Explanation { text: format!("{}; {detail}", self.text), ..self }
+    }
+}
