@@ -17,6 +17,10 @@ const STATES: [(SourceStatus, &str); 3] = [
 /// The values that tell of a denial even in a field of unknown meaning, in lower case and without punctuation.
 const DENIALS: &str = "inactive deactivated disabled suspended blocked banned locked onhold certificatehold expired \
                        pendingactivation pendingtransfer registerinactive revoked deleted";
+/// The words that do so even as part of a short value or title, such as `CERT_REVOKED` or `certRevoked`.
+const DENIAL_WORDS: &str = "revoked disabled suspended deactivated";
+/// A value with more words is prose or a name.
+const SHORT_WORDS: usize = 3;
 /// How AWS spells a denial. The case tells these from ordinary words.
 const AWS_DENIALS: [&str; 5] =
     ["INACTIVE", "REVOKED", "PENDING_ACTIVATION", "PENDING_TRANSFER", "REGISTER_INACTIVE"];
@@ -134,11 +138,35 @@ pub(crate) fn visit(value: &Value, outer: ParsedStatus, each: &mut dyn FnMut(&Va
 /// Returns the error for an accepted record that has this value in an ignored field, if the value tells of a denial.
 /// No list of titles is complete.
 pub(crate) fn ignored_denial(value: &str) -> Option<String> {
-    let word = Some(plain(value)).filter(|word| is_among(word, DENIALS))?;
+    let word = Some(plain(value)).filter(|word| is_among(word, DENIALS)).or_else(|| denial_word(value))?;
     Some(format!(
         "an ignored field says `{word}`: if that field is the credential's status, rename it to `status`, and \
          otherwise remove it"
     ))
+}
+
+/// Like [`ignored_denial`], for a field that has a denial in its title. `flag` is its value as a [`StatusField::Revoked`].
+pub(crate) fn ignored_flag(title: &str, flag: impl FnOnce() -> ParsedStatus) -> Option<String> {
+    let word = denial_word(title).filter(|_| flag() != Ok(SourceStatus::Accepted))?;
+    Some(format!(
+        "an ignored field says `{word}` in its title: if that field is the credential's status, rename it to `{word}`, \
+         and otherwise remove it"
+    ))
+}
+
+fn denial_word(text: &str) -> Option<String> {
+    let mut after_lower_case = false;
+    let starts_word = |character: char| {
+        let starts = !character.is_alphanumeric() || (after_lower_case && character.is_uppercase());
+        after_lower_case = character.is_lowercase();
+        starts
+    };
+    let starts = text.match_indices(starts_word).map(|(at, _)| at);
+    let mut start = 0;
+    let words = starts.chain([text.len()]).map(|end| plain(&text[std::mem::replace(&mut start, end)..end]));
+    let words: Vec<_> = words.filter(|word| !word.is_empty()).take(SHORT_WORDS + 1).collect();
+    let is_short = words.len() <= SHORT_WORDS;
+    words.into_iter().find(|word| is_short && is_among(word, DENIAL_WORDS))
 }
 
 /// Like [`ignored_denial`], for the fields of a JSON record that [`visit`] applies to no credential.
@@ -151,7 +179,9 @@ pub(crate) fn ignored_json_denial(record: &Value, is_credential: &dyn Fn(&Value)
         Value::Array(items) => items.iter().find_map(inner),
         Value::Object(fields) => {
             let ignored = fields.iter().filter(|(key, _)| !has_credential || StatusField::of(key).is_none());
-            ignored.map(|(_, value)| value).find_map(inner)
+            let flag =
+                |(key, value): (&String, &Value)| ignored_flag(key, || StatusField::Revoked.read_json(value));
+            ignored.clone().map(|(_, value)| value).find_map(inner).or_else(|| ignored.clone().find_map(flag))
         }
         _ => None,
     }

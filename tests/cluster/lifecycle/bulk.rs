@@ -42,6 +42,15 @@ async fn a_fleet_is_imported_and_revoked_with_one_fence() -> Result<()> {
 
     let import = "certificate import fleet.pem --device-name meter-${cn} --label number=${cn}";
     expect_errors(&lab, import, &["fleet.pem, line 1: "]).await?;
+    let denied =
+        serde_json::json!({"certificatePem": bundle(&leaves[..1]) + &line.pem(), "certState": "REVOKED"});
+    write(&lab, "denied.json", denied.to_string())?;
+    expect_errors(
+        &lab,
+        "certificate import denied.json --device-name ${cn} --skip-rejected",
+        &["an ignored field"],
+    )
+    .await?;
     let done = json(&lab, &format!("{import} --skip-rejected --wait")).await?;
     ensure!(done["imported"] == count && done["fence"]["effective"] == true, "{done}");
     ensure!(json(&lab, "device show meter-7").await?["labels"]["number"] == "7");

@@ -92,8 +92,13 @@ impl<'a> Bundle<'a> {
             is_accepted |= status == Ok(SourceStatus::Accepted);
             let status = match status {
                 Ok(status) => status,
-                Err(_) if findings.errors.last().is_some_and(|(last, _)| last == location) => return,
-                Err(reason) => return findings.reject(location.clone(), reason),
+                Err(_)
+                    if findings.may_hide_denial
+                        && findings.errors.last().is_some_and(|(last, _)| last == location) =>
+                {
+                    return;
+                }
+                Err(reason) => return findings.reject_status(location.clone(), reason),
             };
             if let Some(element) = element {
                 self.add_element(location, &element, status, findings);
@@ -109,7 +114,7 @@ impl<'a> Bundle<'a> {
                 || aws_id(value).is_some()
         };
         if is_accepted && let Some(reason) = source_status::ignored_json_denial(record, &is_certificate) {
-            findings.reject(location.clone(), reason);
+            findings.reject_status(location.clone(), reason);
         }
         is_relevant
     }
@@ -153,7 +158,7 @@ impl<'a> Bundle<'a> {
 
     pub(super) fn add_crl(&mut self, location: Location, der: &[u8], findings: &mut Findings) {
         if let Err(reason) = self.denials.add_crl(der) {
-            findings.reject(location, reason);
+            findings.reject_status(location, reason);
         }
     }
 

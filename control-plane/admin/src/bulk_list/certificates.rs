@@ -161,10 +161,10 @@ fn add_file(bundle: &mut Bundle<'_>, path: &Path, content: &[u8], findings: &mut
     if json_records::is_json(&text) {
         match json_records::parse(&text) {
             Ok(records) => return add_records(bundle, &file, &records, findings),
-            Err((line, reason)) => findings.reject(file.at(line), reason),
+            Err((line, reason)) => findings.reject_status(file.at(line), reason),
         }
     } else if let Some(line) = source_status::denying_line(&text) {
-        findings.reject(file.at(line), DENYING_TEXT);
+        findings.reject_status(file.at(line), DENYING_TEXT);
     } else if !bundle.add_pem(|line| file.at(line), &text, SourceStatus::Accepted, findings) {
         if has_extension(path, &["json"]) {
             return false;
@@ -210,13 +210,11 @@ fn from_table(path: &Path, text: &str, findings: &mut Findings) -> Vec<ListedCer
         let fields = StatusField::ALL.into_iter().zip(cells).zip(2..);
         let status =
             source_status::worst(fields.filter_map(|(field, column)| table.title(column).map(|_| field)));
-        let entry = status
-            .map_err(str::to_owned)
-            .and_then(|status| {
-                ignored_denial.filter(|_| status == SourceStatus::Accepted).map_or(Ok(status), Err)
-            })
-            .and_then(|status| from_row(location.clone(), &certificate, &device, status));
-        match entry {
+        let status = status.map_err(str::to_owned).and_then(|status| {
+            ignored_denial.filter(|_| status == SourceStatus::Accepted).map_or(Ok(status), Err)
+        });
+        findings.may_hide_denial |= status.is_err();
+        match status.and_then(|status| from_row(location.clone(), &certificate, &device, status)) {
             Err(reason) => findings.reject(location, reason),
             Ok(entry) => match *seen.entry(Fingerprint::of(&entry.der)).or_insert(listed.len()) {
                 new if new == listed.len() => listed.push(entry),

@@ -57,12 +57,20 @@ pub struct Findings {
     pub errors: Vec<(Location, String)>,
     /// Interpretations that the user may not have intended.
     pub notes: Vec<String>,
+    /// Whether an error concerns a status. The certificate that it denies may be elsewhere in the input, so it cannot be skipped.
+    pub may_hide_denial: bool,
 }
 
 impl Findings {
     /// Records an error.
     pub fn reject(&mut self, location: Location, reason: impl fmt::Display) {
         self.errors.push((location, reason.to_string()));
+    }
+
+    /// Records an error in something that may deny a certificate.
+    fn reject_status(&mut self, location: Location, reason: impl fmt::Display) {
+        self.may_hide_denial = true;
+        self.reject(location, reason);
     }
 
     fn skipped(&mut self, locations: &[Location], noun: &str, description: &str) {

@@ -5,7 +5,7 @@ use revoq_credentials::DeviceName;
 
 use super::{Findings, Location};
 use crate::password_list::fields::{self, CsvDialect, NumberedLine, UNCLOSED};
-use crate::source_status::{ignored_denial, plain};
+use crate::source_status::{StatusField, ignored_denial, ignored_flag, plain};
 
 /// The number of rows to search for a header. Exports put a title and a few details above it.
 const SEARCHED_ROWS: usize = 20;
@@ -169,8 +169,10 @@ impl<const N: usize> Table<N> {
         let value = |found: &Vec<usize>| {
             found.first().and_then(|at| cells.get(*at).copied()).unwrap_or_default().to_owned()
         };
-        let ignored_denial =
-            (0..cells.len()).filter(|at| !self.is_read(*at)).find_map(|at| ignored_denial(cells[at]));
+        let flag = |at: usize| ignored_flag(self.titles.get(at)?, || StatusField::Revoked.read(cells[at]));
+        let ignored_denial = (0..cells.len())
+            .filter(|at| !self.is_read(*at))
+            .find_map(|at| ignored_denial(cells[at]).or_else(|| flag(at)));
         Ok(Some(Row {
             location: location.clone(),
             cells: self.positions.each_ref().map(value),

@@ -130,22 +130,25 @@ fn bundles_directories_and_tables_yield_leaves_with_their_intermediates() {
     }
 }
 
+/// Returns the statuses and the errors of an export, whose placeholders stand for a new certificate.
+fn read_export(text: &str) -> (Vec<crate::source_status::SourceStatus>, String) {
+    let (directory, [_, intermediate, leaf]) = (tempfile::tempdir().expect("a directory"), chain());
+    let der = revoq_credentials::pem::der_or_pem("leaf", "CERTIFICATE", leaf.as_bytes()).expect("PEM");
+    let (path, mut findings) = (directory.path().join("export"), Findings::default());
+    let text = text
+        .replace("<id>", &Fingerprint::of(&der).to_string())
+        .replace("<ca>", &format!("{intermediate:?}"));
+    std::fs::write(&path, text.replace("<json>", &format!("{leaf:?}")).replace("<pem>", &leaf))
+        .expect("written");
+    let listed =
+        read_certificates(&path, CertificateListOptions::default(), &mut findings).expect("readable");
+    assert_eq!(findings.may_hide_denial, !findings.errors.is_empty(), "no such error may be skipped");
+    (listed.iter().map(|one| one.status).collect(), findings.to_string())
+}
+
 #[test]
 fn a_status_is_kept_or_is_an_error() {
     use crate::source_status::SourceStatus::{Accepted, Revoked, Suspended};
-    let (directory, [_, intermediate, leaf]) = (tempfile::tempdir().expect("a directory"), chain());
-    let der = revoq_credentials::pem::der_or_pem("leaf", "CERTIFICATE", leaf.as_bytes()).expect("PEM");
-    let read = |text: &str| {
-        let (path, mut findings) = (directory.path().join("export"), Findings::default());
-        let text = text
-            .replace("<id>", &Fingerprint::of(&der).to_string())
-            .replace("<ca>", &format!("{intermediate:?}"));
-        std::fs::write(&path, text.replace("<json>", &format!("{leaf:?}")).replace("<pem>", &leaf))
-            .expect("written");
-        let listed =
-            read_certificates(&path, CertificateListOptions::default(), &mut findings).expect("readable");
-        (listed.iter().map(|one| one.status).collect::<Vec<_>>(), findings.to_string())
-    };
     for (text, expected) in [
         (r#"{"certificatePem": <json>, "keyPair": {}}"#, Accepted),
         (r#"{"pem": <json>, "status": {}, "revoked": []}"#, Accepted),
@@ -161,9 +164,10 @@ fn a_status_is_kept_or_is_an_error() {
         ("certificate,Revoked at,status\n\"<pem>\",0001-01-01 00:00:00,good\n", Accepted),
         ("certificate,revoked\n\"<pem>\",\n\"<pem>\",x\n", Revoked),
         ("certificate,status,reason\n\"<pem>\",revoked,expired\n", Revoked),
+        (r#"{"pem": <json>, "certRevoked": false, "note": "it replaces the revoked one"}"#, Accepted),
         ("certificate;Is active\n\"<pem>\";FALSE\n", Suspended),
     ] {
-        assert_eq!(read(text), (vec![expected], String::new()), "{text}");
+        assert_eq!(read_export(text), (vec![expected], String::new()), "{text}");
     }
     for (text, expected) in [
         ("[\n{\"status\": \"RETIRED\", \"pem\": <json>}]", "line 2: the status is not understood"),
@@ -179,18 +183,23 @@ fn a_status_is_kept_or_is_an_error() {
         ("pem: |\n<pem>certState: revoked\n", "marks a certificate as denied"),
         ("certificate,Cert State\n\"<pem>\",Revoked\n", "marks a certificate as denied"),
         ("device,certificate,Cert State\na,\"<pem>\",Revoked\n", "line 2: an ignored field says `revoked`"),
+        ("device,certificate,Cert Revoked\na,\"<pem>\",yes\n", "line 2: an ignored field says `revoked`"),
         ("CERTIFICATEDESCRIPTION\t<pem>\t1\tREVOKED\n", "marks a certificate as denied"),
     ] {
-        let (listed, errors) = read(text);
+        let (listed, errors) = read_export(text);
         assert!(listed.is_empty() && errors.contains(expected), "{text}: {errors}");
     }
     for field in [
         r#""certState": "REVOKED""#,
         r#""provisioningStatus": "disabled""#,
         r#""twin": {"status": "disabled"}"#,
+        r#""certState": "CERT_REVOKED""#,
+        r#""certState": "Revoked (keyCompromise)""#,
+        r#""certRevoked": true"#,
+        r#""revokedCertificates": ["a"]"#,
     ] {
         let text = format!(r#"{{"pem": <json>, {field}}}"#);
-        assert!(read(&text).1.contains("line 1: an ignored field says"), "{text}");
+        assert!(read_export(&text).1.contains("line 1: an ignored field says"), "{text}");
         assert_eq!(
             crate::source_status::denying_line(&text.replace("<json>", "\"BEGIN\"")),
             Some(1),

@@ -70,7 +70,7 @@ pub(in crate::commands) async fn run(
     let importer =
         CertificateImporter { api: app.api()?.quiet(), tenant: app.tenant().await?.to_string(), naming };
     let (accepted, mut result) = importer.check(app, &listed, &mut findings).await?;
-    if skip_rejected && !accepted.is_empty() {
+    if skip_rejected && !accepted.is_empty() && !findings.may_hide_denial {
         for (location, reason) in findings.errors.drain(..) {
             app.note(&format!("Skipped {location}: {reason}"));
         }
