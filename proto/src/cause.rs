@@ -102,6 +102,7 @@ names! {
     CauseField {
         Subject = "subject",
         State = "state",
+        Tenant = "tenant",
         Certificate = "certificate",
         UsernameTag = "username_tag",
         Setting = "setting",
@@ -271,7 +272,10 @@ impl From<&NotTaken> for Cause {
             | NotTaken::ChainTooLong(_) => {
                 (CauseCode::NotRegistered.into(), NotTaken::NotRegistered.to_string())
             }
-            NotTaken::Denied(_, state) => (Cause::denied("authority", *state), format!("authority {state}")),
+            NotTaken::Denied(tenant, _, state) => (
+                Cause::denied("authority", *state).with(CauseField::Tenant, tenant),
+                format!("authority {state}"),
+            ),
             NotTaken::AuthorityExpired(..) => (CauseCode::Expired.into(), "authority expired".to_owned()),
             NotTaken::Leaf(_) => (CauseCode::InvalidCredential.into(), "certificate not valid".to_owned()),
             NotTaken::Path(authority, _) => {

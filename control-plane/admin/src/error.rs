@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 use revoq_api::ApiError;
 use revoq_credentials::pem::PemError;
 use revoq_credentials::{PolicyError, Username};
-use revoq_proto::cause::{CauseCode, CauseField};
+use revoq_proto::cause::{Cause, CauseCode, CauseField};
 use revoq_proto::repeat;
 use tonic::{Code, Status};
 
@@ -265,6 +265,23 @@ impl Error {
         }
     }
 
+    /// The cause and the message, as one line of JSON.
+    pub(crate) fn to_json(&self) -> String {
+        let Cause { code, fields } = self.cause().unwrap_or_else(|| CauseCode::Other.into());
+        serde_json::json!({ "code": code, "fields": fields, "message": self.to_string() }).to_string()
+    }
+
+    fn cause(&self) -> Option<Cause> {
+        match self {
+            Error::Status(status) => ApiError::from(Status::clone(status)).details.cause,
+            Error::Value { field, value, .. } => Some(Cause::invalid(field, value)),
+            Error::Import { source, .. }
+            | Error::Declared { source, .. }
+            | Error::BulkInterrupted { source, .. } => source.cause(),
+            _ => None,
+        }
+    }
+
     /// The suggested next step, unless there is none or the message already includes it.
     #[must_use]
     pub fn remedy(&self) -> Option<String> {
@@ -440,7 +457,7 @@ fn status_text(status: &Status) -> String {
 
 #[cfg(test)]
 mod tests {
-    use revoq_proto::cause::{Cause, SERIAL};
+    use revoq_proto::cause::SERIAL;
 
     use super::*;
 

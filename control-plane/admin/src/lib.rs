@@ -34,6 +34,7 @@ use std::io::{ErrorKind, Write};
 use app::CommandContext;
 use cli::Cli;
 use error::{Error, exit};
+use output::OutputFormat;
 
 /// Runs one command and returns the process's exit code. Must be called within a tokio runtime.
 pub async fn run(cli: Cli, out: &mut dyn Write, notes: &mut dyn Write) -> u8 {
@@ -46,6 +47,9 @@ pub async fn run(cli: Cli, out: &mut dyn Write, notes: &mut dyn Write) -> u8 {
             app.note(&format!("revoqctl: {error}"));
             if let Some(remedy) = error.remedy() {
                 app.note(&format!("  next: {remedy}"));
+            }
+            if app.output.format() == OutputFormat::Json {
+                app.note(&error.to_json());
             }
             error.exit_code()
         }

@@ -88,6 +88,9 @@ async fn only_the_suspended_clients_of_the_tenant_are_closed_without_connack() -
     let (pending, registered) = (factory.leaf("pending", 1)?, other.leaf("registered", 1)?);
     trust(&lab, "pumps", &factory, &["--registration", "on-approval"]).await?;
     lab.register("registered", &registered.chain[0]).await?;
+    let line = ExternalAuthority::root("Line")?;
+    let new = line.leaf("new", 1)?;
+    trust(&lab, "line", &line, &["--registration", "on-first-use"]).await?;
     lab.create_token("valve", "valve-token").await?;
     lab.create_token("former", "former-token").await?;
     for line in [
@@ -96,13 +99,16 @@ async fn only_the_suspended_clients_of_the_tenant_are_closed_without_connack() -
         "setting set client_certificate optional",
         "device suspend registered",
         "device suspend valve",
+        "authority suspend line",
         "device revoke former --yes",
     ] {
         succeed(&lab, line).await?;
     }
     for (tenant, is_closed) in [("acme", false), ("default", true)] {
         succeed(&lab, &format!("setting set suspended_clients close --tenant {tenant} --wait")).await?;
-        for (leaf, username) in [(Some(&pending), ""), (Some(&registered), ""), (None, "valve-token")] {
+        for (leaf, username) in
+            [(Some(&pending), ""), (Some(&registered), ""), (Some(&new), ""), (None, "valve-token")]
+        {
             ensure!(gets_connack(&lab, leaf, username).await? != is_closed, "{tenant}: {username}");
         }
         ensure!(

@@ -33,6 +33,9 @@ async fn a_pending_approval_has_a_code_until_it_is_resolved_and_its_client_id_fi
     ensure!(diagnosis["is_connected"] == true && diagnosis["device"] == "pump", "{diagnosis:#}");
     let _valve = connect_until_accepted(&lab, 0, &lab.issue("valve").await?.leaf, "pump-client").await?;
     fails(&lab, "device diagnose --client-id pump-client", "name one of pump, valve").await?;
+    let failed = lab.revoqctl(&["device", "diagnose", "nobody", "--output", "json"]).await?;
+    let error: serde_json::Value = serde_json::from_str(failed.err.lines().last().unwrap_or_default())?;
+    ensure!(error["code"] == "not_found" && error["fields"]["what"] == "device", "{error}");
     lab.cluster.shutdown().await;
     Ok(())
 }

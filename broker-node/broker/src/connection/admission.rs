@@ -133,7 +133,8 @@ pub(super) fn tenant_of_rejected(
     let is_anonymous =
         matches!(peer_info.identity, HandshakeIdentity::Anonymous) && rejection.why.cause.is_suspension();
     let of_listener = || is_anonymous.then(|| peer_info.listener.tenant.clone().unwrap_or_default());
-    owner.map(|(tenant, _)| tenant.clone()).or_else(of_listener)
+    let of_authority = || rejection.why.cause.field(CauseField::Tenant).parse().ok();
+    owner.map(|(tenant, _)| tenant.clone()).or_else(of_authority).or_else(of_listener)
 }
 
 fn check_policies(

@@ -96,7 +96,7 @@ impl ExternalAuthorities {
             return Err(NotTaken::SeveralTenants(path(nearest), path(other)));
         }
         if let Some(denied) = above.iter().find(|authority| authority.state.is_denied()) {
-            return Err(NotTaken::Denied(path(denied), denied.state));
+            return Err(NotTaken::Denied(denied.tenant.clone(), path(denied), denied.state));
         }
         if nearest.not_after < now {
             return Err(NotTaken::AuthorityExpired(path(nearest), nearest.not_after));

@@ -12,7 +12,7 @@ use minicbor::{Decode, Encode};
 
 use crate::ids::{Fingerprint, Millis};
 use crate::limits::LABELS_PER_DEVICE_MAX;
-use crate::names::{DeviceName, LabelKey, LabelValue, Labels, NameError};
+use crate::names::{DeviceName, LabelKey, LabelValue, Labels, NameError, TenantName};
 use crate::state::State;
 use crate::x509::{Field, Fields, X509Error};
 pub use template::Template;
@@ -205,8 +205,8 @@ pub enum NotTaken {
     )]
     SeveralTenants(String, String),
     /// An authority on the certificate's path is suspended or revoked.
-    #[error("authority {1}; {0}")]
-    Denied(String, State),
+    #[error("authority {2}; {1}")]
+    Denied(TenantName, String, State),
     /// The certificate's authority has expired.
     #[error("authority expired; {0} expired at {1}: trust its successor")]
     AuthorityExpired(String, Millis),

@@ -70,7 +70,7 @@ pub(super) fn list(
     let mut all = Vec::from_iter(offline);
     let findings = facts.findings.iter().cloned();
     all.extend(findings.map(|finding| v1::ClientProblem {
-        typed_cause: Some(Cause::named(&finding.kind)),
+        typed_cause: Some(Cause { code: finding.kind, ..finding.typed_cause.unwrap_or_default() }),
         cause: finding.evidence,
         next_step: finding.next_step,
     }));

@@ -233,7 +233,10 @@ fn last_attempt(
         _ => offline(
             CauseCode::NoAttempt,
             "no broker node remembers an anonymous client with this ID",
-            &format!("A client with a credential is diagnosed by the name of its device. {UNIDENTIFIED}"),
+            &format!(
+                "No client of tenant {} is connected with this ID. An offline client with a credential is diagnosed by the name of its device. {UNIDENTIFIED}",
+                client.tenant
+            ),
         ),
     }
 }
