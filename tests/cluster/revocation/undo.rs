@@ -180,6 +180,26 @@ async fn overlapping_suspensions_through_two_replicas_are_undone_one_by_one() ->
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_retry_reports_a_completed_suspension_although_its_filter_no_longer_matches() -> Result<()> {
+    let site = Site::start(1, 3).await?;
+    let filter = v1::DeviceFilter { state: v1::State::Active.into(), ..Default::default() };
+    let request = v1::ChangeSuspensionsRequest {
+        tenant: "default".into(),
+        action: Some(Action::Suspend(filter)),
+        change_id: 7,
+        ..Default::default()
+    };
+    let mut client = SuspensionsClient::new(site.lab.channel(0)?);
+    let first = client.change(request.clone()).await?.into_inner();
+    let retried = client.change(request.clone()).await?.into_inner();
+    ensure!(first.changed > 0 && retried == first, "{first:?} {retried:?}");
+    let other = client.change(v1::ChangeSuspensionsRequest { change_id: 8, ..request }).await;
+    ensure!(other.is_err_and(|status| status.code() == tonic::Code::NotFound));
+    site.lab.cluster.shutdown().await;
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn rest_and_the_console_suspend_every_match_and_undo_it() -> Result<()> {
     let site = Site::start(1, 350).await?;
     site.json("device suspend pump-000000 --wait").await?;

@@ -5,7 +5,7 @@ use revoq_proto::v1;
 use revoq_replica::Error;
 use revoq_replica::blocking::run_blocking;
 use revoq_replica::brokers::sessions::SessionFilter;
-use revoq_state::query::suspensions::change_counts;
+use revoq_state::query::suspensions::{change_counts, parts};
 use revoq_state::revocation::suspension::ChangeCounts;
 use revoq_state::{Command, Operation, SELECTOR_MATCH_MAX};
 
@@ -40,6 +40,12 @@ impl<'a> ChangeInParts<'a> {
     /// Returns what all calls with this id have committed, including one that was interrupted.
     pub(super) async fn committed(&self) -> Result<ChangeCounts, Error> {
         Ok(change_counts(&self.operations.read(self.permit).await?, self.tenant, self.id)?)
+    }
+
+    /// Returns the last revision with an event that any call with this id has committed. A dry run has none.
+    pub(super) async fn last_part(&self) -> Result<Option<Revision>, Error> {
+        let reader = self.operations.read(self.permit).await?;
+        Ok(parts(&reader, self.tenant, self.id)?.pop().filter(|_| !self.dry_run))
     }
 
     /// Adds one batch.

@@ -24,9 +24,14 @@ pub fn change_at(
         .map_or(ChangeId::Command(revision), |(_, id)| ChangeId::Batches(id)))
 }
 
-/// What the batches of the change `id` have done so far.
+/// The sums over the committed batches of the change `id`.
 pub fn change_counts(reader: &dyn Reader, tenant: &TenantName, id: u64) -> Result<ChangeCounts, ReadError> {
     Ok(row(reader, &keys::change_counts(tenant, id))?.unwrap_or_default())
+}
+
+/// The revisions with an event that belong to the change `id`, in order.
+pub fn parts(reader: &dyn Reader, tenant: &TenantName, id: u64) -> Result<Vec<Revision>, ReadError> {
+    read::rows(reader, keys::change_batches(tenant, id), usize::MAX)
 }
 
 /// The earlier revisions with an event that belong to the same change as `revision`.
@@ -34,7 +39,7 @@ pub fn earlier_parts(reader: &dyn Reader, revision: Revision) -> Result<Vec<Revi
     let Some((tenant, id)) = row::<(TenantName, u64)>(reader, &keys::batch_change(revision))? else {
         return Ok(Vec::new());
     };
-    let mut parts: Vec<Revision> = read::rows(reader, keys::change_batches(&tenant, id), usize::MAX)?;
+    let mut parts = parts(reader, &tenant, id)?;
     parts.retain(|part| *part < revision);
     Ok(parts)
 }
