@@ -8,9 +8,9 @@ use revoq_proto::cause::{Cause, CauseField};
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Explanation {
     pub(crate) cause: Cause,
-    /// What the client may be told. Repeats have the same summary.
+    /// The reason string for the client. Repeats have the same summary.
     pub(crate) summary: String,
-    /// What the operator is told.
+    /// The text for the operator, with details and advice.
     pub(crate) text: String,
 }
 

@@ -198,7 +198,7 @@ mod tests {
 
     fn refusal(number: u32, cause: &str) -> RefusedClient {
         let address = SocketAddr::from((Ipv4Addr::from_bits(number), 1));
-        let why = Explanation::new(CauseCode::Other, cause).detailed(number / 10_000);
+        let why = Explanation::new(CauseCode::Other, cause);
         RefusedClient {
             time: Millis(number.into()),
             address,
@@ -220,7 +220,9 @@ mod tests {
     fn logging_is_limited_per_address_and_cause_and_in_total() {
         let refusals = RefusalLog::default();
         assert!(record(&refusals, 0, "slow", 5));
-        assert!(!record(&refusals, 0, "slow", 4 + LOG_INTERVAL_MS));
+        let mut repeat = refusal(0, "slow");
+        repeat.why = repeat.why.detailed("2 s");
+        assert!(!refusals.record(repeat, Ipv4Addr::UNSPECIFIED.into(), 4 + LOG_INTERVAL_MS));
         assert!(record(&refusals, 0, "other", 5));
         assert!(record(&refusals, 0, "slow", 5 + LOG_INTERVAL_MS));
         let news =
