@@ -39,6 +39,7 @@ mosquitto-clients               mosquitto             mosquitto             has_
 nats-server                     nats-server           nats-server           has_commands nats-server
 nftables                        nftables              nftables              has_commands nft
 nginx                           nginx                 nginx                 has_commands nginx
+opensc                          opensc                opensc                has_commands pkcs11-tool
 openssl                         openssl               openssl               has_commands openssl
 paho.mqtt.c-examples            paho-c                -                     has_commands paho_c_pub paho_cs_pub
 postgresql                      postgresql-server     postgresql            has_file /usr/lib/postgresql/*/bin/initdb /usr/bin/initdb
@@ -49,6 +50,7 @@ python3-pip                     python3-pip           python-pip            pyth
 python3-seccomp                 python3-libseccomp    python-libseccomp     has_python_module seccomp
 python3-yaml                    python3-pyyaml        python-yaml           has_python_module yaml
 shellcheck                      ShellCheck            shellcheck            has_commands shellcheck
+softhsm2                        softhsm               softhsm               has_commands softhsm2-util
 strongswan-pki                  strongswan            strongswan            has_commands pki
 swtpm                           swtpm                 swtpm               has_commands swtpm
 systemd-container               systemd-container     systemd               has_commands systemd-nspawn

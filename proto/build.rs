@@ -8,7 +8,7 @@ use tonic_prost_build::Builder;
 const FIRST_LATER_FIELD: i32 = 1_000;
 
 /// The messages that have later fields, and the messages and services through which our processes exchange them.
-const GROWN: [&str; 22] = [
+const GROWN: [&str; 23] = [
     "ClientEvent",
     "ClientProblem",
     "ClientReport",
@@ -29,6 +29,7 @@ const GROWN: [&str; 22] = [
     "LookupResult",
     "LookupResults",
     "Lookups",
+    "RecordUsageResponse",
     "Refusal",
     "Sessions",
 ];

@@ -55,6 +55,8 @@ enum BenchCommand {
     Crl(lifecycle::crl::CrlArguments),
     /// Measure the import of many certificates, their revocation from a file, and suspensions meanwhile.
     Bulk(lifecycle::bulk::BulkArguments),
+    /// Measure how fast certificates are issued, with a sealed key and with one in Vault or an HSM.
+    Issue(lifecycle::issue::IssueArguments),
     /// Measure the time from a commit to the last ack of a thousand brokers, and their load on the replicas.
     Watch(watch::WatchArguments),
     /// Measure the time until a new broker is ready, with a million certificates.
@@ -126,6 +128,7 @@ async fn main() -> anyhow::Result<()> {
         BenchCommand::Successors(arguments) => successors::run(&arguments),
         BenchCommand::Crl(arguments) => Box::pin(lifecycle::crl::run(&arguments)).await,
         BenchCommand::Bulk(arguments) => Box::pin(lifecycle::bulk::run(&arguments)).await,
+        BenchCommand::Issue(arguments) => Box::pin(lifecycle::issue::run(&arguments)).await,
         BenchCommand::Watch(arguments) => Box::pin(watch::run(&arguments)).await,
         BenchCommand::Start(arguments) => Box::pin(start::run(&arguments)).await,
         BenchCommand::Messages(arguments) => Box::pin(messages::run(&arguments)).await,

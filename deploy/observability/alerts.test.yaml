@@ -435,3 +435,21 @@ tests:
         exp_samples:
           - {labels: '{alertname="RevoqCredentialIsCloned", severity="warning"}', value: 1}
       - {expr: *firing, eval_time: 75m}
+
+  - name: a stolen key is reported until its authority is revoked, and a signer that keeps failing
+    interval: 1m
+    input_series:
+      - {series: 'revoq_control_ready{instance="a"}', values: 1x100}
+      - {series: 'revoq_control_unrecorded_certificates{instance="a"}', values: 0x9 1x79 0x10}
+      - {series: 'revoq_control_signer_failing_keys{instance="a"}', values: 0 1 0 1x4 0x90}
+    promql_expr_test:
+      - {expr: *firing, eval_time: 2m}
+      - expr: *firing
+        eval_time: 6m
+        exp_samples:
+          - {labels: '{alertname="RevoqSignerIsFailing", severity="warning"}', value: 1}
+      - expr: *firing
+        eval_time: 85m
+        exp_samples:
+          - {labels: '{alertname="RevoqAuthorityKeyIsStolen", severity="critical"}', value: 1}
+      - {expr: *firing, eval_time: 95m}

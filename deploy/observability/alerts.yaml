@@ -416,6 +416,26 @@ groups:
           largest_tenants: *largest_tenants
           runbook: docs/operations/monitoring.md#revoqdiskisfull
 
+      - alert: RevoqAuthorityKeyIsStolen
+        # The counter covers an unfinished upgrade, during which the finding is not stored.
+        expr: >-
+          max(revoq_control_unrecorded_certificates) > 0
+          or sum(increase(revoq_control_findings_total{kind="unrecorded_certificate"}[1h])) > 0
+        labels: {severity: critical}
+        annotations:
+          summary: "A client connected with a certificate that an authority's key signed outside this cluster."
+          description: "`revoqctl device findings --kind unrecorded_certificate` names the authority and the device."
+          runbook: docs/operations/monitoring.md#revoqauthoritykeyisstolen
+
+      - alert: RevoqSignerIsFailing
+        expr: revoq_control_signer_failing_keys > 0
+        for: 2m
+        labels: {severity: warning}
+        annotations:
+          summary: "Replica {{ $labels.instance }} cannot sign with {{ $value }} external keys."
+          description: "Issuing, renewal and changed CRLs fail. Connects and revocations still work. `revoqctl cluster status` says why."
+          runbook: docs/operations/monitoring.md#revoqsignerisfailing
+
       - alert: RevoqCredentialIsCloned
         expr: sum(increase(revoq_control_findings_total{kind="cloned_credential"}[1h])) > 0
         labels: {severity: warning}

@@ -14,9 +14,16 @@ pub const SHARED_LOGIN: &str = "shared-login";
 /// Precedes the name of a rate limit in the detail of a disconnect, if that limit was delaying the client's packets.
 pub const THROTTLED_BY: &str = "throttled by ";
 
-/// The kinds of finding, gravest first.
+/// The kinds of finding that concern the behavior of a client, gravest first.
 pub const FINDING_KINDS: [&str; 4] =
     ["cloned_credential", "client_id_conflict", "policy_denials", "flapping"];
+
+/// The finding that a device has presented a certificate that our authority's key signed outside this cluster.
+pub const UNRECORDED_CERTIFICATE: &str = "unrecorded_certificate";
+
+/// All kinds of finding, gravest first. Later releases can add more.
+pub const ALL_FINDING_KINDS: &[&str] =
+    &[UNRECORDED_CERTIFICATE, FINDING_KINDS[0], FINDING_KINDS[1], FINDING_KINDS[2], FINDING_KINDS[3]];
 
 /// Followed by a kind of finding, the device label that dismisses it. Its value is [`DISMISS_ALWAYS`], or the Unix
 /// time in seconds up to which evidence is dismissed.
@@ -87,7 +94,7 @@ impl current::Finding {
 }
 
 fn gravity(kind: &str) -> usize {
-    FINDING_KINDS.iter().position(|known| *known == kind).unwrap_or(FINDING_KINDS.len())
+    ALL_FINDING_KINDS.iter().position(|known| *known == kind).unwrap_or(ALL_FINDING_KINDS.len())
 }
 
 impl v1::ClientCounters {

@@ -81,6 +81,8 @@ async fn the_bridge_benchmark_delivers_in_both_directions() -> Result<()> {
 
 #[tokio::test]
 async fn the_bulk_benchmark_imports_and_revokes_every_certificate() -> Result<()> {
+    let runs = bench("issue", &words("--certificates 5 --replicas 1")).await?;
+    ensure!(runs.iter().all(|run| run.to_string().contains("sealed.per_second")) && !runs.is_empty());
     let runs = bench("bulk", &words("--certificates 20 --brokers 1 --replicas 1")).await?;
     ensure!(runs[0]["import.suspensions"].as_f64() >= Some(1.0), "{runs:?}");
     Ok(())

@@ -162,11 +162,17 @@ impl InProcessTestCluster {
         found.map(|(_, address)| *address).context("the broker has no listener that requires a token")
     }
 
+    /// Stops all replicas and brokers, and returns their directory.
+    #[boxed]
+    pub async fn stop(self) -> TempDir {
+        self.cluster.shutdown().await;
+        self.directory
+    }
+
     /// Stops all replicas and brokers, and restarts them from their directories.
     #[boxed]
     pub async fn restart(self) -> Result<InProcessTestCluster> {
         let (replicas, brokers) = (self.cluster.layout().replicas.len(), self.cluster.layout().brokers.len());
-        self.cluster.shutdown().await;
-        InProcessTestCluster::open(self.directory, replicas, brokers).await
+        InProcessTestCluster::open(self.stop().await, replicas, brokers).await
     }
 }

@@ -24,6 +24,7 @@ pub mod released;
 pub mod s3;
 pub mod scram;
 pub mod transports;
+pub mod vault;
 pub mod wait;
 
 pub use access::{ClusterAccess, DeviceWithCertificate};

@@ -349,6 +349,27 @@ class Chart(unittest.TestCase):
             public, private = environment(pod)["SSL_CERT_DIR"].split(":")
             self.assertEqual((public, mounted(pod, private)["configMap"]), ("/etc/ssl/certs", {"name": "ca"}))
 
+    def test_only_replicas_have_a_token_for_vault(self) -> None:
+        vault = {"address": "https://vault:8200", "role": "revoq", "audience": "vault", "caConfigMap": "ca"}
+        for component, pod in pods({"archive": ARCHIVE, "vault": vault}).items():
+            self.assertEqual("vault" in str(pod).lower(), component == "control", component)
+        pod = pods({"vault": vault})["control"]
+        prefix = "REVOQ_CONTROL_SIGNER_VAULT"
+        found = {name.removeprefix(prefix): value for name, value in environment(pod).items() if name.startswith(prefix)}
+        self.assertEqual(found, {"": vault["address"], "_ROLE": "revoq", "_TOKEN_FILE": "/etc/vault/token", "_CA": "/etc/vault/ca.crt"})
+        account, authority = mounted(pod, "/etc/vault")["projected"]["sources"]
+        self.assertEqual((account["serviceAccountToken"]["audience"], authority["configMap"]["name"]), ("vault", "ca"))
+        pod = pods({"vault": {"address": "http://vault", "tokenSecret": "token"}})["control"]
+        self.assertEqual([source["secret"]["name"] for source in mounted(pod, "/etc/vault")["projected"]["sources"]], ["token"])
+        for wrong in [{"address": "http://vault"}, {**vault, "tokenSecret": "token"}, {"role": "revoq"}]:
+            self.assertIn("vault.", helm("template", {"vault": wrong}).stderr)
+
+    def test_both_servers_get_the_log_format(self) -> None:
+        for component in ["control", "broker"]:
+            name = f"REVOQ_{component.upper()}_LOG_FORMAT"
+            self.assertNotIn(name, environment(pods({})[component]))
+            self.assertEqual(environment(pods({"logFormat": "json"})[component])[name], "json")
+
     def test_an_http_endpoint_is_allowed(self) -> None:
         pod = pods({"archive": {**ARCHIVE, "s3": {"endpoint": "http://s3"}}})["control"]
         self.assertEqual(environment(pod)["AWS_ALLOW_HTTP"], "true")

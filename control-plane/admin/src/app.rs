@@ -16,6 +16,7 @@ use crate::{contexts, parse};
 
 const TENANT_VARIABLE: &str = "REVOQ_TENANT";
 const SECRET_VARIABLE: &str = "REVOQ_CONTROL_SECRET";
+const SECRET_FILE_VARIABLE: &str = "REVOQ_CONTROL_SECRET_FILE";
 
 /// Options that every command accepts.
 #[derive(Clone, Debug, Args)]
@@ -98,10 +99,11 @@ impl<'a> CommandContext<'a> {
     /// Authenticates with `REVOQ_CONTROL_SECRET` if the command has `--endpoint`, but no `--context`.
     pub(crate) fn accept_replicas_secret(&mut self) -> Result<(), Error> {
         let is_wanted = self.global.context.is_none() && !self.global.endpoint.is_empty();
-        if let Some(text) = std::env::var_os(SECRET_VARIABLE).filter(|_| is_wanted) {
-            let secret = Secret::parse(&text.to_string_lossy());
-            self.secret =
-                Some(secret.map_err(|problem| Error::Usage(format!("{SECRET_VARIABLE}: {problem}")))?);
+        if is_wanted {
+            let given = std::env::var_os(SECRET_VARIABLE).map(|text| Secret::parse(&text.to_string_lossy()));
+            let given =
+                given.transpose().map_err(|problem| Error::Usage(format!("{SECRET_VARIABLE}: {problem}")))?;
+            self.secret = secret_or_file(given)?;
         }
         Ok(())
     }
@@ -183,6 +185,19 @@ impl<'a> CommandContext<'a> {
         }
         Ok(ControlPlaneClient::new(bundle, self.global.timeout)?.limited_to(self.scope.clone()))
     }
+}
+
+/// Returns the replicas' secret that was `given`, or else the one in the file that `REVOQ_CONTROL_SECRET_FILE` names.
+pub(crate) fn secret_or_file(given: Option<Secret>) -> Result<Option<Secret>, Error> {
+    let Some(path) = std::env::var_os(SECRET_FILE_VARIABLE).filter(|path| !path.is_empty()) else {
+        return Ok(given);
+    };
+    let failed = |problem: String| Error::Usage(format!("{SECRET_FILE_VARIABLE}: {problem}"));
+    if given.is_some() {
+        return Err(failed(format!("--secret or {SECRET_VARIABLE} is also set; give only one")));
+    }
+    let text = revoq_proto::input::read_text(path.as_ref()).map_err(|error| failed(error.to_string()))?;
+    Secret::parse(&text).map(Some).map_err(failed)
 }
 
 fn tenant_from_environment() -> Result<Option<TenantName>, Error> {

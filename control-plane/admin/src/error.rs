@@ -399,8 +399,8 @@ fn status_remedy(code: Code) -> Option<&'static str> {
             "ask an administrator for a new certificate: `revoqctl administrator issue NAME --role ROLE`"
         }
         Code::Unavailable => {
-            "nothing was changed; check that a majority of the replicas is running and that the context's \
-             endpoints are correct: `revoqctl context show`"
+            "nothing was changed; unless a replica has named another cause, check that a majority of the replicas is \
+             running and that the context's endpoints are correct: `revoqctl context show`"
         }
         Code::DeadlineExceeded | Code::Unknown | Code::Cancelled => {
             "the change may have been made: repeat a denial, but check any other change with a `show` or `list` \

@@ -58,6 +58,11 @@ macro_rules! for_each_operation {
                     [Auditor, Cluster, GET "/keys"];
                 rpc Rotate as RotateKey(RotateKeyRequest) -> ChangeResponse
                     [Administrator, Cluster, POST "/keys/rotate"];
+                // These also need a caller that is not bound to a tenant.
+                rpc CreateAuthority as CreateAuthorityWithKey(CreateAuthorityWithKeyRequest) -> CreateAuthorityResponse
+                    [Administrator, Tenant(tenant), POST "/authorities"];
+                rpc RequestAuthority as RequestAuthorityWithKey(RequestAuthorityWithKeyRequest) -> RequestAuthorityResponse
+                    [Administrator, Tenant(tenant), PUT "/authority-requests/{name}"];
             }
             ClusterAuthority {
                 rpc Show as ShowClusterAuthority(ShowClusterAuthorityRequest) -> ClusterAuthorityStatus

@@ -31,7 +31,8 @@ mod tls;
 mod web;
 
 pub use config::{
-    Args, Config, ENVIRONMENT_PREFIX, ExtendedArgs, ExtendedConfig, Limits, ServerFiles, Timings,
+    Args, Config, ENVIRONMENT_PREFIX, ExtendedArgs, ExtendedConfig, Limits, ServerFiles, SignerConfig,
+    Timings,
 };
 pub use replica::Replica;
 pub use restore::verify_archive;

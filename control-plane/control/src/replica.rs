@@ -499,6 +499,7 @@ async fn start_plane(
         seal: key,
         archive: config.archive_settings()?,
         secrets: config.secret_digests(),
+        signer: config.signer.open()?,
         upgrade_hold: crate::config::upgrade_hold(|name| std::env::var_os(name))?,
         clock,
         counts: metrics.counts.clone(),

@@ -7,6 +7,7 @@
 //! | [`state`] | `CredentialState` | The state machine, reads, cluster time and the data directory |
 //! | [`fence`] | `Fencing` | Watch streams, leases and fences |
 //! | [`brokers`] | `BrokerNodes` | Queries and orders to broker nodes |
+//! | [`signer`] | `AuthoritySigner` | Signatures of device authorities, with sealed or external keys |
 //! | [`cluster`] | `Cluster` | Proposals, features, membership, bootstrap and backups |
 //! | [`archiver`] | `Archiver` | The continuous archive |
 //! | [`expiry`] | `ExpiryMonitor` | Certificate expiry, and the renewal of the replica's own certificate |
@@ -31,6 +32,7 @@ pub mod expiry;
 pub mod fence;
 pub mod jwks;
 pub mod kept_responses;
+pub mod locks;
 pub mod memory;
 pub mod message_log;
 pub mod notice_service;
@@ -39,10 +41,10 @@ pub mod peers;
 pub mod plane;
 #[cfg(test)]
 mod recovery_test;
+pub mod signer;
 pub mod slots;
 pub mod state;
 pub mod tasks;
-mod tenant_locks;
 pub mod usage;
 
 pub use error::Error;

@@ -5,11 +5,13 @@ use std::sync::Arc;
 use async_recursion::async_recursion as boxed;
 use revoq_consensus::{Config, Dial, Group, Store};
 use revoq_pki::Keyring;
+use revoq_pki::signer::SealedKeySigner;
 use revoq_proto::v1::SecretDigests;
 use tokio::sync::SetOnce;
 use tokio::task::spawn_blocking;
 use tokio_util::sync::CancellationToken;
 use tonic::Status;
+use tracing::warn;
 
 use crate::archiver::{ArchiveSettings, Archiver};
 use crate::brokers::BrokerNodes;
@@ -25,16 +27,17 @@ use crate::fence::lease::run_leader_tasks;
 use crate::fence::{Fencing, watch};
 use crate::jwks::JwksFetcher;
 use crate::kept_responses::KeptResponses;
+use crate::locks::TenantLocks;
 use crate::memory::MemoryBudget;
 use crate::message_log::{self, MessageLogHost};
 use crate::peers::{MutualTlsDialer, PeerClients};
+use crate::signer::{AuthoritySigner, ExternalSigner};
 use crate::state::CredentialState;
 use crate::state::cluster_clock::{self, ClusterClock};
 use crate::state::data::DataDirectory;
 use crate::state::feed::EventFeed;
 use crate::state::machine::{ChangeTracker, CredentialStateMachine};
 use crate::tasks::Tasks;
-use crate::tenant_locks::TenantLocks;
 
 /// The dependencies of a [`ControlPlane`].
 pub struct ControlPlaneDependencies {
@@ -48,6 +51,7 @@ pub struct ControlPlaneDependencies {
     pub dial: MutualTlsDialer,
     pub seal: Arc<Keyring>,
     pub secrets: SecretDigests,
+    pub signer: Option<ExternalSigner>,
     pub clock: ClusterClock,
     pub counts: ReplicaCounters,
     pub feed: EventFeed,
@@ -92,6 +96,7 @@ impl ControlPlane {
             dial,
             seal,
             secrets,
+            signer,
             clock,
             counts,
             feed,
@@ -122,6 +127,12 @@ impl ControlPlane {
             state: state.clone(),
             fencing: fencing.clone(),
             messages: messages.clone(),
+            signer: Arc::new(AuthoritySigner::new(
+                state.clone(),
+                SealedKeySigner::new(seal.clone()),
+                signer,
+                tasks.clone(),
+            )),
             seal,
             secrets,
             upgrade: UpgradeGate::new(upgrade_hold),
@@ -150,6 +161,9 @@ impl ControlPlane {
         let keeper = Arc::clone(&plane.fencing.leases);
         let refreshed = spawn_blocking(move || keeper.refresh()).await;
         refreshed.map_err(|error| Error::Unavailable(error.to_string()))?;
+        if let Some(warning) = plane.cluster.secrets_warning() {
+            warn!("{warning}");
+        }
         plane.spawn_drivers(marks);
         Ok(plane)
     }
@@ -190,6 +204,7 @@ impl ControlPlane {
         tasks.spawn(self.archiver.clone().run());
         tasks.spawn(census::run(self.brokers.clone(), cluster.clone(), messages.clone()));
         tasks.spawn(cluster.clone().measure_disks());
+        tasks.spawn(cluster.signer.clone().run());
         tasks.spawn(self.jwks.clone().run());
         tasks.spawn(crl_sources::poller::run(self.crls.clone()));
         tasks.spawn(crl_sources::discovery::run(cluster.clone()));

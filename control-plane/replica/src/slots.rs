@@ -8,7 +8,7 @@ use revoq_credentials::TenantName;
 use revoq_credentials::share::Pool;
 use tokio::sync::Notify;
 
-use crate::tenant_locks::TenantLocks;
+use crate::locks::TenantLocks;
 
 /// A pool whose holders are tenants, and `None` for cluster administrators. Clones share it.
 ///

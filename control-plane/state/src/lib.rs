@@ -59,7 +59,7 @@ pub use cluster::{
     Cluster, FenceEnd, IdempotentRequest, JoinToken, KeptFence, KeptFenceNode, NewNode, Seat, SignInStep,
     StoredFenceRange,
 };
-pub use command::{Command, Operation};
+pub use command::{Command, ExternalKeyStep, Operation};
 pub use counts::ClusterRowCounts;
 pub use error::Error;
 pub use logins::{BridgeDevice, NewPassword, NewToken};

@@ -205,6 +205,28 @@ apply:
   # As `control.extraVolumeMounts`.
   extraVolumeMounts: []
 
+# The format of the logs of replicas and broker nodes: text or json.
+logFormat: text
+
+# Vault or OpenBao, whose Transit engine holds the keys of authorities that you create with `--key`.
+vault:
+  # The server's URL, such as https://vault.vault.svc:8200. Default: no signer.
+  address: ""
+  # The role for Kubernetes authentication. Give the replicas their own `serviceAccountName` in `control.podSpec`.
+  role: ""
+  # The audience of the service account's token, as in the role. Default: that of the Kubernetes API.
+  audience: ""
+  # The path of the authentication method. Default: kubernetes.
+  authMount: ""
+  # Instead of `role`: a Secret with a Vault token in the key `token`.
+  tokenSecret: ""
+  # The path of the Transit engine. Default: transit.
+  mount: ""
+  # The Vault namespace.
+  namespace: ""
+  # A ConfigMap with the server's CA certificates in the key `ca.crt`. Default: the public CAs.
+  caConfigMap: ""
+
 # The continuous archive of the credential store, from which a lost cluster is restored exactly.
 archive:
   # s3://BUCKET/PREFIX, or a directory on `claim`, such as revoq. Default: no archive.

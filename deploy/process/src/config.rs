@@ -1,6 +1,7 @@
 //! Loads the configuration of a process. In order of precedence: flags, environment, TOML file, defaults.
 //!
-//! Every value is converted to text first, so that one parser per [`Key`] serves all sources.
+//! Every value is converted to text first, so that one parser per [`Key`] serves all sources. A secret can also be read from
+//! a file, which the key or variable with the suffix `_file` names.
 
 use std::ffi::OsString;
 use std::io;
@@ -10,6 +11,7 @@ use revoq_proto::input;
 use toml::{Table, Value};
 
 const VALUE_SHOWN_MAX: usize = 64;
+const FILE_SUFFIX: &str = "_file";
 
 /// Parses a value and stores it in the configuration. The error says how to correct the value.
 pub type Setter<C> = fn(&mut C, &str) -> Result<(), String>;
@@ -36,6 +38,24 @@ impl<C> Key<C> {
         let shown = if self.secret { "…" } else { value };
         (self.set)(config, value).map_err(|problem| Error::value(origin, self.name, shown, problem))
     }
+
+    /// Applies the secret in a file. `has_value` says whether the same source also has the secret itself.
+    fn apply_secret_file(
+        &self,
+        config: &mut C,
+        origin: &str,
+        path: &Path,
+        has_value: bool,
+    ) -> Result<(), Error> {
+        // The path is not shown, because a secret may have been put in its place.
+        let failed = |problem| Error::value(origin, &format!("{}{FILE_SUFFIX}", self.name), "…", problem);
+        if has_value {
+            return Err(failed(format!("{} is also set; set only one of the two", self.name)));
+        }
+        let text =
+            input::read_text(path).map_err(|error| failed(format!("cannot read the file: {error}")))?;
+        self.apply(config, &path.display().to_string(), text.trim())
+    }
 }
 
 /// The keys of a process, and how its sources spell them.
@@ -56,6 +76,18 @@ impl<C> Loader<C> {
         self.keys.iter().copied().flatten()
     }
 
+    /// Returns the secret that `name` reads from a file, unless `name` is a key itself.
+    fn secret_in_file(&self, name: &str) -> Option<&'static Key<C>> {
+        let secret = name.strip_suffix(FILE_SUFFIX).filter(|_| self.keys().all(|key| key.name != name))?;
+        self.keys().find(|key| key.secret && key.name == secret)
+    }
+
+    /// Returns the variable that names the file with a secret.
+    fn file_variable(&self, key: &Key<C>) -> Option<String> {
+        let key = self.secret_in_file(&format!("{}{FILE_SUFFIX}", key.name))?;
+        Some(self.variable(key) + &FILE_SUFFIX.to_uppercase())
+    }
+
     /// Returns the name of the environment variable for a key.
     pub fn variable(&self, key: &Key<C>) -> String {
         format!("{}{}", self.prefix, key.name.replace('.', "_").to_uppercase())
@@ -71,21 +103,41 @@ impl<C> Loader<C> {
     }
 
     fn is_unknown(&self, variable: &str) -> bool {
-        variable.strip_prefix(self.prefix).is_some_and(|name| !["CONFIG", "LOG"].contains(&name))
-            && self.keys().all(|key| self.variable(key) != variable)
+        variable
+            .strip_prefix(self.prefix)
+            .is_some_and(|name| !["CONFIG", "LOG", "LOG_FORMAT"].contains(&name))
+            && self.keys().all(|key| {
+                self.variable(key) != variable && self.file_variable(key).as_deref() != Some(variable)
+            })
     }
 
     /// Applies the `table` that was [`read`] from `path`. Unknown keys are errors.
     pub fn apply_file(&self, config: &mut C, path: &Path, table: &Table) -> Result<(), Error> {
-        let mut entries = table.iter().filter(|(name, _)| Some(name.as_str()) != self.table_array);
-        entries.try_for_each(|(name, value)| self.apply_entry(config, path, name, value))
+        self.apply_table(config, path, "", table)
+    }
+
+    /// `prefix` is empty, or the name of the table and a dot.
+    fn apply_table(&self, config: &mut C, path: &Path, prefix: &str, table: &Table) -> Result<(), Error> {
+        for (last, value) in table {
+            let name = format!("{prefix}{last}");
+            if let Some(table) = value.as_table().filter(|_| !self.plain_values_only) {
+                self.apply_table(config, path, &format!("{name}."), table)?;
+            } else if let Some(key) = self.secret_in_file(&name) {
+                let has_value = table.contains_key(last.trim_end_matches(FILE_SUFFIX));
+                key.apply_secret_file(
+                    config,
+                    &path.display().to_string(),
+                    Path::new(&text(value)),
+                    has_value,
+                )?;
+            } else if Some(name.as_str()) != self.table_array {
+                self.apply_entry(config, path, &name, value)?;
+            }
+        }
+        Ok(())
     }
 
     fn apply_entry(&self, config: &mut C, path: &Path, name: &str, value: &Value) -> Result<(), Error> {
-        if let Some(table) = value.as_table().filter(|_| !self.plain_values_only) {
-            let apply = |(key, value)| self.apply_entry(config, path, &format!("{name}.{key}"), value);
-            return table.iter().try_for_each(apply);
-        }
         let Some(key) = self.keys().find(|key| key.name == name) else {
             // The value is not shown, because the misspelled key may hold a secret.
             let problem = format!("unknown key {name}; {}", self.alternatives_to(name));
@@ -118,8 +170,15 @@ impl<C> Loader<C> {
     ) -> Result<(), Error> {
         for key in self.keys() {
             let variable = self.variable(key);
+            // Compose passes an unset variable as an empty one.
+            let is_set = |name: &str| environment(name).filter(|value| !value.is_empty());
             if let Some(value) = flag(key.name) {
                 key.apply(config, &format!("flag --{}", key.flag()), value)?;
+            } else if let Some(name) = self.file_variable(key)
+                && let Some(path) = is_set(&name)
+            {
+                let origin = format!("environment variable {name}");
+                key.apply_secret_file(config, &origin, Path::new(&path), is_set(&variable).is_some())?;
             } else if let Some(value) = environment(&variable) {
                 let origin = format!("environment variable {variable}");
                 let not_text = || Error::value(&origin, key.name, "…", "expected UTF-8".to_owned());
@@ -187,6 +246,39 @@ impl Error {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_secret_comes_from_a_file_or_from_its_key_but_not_from_both() {
+        const KEY: Key<String> = Key {
+            name: "join.token",
+            help: "",
+            secret: true,
+            set: |token, text| {
+                text.clone_into(token);
+                Ok(())
+            },
+        };
+        const LOADER: Loader<String> =
+            Loader { prefix: "APP_", keys: &[&[KEY]], table_array: None, plain_values_only: false };
+        let file = tempfile::NamedTempFile::new().expect("a file");
+        std::fs::write(&file, "\u{feff}filed\r\n").expect("writes");
+        let path = file.path().to_str().expect("UTF-8");
+        let load = |toml: &str, variables: &[(&str, &str)]| {
+            let mut token = String::new();
+            let variable = |name: &str| variables.iter().find(|one| one.0 == name).map(|one| one.1.into());
+            LOADER.apply_file(&mut token, Path::new("f"), &toml.parse().expect("TOML")).ok()?;
+            LOADER.apply_overrides(&mut token, |_| None, variable).ok().map(|()| token)
+        };
+        let in_file = format!("join.token_file = {path:?}");
+        let [value, named] = [("APP_JOIN_TOKEN", "given"), ("APP_JOIN_TOKEN_FILE", path)];
+        assert_eq!(load(&in_file, &[]).as_deref(), Some("filed"));
+        assert_eq!(load(&in_file, &[value]).as_deref(), Some("given"));
+        assert_eq!(load("join.token = 'a'", &[named, (value.0, "")]).as_deref(), Some("filed"));
+        assert_eq!(load(&format!("{in_file}\njoin.token = 'a'"), &[]), None);
+        assert_eq!(load("", &[value, named]), None);
+        assert_eq!(load("", &[(named.0, "/missing")]), None);
+        assert!(!LOADER.is_unknown(named.0));
+    }
 
     #[test]
     fn only_misspelled_variables_are_unknown() {

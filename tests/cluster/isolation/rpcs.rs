@@ -325,6 +325,8 @@ fn cluster() -> Vec<RpcCase> {
         rpc("Archiving.Wait", Harmless, ()),
         rpc("Keys.Show", Refused, ()),
         rpc("Keys.Rotate", Refused, ()),
+        rpc("Keys.CreateAuthority", Refused, ()),
+        rpc("Keys.RequestAuthority", Refused, ()),
         rpc("Restores.Open", Refused, ()),
         rpc("Recoveries.OpenWithoutLoss", Refused, ()),
         rpc("Upgrades.Finalize", Refused, ()),

@@ -6,6 +6,7 @@ mod cluster_authority;
 pub(crate) mod crls;
 mod expiry;
 mod jwts;
+mod leak;
 mod publish;
 pub(crate) mod renew;
 mod rotate;

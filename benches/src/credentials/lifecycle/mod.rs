@@ -3,6 +3,7 @@
 pub(crate) mod bulk;
 pub(crate) mod crl;
 mod fixture;
+pub(crate) mod issue;
 mod suspensions;
 
 use std::num::NonZeroUsize;

@@ -29,7 +29,7 @@ use budgets::DeviceBudgets;
 pub(crate) use command::{DRAINED, NodeCommand, NodeCommandChannel};
 pub(crate) use publisher::publisher_stamp;
 pub(crate) use rights::{ClientRights, RightsUpdate, TopicTokenRestriction};
-pub(crate) use usage::CredentialUsageTracker;
+pub(crate) use usage::{CredentialUsageTracker, UsageReport};
 
 /// The message that explains why a node beyond the mesh's limit rejects clients.
 const MESH_FULL: &str = "the limit mesh_nodes_max of 255 broker nodes is reached: this node accepts no clients until another stops";

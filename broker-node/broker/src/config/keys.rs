@@ -94,11 +94,24 @@ const KEYS: &[ConfigKey] = &[
     },
     ConfigKey {
         name: "join_secret",
-        help: "The replicas' `broker_secret`, to join without a token (prefer the environment). It does not \
-               expire, and works for any number of nodes",
+        help: "The replicas' `broker_secret`, to join without a token (prefer the environment or a file). It does \
+               not expire, and works for any number of nodes",
         secret: true,
         set: |config, text| {
             config.join_secret = Some(Secret::parse(text)?);
+            Ok(())
+        },
+    },
+    ConfigKey {
+        name: "join_secret_file",
+        help: "File that contains the join secret",
+        secret: false,
+        set: |config, file| {
+            if config.join_secret.is_some() {
+                return Err("join_secret is also set; set only one of the two".to_owned());
+            }
+            let text = input::read_text(Path::new(file)).map_err(|error| error.to_string())?;
+            config.join_secret = Some(Secret::parse(&text)?);
             Ok(())
         },
     },

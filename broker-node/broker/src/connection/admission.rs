@@ -115,7 +115,11 @@ pub(super) async fn admit(
     permit.into_iter().for_each(Permit::complete);
     // A client that was denied while it claimed its client ID is not accepted, so it does not count as usage.
     if registered.entry().gate.is_open() {
-        access.usage.record(&registered.entry().principal(), now.boot);
+        access.usage.record_connect(
+            &registered.entry().principal(),
+            peer_info.identity.issued_leaf(),
+            now.boot,
+        );
     }
     let topic_maps = subscriptions.rights.topic_maps().clone();
     let is_logged = subscriptions.has_queue();
@@ -439,7 +443,7 @@ pub(super) async fn principal(
         HandshakeIdentity::Invalid(_) => {
             return Err(ConnectRejection::new(ReasonCode::NotAuthorized, "certificate not valid"));
         }
-        HandshakeIdentity::Issued(principal) | HandshakeIdentity::Bridge(principal) => {
+        HandshakeIdentity::Issued(principal, _) | HandshakeIdentity::Bridge(principal) => {
             return Ok(principal.clone());
         }
         HandshakeIdentity::Unrecorded(principal, certificate) => {

@@ -218,7 +218,7 @@ impl MqttConnection {
             .map_err(|rejection| ConnectRejection { reason: ReasonCode::NotAuthorized, ..rejection })?;
         passwords.replaced.record_verified(username, known.fingerprint, verifier);
         if let Some(principal) = principal {
-            self.server.access.usage.record(&principal, now.boot);
+            self.server.access.usage.record_secret(&principal, now.boot);
         }
         Ok((known, proof.ok_or_else(|| not_authorized("wrong password").because(CauseCode::WrongPassword))?))
     }

@@ -107,6 +107,6 @@ fn adopt(
     let entry = client.registered.entry();
     let principal = entry.principal();
     client.stamp = publisher_stamp(&access.view.load(), &principal, &entry.client_id);
-    access.usage.record(&principal, clock::now().boot);
+    access.usage.record_secret(&principal, clock::now().boot);
     Ok(())
 }

@@ -66,7 +66,7 @@ impl MqttConnection {
     ) {
         let mut refusal = RefusedClient { masked_id, ..refusal(peer_info.address, client_id, why, device) };
         match &peer_info.identity {
-            HandshakeIdentity::Issued(principal) if refusal.device.is_none() => {
+            HandshakeIdentity::Issued(principal, _) if refusal.device.is_none() => {
                 refusal.device = principal.device.clone().map(|name| (principal.tenant.clone(), name));
             }
             HandshakeIdentity::UnknownLeaf { fingerprint, .. } => refusal.certificate = Some(*fingerprint),
@@ -102,7 +102,7 @@ impl MqttConnection {
                         CauseCode::ClientLeft,
                         "the client disconnected before CONNECT or authentication was complete",
                     ),
-                    (.., HandshakeIdentity::Issued(_) | HandshakeIdentity::UnknownLeaf { .. }) => {
+                    (.., HandshakeIdentity::Issued(..) | HandshakeIdentity::UnknownLeaf { .. }) => {
                         Explanation::new(CauseCode::TlsAbandoned, "connection closed after the handshake")
                             .detailed("the client may not accept the server certificate's name")
                     }

@@ -11,6 +11,7 @@ mod users;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use bytes::Bytes;
 use prometheus_client::metrics::counter::Counter;
 use revoq_credentials::{
     AuthorityName, CertificateChain, CertificateId, DeviceName, Fingerprint, Millis, NotTaken,
@@ -222,10 +223,10 @@ impl CredentialLookupClient {
         self.reads.request(v1::CredentialQuery { query: Some(query) }, Share::of(tenant), decode).await
     }
 
-    /// Returns once a usage report is committed.
-    pub(crate) async fn record_usage(&self, request: &v1::RecordUsageRequest) -> Result<(), Code> {
+    /// Returns once a usage report is committed, with the fingerprints that have no row.
+    pub(crate) async fn record_usage(&self, request: &v1::RecordUsageRequest) -> Result<Vec<Bytes>, Code> {
         let call = |channel| async move { LookupsClient::new(channel).record_usage(request.clone()).await };
-        calls::call(&self.channel, call).await.map(drop)
+        calls::call(&self.channel, call).await.map(|response| response.into_inner().unknown)
     }
 
     /// Invalidates the negative results for usernames and JWTs, because any event may add their devices.

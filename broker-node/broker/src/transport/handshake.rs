@@ -123,7 +123,9 @@ impl ClientHandshakeContext {
                 let certificate = UnregisteredCertificate { leaf: leaf.to_vec(), intermediates: Vec::new() };
                 HandshakeIdentity::Unrecorded(principal, Box::new(certificate))
             }
-            Ok(CertificateIdentity::Issued(principal)) => HandshakeIdentity::Issued(principal),
+            Ok(CertificateIdentity::Issued(principal)) => {
+                HandshakeIdentity::Issued(principal, leaf.to_vec().into())
+            }
             Ok(CertificateIdentity::Unknown { fingerprint, not_after, issuer }) => {
                 HandshakeIdentity::UnknownLeaf {
                     issuer,

@@ -16,6 +16,7 @@ pub(crate) mod websocket;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
+use bytes::Bytes;
 use revoq_credentials::{Fingerprint, Millis, Principal, UnregisteredCertificate};
 use rustls::CertificateError;
 use tokio::io::DuplexStream;
@@ -102,8 +103,9 @@ pub(crate) struct EstOptions {
 pub(crate) enum HandshakeIdentity {
     /// The client presented no certificate.
     Anonymous,
-    /// The client holds the key of a certificate issued by one of our authorities.
-    Issued(Principal),
+    /// The client holds the key of a certificate issued by one of our authorities. The DER is kept for the
+    /// usage report, in case the control plane has no row for it.
+    Issued(Principal, Bytes),
     /// Likewise, but a recovery may have lost the row of this certificate.
     Unrecorded(Principal, Box<UnregisteredCertificate>),
     /// The client holds the key of some other certificate, which may be registered.
@@ -119,6 +121,13 @@ pub(crate) enum HandshakeIdentity {
     Bridge(Principal),
     /// A resumed handshake restored a certificate that would no longer be accepted.
     Invalid(CertificateError),
+}
+
+impl HandshakeIdentity {
+    /// The DER of an issued certificate that was accepted without a lookup.
+    pub(crate) fn issued_leaf(&self) -> Option<&Bytes> {
+        if let HandshakeIdentity::Issued(_, leaf) = self { Some(leaf) } else { None }
+    }
 }
 
 /// A connected client's address, transport and handshake identity.

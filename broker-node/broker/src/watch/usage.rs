@@ -3,12 +3,14 @@
 
 use std::time::Duration;
 
+use futures_util::future::join_all;
+use revoq_credentials::UnregisteredCertificate;
 use revoq_proto::v1;
 use tokio::sync::mpsc;
 use tonic::Code;
 use v1::broker_message::{Message, Usage};
 
-use crate::access::AccessControl;
+use crate::access::{AccessControl, UsageReport};
 use crate::clock;
 
 /// How long to gather uses for a report, and to wait after a failure.
@@ -34,15 +36,40 @@ pub(super) async fn report(access: &AccessControl, out: mpsc::Sender<v1::BrokerM
 }
 
 async fn commit_pending(access: &AccessControl) -> Result<(), Code> {
-    while let Some(report) = access.usage.take(REPORT_MAX) {
+    // These become pending again only at the end, so that they do not hold up the others.
+    let mut failed = Vec::new();
+    while let Some(mut report) = access.usage.take(REPORT_MAX) {
         let request = v1::RecordUsageRequest { fingerprints: report.encode() };
-        access.lookups.record_usage(&request).await?;
-        report.confirm();
+        let unknown = access.lookups.record_usage(&request).await?;
+        report.retain_issued(|fingerprint| unknown.iter().any(|other| *other == fingerprint.0[..]));
+        if report.issued().next().is_none() || register(access, &report).await {
+            report.confirm();
+        } else {
+            failed.push(report);
+        }
         if request.fingerprints.len() < REPORT_MAX {
             break;
         }
     }
     Ok(())
+}
+
+/// Has the control plane record issued certificates that it does not know, and then their use. Returns whether it has
+/// decided on all of them.
+async fn register(access: &AccessControl, report: &UsageReport<'_>) -> bool {
+    let each = report.issued().map(|(fingerprint, issued)| async move {
+        let certificate = UnregisteredCertificate { leaf: issued.der.to_vec(), intermediates: Vec::new() };
+        access
+            .lookups
+            .register_on_first_use(fingerprint, Ok((&issued.tenant, &certificate)), clock::now().boot)
+            .await
+    });
+    join_all(each).await.iter().all(Result::is_ok)
+        && access
+            .lookups
+            .record_usage(&v1::RecordUsageRequest { fingerprints: report.encode() })
+            .await
+            .is_ok()
 }
 
 /// A report for the watch stream, which the replica does not acknowledge.

@@ -496,7 +496,7 @@ impl From<v1::ListFindingsResponse> for FindingList {
 pub struct Finding {
     #[serde(flatten)]
     pub client: ClientName,
-    /// `cloned_credential`, `client_id_conflict`, `flapping` or `policy_denials`.
+    /// `unrecorded_certificate`, `cloned_credential`, `client_id_conflict`, `flapping` or `policy_denials`.
     pub kind: String,
     pub evidence: String,
     pub next_step: String,

@@ -1,4 +1,6 @@
 //! The key-encryption keys and shared secrets of the replicas.
+use std::collections::BTreeMap;
+
 use revoq_proto::v1;
 use serde::Serialize;
 use utoipa::ToSchema;
@@ -18,6 +20,8 @@ pub struct ClusterKeys {
     pub previous_key: Option<u64>,
     /// The keys and secrets of each replica.
     pub replicas: Vec<ReplicaKeys>,
+    /// The keys of authorities that are in the signer.
+    pub external_keys: Vec<ExternalKey>,
 }
 
 impl From<v1::ShowKeysResponse> for ClusterKeys {
@@ -26,6 +30,7 @@ impl From<v1::ShowKeysResponse> for ClusterKeys {
             revision, key, previous_key;
             rotated: wire.rotated_ms.into(),
             replicas: wire.replicas.into_iter().map(Into::into).collect(),
+            external_keys: wire.external_keys.into_iter().map(Into::into).collect(),
         })
     }
 }
@@ -53,14 +58,25 @@ pub struct ReplicaKeys {
     pub secrets: Vec<String>,
     /// Short digests of `broker_secret` and `previous_broker_secret`.
     pub broker_secrets: Vec<String>,
+    /// Why the replica cannot sign with an external key, by the name of the key.
+    pub signer_problems: BTreeMap<String, String>,
 }
 
 impl From<v1::show_keys_response::Replica> for ReplicaKeys {
     fn from(wire: v1::show_keys_response::Replica) -> ReplicaKeys {
         let responded = wire.inventory.is_some();
-        let v1::KeyInventory { keys, secrets } = wire.inventory.unwrap_or_default();
+        let v1::KeyInventory { keys, secrets, signer_problems } = wire.inventory.unwrap_or_default();
         let v1::SecretDigests { replicas: secrets, brokers: broker_secrets } = secrets.unwrap_or_default();
-        ReplicaKeys { node: wire.node, name: wire.name, responded, keys, secrets, broker_secrets }
+        let signer_problems = signer_problems.into_iter().collect();
+        ReplicaKeys {
+            node: wire.node,
+            name: wire.name,
+            responded,
+            keys,
+            secrets,
+            broker_secrets,
+            signer_problems,
+        }
     }
 }
 
@@ -76,5 +92,30 @@ impl Tabular for ReplicaKeys {
             "secrets" => self.secrets.join(", "),
             "broker_secrets" => self.broker_secrets.join(", "),
         }
+    }
+}
+
+/// A key in the replicas' signer.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, ToSchema)]
+pub struct ExternalKey {
+    /// The name of the key in the signer.
+    pub name: String,
+    /// The tenant.
+    pub tenant: String,
+    /// The authority, or the request for one.
+    pub authority: String,
+}
+
+impl From<v1::ExternalKey> for ExternalKey {
+    fn from(wire: v1::ExternalKey) -> ExternalKey {
+        ExternalKey { name: wire.name, tenant: wire.tenant, authority: wire.authority }
+    }
+}
+
+impl Tabular for ExternalKey {
+    const COLUMNS: &'static [&'static str] = &["external_key", "tenant", "authority"];
+
+    fn fields(&self) -> Vec<(&'static str, String)> {
+        fields! { self: "external_key" => self.name.clone(), tenant, authority }
     }
 }

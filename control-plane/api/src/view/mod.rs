@@ -68,7 +68,7 @@ pub use findings::{FINDINGS_MAX, findings_by_cause, select_findings};
 pub use forwarding::{QueueStatus, SetAsideChange, SetAsideList, SetAsideMessage};
 pub use issuing::{AuthoritySigningRequest, PublishedCrl};
 pub use jwts::{JwtChange, JwtCheck, JwtIssuer, JwtSigningKey, RevokedJwt};
-pub use keys::{ClusterKeys, ReplicaKeys};
+pub use keys::{ClusterKeys, ExternalKey, ReplicaKeys};
 pub use messages::{Base64, FollowedMessage, MessagePayloadView, RateLimitedMessages, UnfollowedNodes};
 pub use nodes::{NodeDrainResult, NodeSessionShare, RebalanceResult};
 pub use passwords::{Password, PasswordsImported, SetPasswordResult};

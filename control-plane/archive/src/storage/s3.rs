@@ -38,6 +38,9 @@ const CREDENTIAL_SOURCES: [&[Key]; 5] = [
     &[Key::MetadataEndpoint],
 ];
 
+/// These can also name a file, with the suffix `_FILE`.
+const KEY_VARIABLES: [&str; 2] = ["AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY"];
+
 #[derive(Clone)]
 pub(super) struct Bucket {
     client: AmazonS3,
@@ -130,6 +133,13 @@ fn configure(variables: Vec<(String, String)>) -> Result<AmazonS3Builder, String
     let options = ClientOptions::new().with_timeout_disabled().with_connect_timeout(CONNECT_TIMEOUT);
     let mut builder = AmazonS3Builder::new().with_client_options(options);
     for (name, value) in variables {
+        let (name, value) = match name.strip_suffix("_FILE").filter(|name| KEY_VARIABLES.contains(name)) {
+            Some(variable) if !value.is_empty() => {
+                let text = revoq_proto::input::read_text(value.as_ref());
+                (variable.to_owned(), text.map_err(|error| format!("{name}: {error}"))?)
+            }
+            _ => (name, value),
+        };
         // Templates leave unused variables empty, and a Kubernetes secret often ends with a newline.
         let value = value.trim();
         let key = name.to_ascii_lowercase().parse::<Key>().ok();

@@ -9,7 +9,7 @@ use revoq_replica::Error;
 use revoq_replica::archiver::ArchiveSettings;
 use revoq_replica::cluster::backup::RestoreSource;
 
-use super::{Config, ExtendedArgs, layers, wrong};
+use super::{Config, ExtendedArgs, SignerConfig, layers, wrong};
 
 /// The complete configuration of a replica. It dereferences to [`Config`].
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -31,6 +31,8 @@ pub struct ExtendedConfig {
     pub drop_later_denials: bool,
     /// How long `revoq-control` keeps serving after SIGTERM while a quorum depends on it. None by default.
     pub quorum_wait: Option<Duration>,
+    /// The signer that holds the external keys of authorities.
+    pub signer: SignerConfig,
 }
 
 impl ExtendedConfig {
@@ -67,6 +69,7 @@ impl ExtendedConfig {
             return wrong("drop_later_denials", "true", remedy);
         }
         self.archive_settings()?;
+        self.signer.open()?;
         self.base.check()
     }
 
@@ -96,6 +99,9 @@ impl ExtendedConfig {
         if let Some(wait) = self.quorum_wait {
             wrong("timings.quorum_wait", &format!("{wait:?}"), remedy)?;
         }
+        if self.signer != SignerConfig::default() {
+            wrong("signer", "…", remedy)?;
+        }
         Ok(self.base)
     }
 }
@@ -119,6 +125,7 @@ impl From<Config> for ExtendedConfig {
             drill: false,
             drop_later_denials: false,
             quorum_wait: None,
+            signer: SignerConfig::default(),
         }
     }
 }

@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 
 use revoq_process::config::{self, Key, Loader, Setter};
 use revoq_proto::secret::Secret;
+use revoq_replica::signer::{parse_address, parse_path};
 
 use super::secrets::temporary;
 use super::values::{
@@ -31,7 +32,8 @@ const KEYS: &[Key<ExtendedConfig>] = &[
     key("replicas", |c, text| Roster::parse(text).map(|replicas| c.replicas = Some(replicas))),
     without_flag(
         secret("secret", |c, text| Secret::parse(text).map(|secret| c.secret = Some(secret))),
-        "At least 32 random characters, the same on all replicas. Required with `replicas`",
+        "At least 32 random characters, the same on all replicas. Required with `replicas`. Each key that \
+         holds a secret has a variant that names a file with it, such as `secret_file`",
     ),
     without_flag(
         secret("broker_secret", |c, text| Secret::parse(text).map(|secret| c.broker_secret = Some(secret))),
@@ -65,6 +67,45 @@ const KEYS: &[Key<ExtendedConfig>] = &[
     without_flag(
         key("archive_every", |c, text| interval(text).map(|time| c.archive_every = time)),
         "Interval between base backups, from 1s to 365d [default: 24h]",
+    ),
+    without_flag(
+        key("signer.vault", |c, text| parse_address(text).map(|value| c.signer.vault = Some(value))),
+        "URL of Vault or OpenBao, whose Transit engine holds the external keys of authorities",
+    ),
+    without_flag(
+        key("signer.vault_mount", |c, text| parse_path(text).map(|value| c.signer.vault_mount = value)),
+        "Path of the Transit engine [default: transit]",
+    ),
+    without_flag(
+        key("signer.vault_namespace", |c, text| {
+            parse_path(text).map(|value| c.signer.vault_namespace = Some(value))
+        }),
+        "Vault namespace [default: none]",
+    ),
+    without_flag(
+        key("signer.vault_ca", |c, text| file(text).map(|value| c.signer.vault_ca = Some(value))),
+        "File with the CA certificates of Vault's server [default: those of the system]",
+    ),
+    without_flag(
+        key("signer.vault_token_file", |c, text| {
+            file(text).map(|value| c.signer.vault_token_file = Some(value))
+        }),
+        "File with the Vault token, which is read for each request and renewed. With `signer.vault_role`, the \
+         file with the JWT [default with a role: the token of the pod's service account]",
+    ),
+    without_flag(
+        key("signer.vault_role", |c, text| parse_path(text).map(|value| c.signer.vault_role = Some(value))),
+        "Role for Kubernetes authentication",
+    ),
+    without_flag(
+        key("signer.vault_auth_mount", |c, text| {
+            parse_path(text).map(|value| c.signer.vault_auth_mount = value)
+        }),
+        "Path of the Kubernetes authentication method, below `auth/` [default: kubernetes]",
+    ),
+    without_flag(
+        key("signer.command", |c, text| file(text).map(|value| c.signer.command = Some(value))),
+        "Program that signs with the external keys of authorities, instead of Vault",
     ),
     secret("join.token", |c, text| token(text).map(|()| c.join_mut().token = text.trim().to_owned())),
     key("join.endpoints", |c, text| endpoints(text).map(|list| c.join_mut().endpoints = list)),

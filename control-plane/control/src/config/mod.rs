@@ -4,6 +4,7 @@ mod args;
 mod extended;
 mod layers;
 mod secrets;
+mod signer;
 mod values;
 
 use std::net::SocketAddr;
@@ -20,6 +21,7 @@ use revoq_replica::cluster::join::Join;
 pub use args::{Args, ENVIRONMENT_PREFIX, ExtendedArgs};
 pub use extended::ExtendedConfig;
 pub(crate) use layers::upgrade_hold;
+pub use signer::SignerConfig;
 
 /// The default gRPC port.
 const PORT: u16 = 9440;

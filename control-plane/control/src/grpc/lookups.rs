@@ -39,8 +39,9 @@ impl Lookups for LookupService {
         &self,
         request: Request<v1::RecordUsageRequest>,
     ) -> Result<Response<v1::RecordUsageResponse>, Status> {
-        self.0.record_usage(request.get_ref()).await?;
-        Ok(Response::new(v1::RecordUsageResponse {}))
+        let unknown = self.0.record_usage(request.get_ref()).await?;
+        let unknown = unknown.iter().map(|fingerprint| fingerprint.0.to_vec().into()).collect();
+        Ok(Response::new(v1::RecordUsageResponse { unknown }))
     }
 }
 

@@ -85,7 +85,8 @@ pub struct Authority {
     /// When the authority was created or first trusted.
     #[n(7)]
     pub created: Millis,
-    /// The sealed private key. `None` for an external or deleted authority.
+    /// The sealed private key or, if that is in a signer, the key of the authority's OCSP responder. `None` for an
+    /// external or deleted authority.
     #[cbor(n(8), with = "minicbor::bytes")]
     pub sealed_key: Option<Vec<u8>>,
     /// An external authority's rule for unregistered certificates. `None` rejects them.

@@ -3,7 +3,7 @@
 use http::{Request, Response};
 use tokio::time::timeout;
 
-use super::{HttpClient, HttpError, parse_url};
+use super::{HttpClient, HttpError, parse_url, read_body};
 
 impl HttpClient {
     /// Redirects are not followed, because the requests carry secrets.
@@ -14,7 +14,7 @@ impl HttpClient {
         let exchange = async {
             let received = request.headers(head.headers).body(body).send().await?;
             let status = received.status();
-            let mut response = Response::new(self.read(received).await?);
+            let mut response = Response::new(read_body(received, self.body_bytes_max).await?);
             *response.status_mut() = status;
             Ok(response)
         };

@@ -116,7 +116,9 @@ impl HttpClient {
             let location = response.headers().get(LOCATION).and_then(|value| value.to_str().ok());
             url = match (response.status(), location) {
                 (StatusCode::OK, _) => {
-                    return timeout_at(deadline, self.read(response)).await.map_err(timed_out)?;
+                    return timeout_at(deadline, read_body(response, self.body_bytes_max))
+                        .await
+                        .map_err(timed_out)?;
                 }
                 (status, Some(location)) if status.is_redirection() => redirect_target(&url, location)?,
                 (status @ (StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN), _)
@@ -155,20 +157,21 @@ impl HttpClient {
         });
         built.await.map_err(|error| HttpError::Transport(error.to_string()))?
     }
+}
 
-    async fn read(&self, mut response: Response) -> Result<Vec<u8>, HttpError> {
-        let too_large = || HttpError::TooLarge(self.body_bytes_max);
-        let announced = usize::try_from(response.content_length().unwrap_or(0)).ok();
-        let announced = announced.filter(|bytes| *bytes <= self.body_bytes_max).ok_or_else(too_large)?;
-        let mut body = Vec::with_capacity(announced);
-        while let Some(chunk) = response.chunk().await? {
-            if body.len() + chunk.len() > self.body_bytes_max {
-                return Err(too_large());
-            }
-            body.extend_from_slice(&chunk);
+/// Reads the body of a response, up to a limit.
+pub(crate) async fn read_body(mut response: Response, bytes_max: usize) -> Result<Vec<u8>, HttpError> {
+    let too_large = || HttpError::TooLarge(bytes_max);
+    let announced = usize::try_from(response.content_length().unwrap_or(0)).ok();
+    let announced = announced.filter(|bytes| *bytes <= bytes_max).ok_or_else(too_large)?;
+    let mut body = Vec::with_capacity(announced);
+    while let Some(chunk) = response.chunk().await? {
+        if body.len() + chunk.len() > bytes_max {
+            return Err(too_large());
         }
-        Ok(body)
+        body.extend_from_slice(&chunk);
     }
+    Ok(body)
 }
 
 /// Returns the allowed addresses of a host, with port 0, which stands for the port of the URL.
@@ -200,7 +203,7 @@ pub fn parse_url(text: &str) -> Result<Url, HttpError> {
     }
 }
 
-fn redirect_target(from: &Url, location: &str) -> Result<Url, HttpError> {
+pub(crate) fn redirect_target(from: &Url, location: &str) -> Result<Url, HttpError> {
     let invalid = |error| HttpError::Url(format!("the server redirected to an invalid URL: {error}"));
     let target = parse_url(from.join(location).map_err(invalid)?.as_str())?;
     if from.scheme() == "https" && target.scheme() != "https" {

@@ -7,7 +7,7 @@ use reqwest::header::{CONTENT_TYPE, DATE, HeaderMap, HeaderName, RETRY_AFTER};
 use reqwest::{Client, StatusCode, Url};
 use tokio::time::{Instant, timeout_at};
 
-use super::{Authorization, HttpClient, HttpError, parse_url};
+use super::{Authorization, HttpClient, HttpError, parse_url, read_body};
 
 /// A URL with its allowed addresses, as they were resolved at its creation. It reuses its connection.
 pub struct HttpEndpoint {
@@ -89,7 +89,7 @@ impl HttpEndpoint {
         })?;
         let (status, retry_after) = (response.status(), retry_after(response.headers(), SystemTime::now()));
         // The body is read only so that the connection can be reused.
-        _ = timeout_at(deadline, self.limits.read(response)).await;
+        _ = timeout_at(deadline, read_body(response, self.limits.body_bytes_max)).await;
         Ok(PostResponse { status, retry_after })
     }
 }

@@ -39,7 +39,6 @@ use revoq_credentials::records::AuditTarget;
 use revoq_credentials::settings::format_duration;
 use revoq_credentials::{Millis, Outcome, Refusal, Revision, TenantName};
 use revoq_pki::Keyring;
-use revoq_pki::signer::SealedKeySigner;
 use revoq_proto::secret::Secret;
 use revoq_proto::v1;
 use revoq_replica::Error;
@@ -54,6 +53,7 @@ use revoq_replica::jwks::JwksFetcher;
 use revoq_replica::kept_responses::KeptResponses;
 use revoq_replica::message_log::MessageLogHost;
 use revoq_replica::plane::ControlPlane;
+use revoq_replica::signer::AuthoritySigner;
 use revoq_replica::state::CredentialState;
 use revoq_rows::Reader;
 use revoq_state::{AppliedCommand, Command, IdempotentRequest, Operation};
@@ -86,12 +86,12 @@ pub struct AdminOperations {
     archiver: Arc<Archiver>,
     crls: CrlLoader,
     pub(crate) jwks: JwksFetcher,
-    messages: Arc<MessageLogHost>,
+    pub(crate) messages: Arc<MessageLogHost>,
     expiry: Arc<ExpiryMonitor>,
     /// Cancelling this restarts the replica for a forced recovery.
     ended: CancellationToken,
     pub(crate) access: Arc<AccessControl>,
-    pub(crate) signer: SealedKeySigner,
+    pub(crate) signer: Arc<AuthoritySigner>,
     publisher: Arc<StatusPublisher>,
     verified_signatures: certificates::bulk::import::VerifiedSignatures,
     pub(crate) key_encryption_key: Arc<Keyring>,
@@ -125,7 +125,6 @@ impl AdminOperations {
         secret: Option<Secret>,
         console: Arc<OnceLock<String>>,
     ) -> AdminOperations {
-        let signer = SealedKeySigner::new(key_encryption_key.clone());
         AdminOperations {
             state: plane.state.clone(),
             fencing: plane.fencing.clone(),
@@ -141,10 +140,10 @@ impl AdminOperations {
             messages: plane.messages.clone(),
             expiry: plane.expiry.clone(),
             ended: plane.ended.clone(),
-            publisher: Arc::new(StatusPublisher::new(plane, signer.clone())),
+            publisher: StatusPublisher::start(plane),
             verified_signatures: Default::default(),
             access,
-            signer,
+            signer: plane.cluster.signer.clone(),
             key_encryption_key,
             secret,
             console,

@@ -5,7 +5,6 @@ use bytes::Bytes;
 use revoq_api::AuthenticatedCaller;
 use revoq_consensus::StateReader;
 use revoq_credentials::{Authority, CertificateId, Fingerprint, Outcome, Refusal};
-use revoq_pki::signer::device;
 use revoq_pki::signer::renewal::signing_request;
 use revoq_proto::convert::{parse, values};
 use revoq_proto::v1;
@@ -19,6 +18,7 @@ use revoq_state::query::{self, renewals};
 
 use super::NodeOperations;
 use crate::access::AuthorizationProof;
+use crate::admin::certificates::PreparedCertificate;
 
 impl NodeOperations {
     /// Renews a certificate or redeems an enrolment token. The certificate leaves this replica only after it
@@ -38,14 +38,15 @@ impl NodeOperations {
             None => return Err(Error::invalid("proof", "", "send a certificate's fingerprint or a token")),
         };
         let (reader, nodes, node) = (operations.read(permit).await?, self.clone(), caller.clone());
-        let (issue, mut outcome) =
+        let (prepared, mut outcome) =
             run_blocking(move || nodes.prepare(&reader, &node, proof, &request)).await?;
         if outcome.changed > 0 {
+            let certificate = Box::new(operations.sign_prepared(&prepared).await?.certificate);
             // A device that uses only EST is in no usage report.
             if let RenewalProof::Certificate(used) = proof {
                 operations.cluster.supersede_predecessors(vec![used]).await?;
             }
-            outcome = operations.change(permit, issue).await?;
+            outcome = operations.change(permit, RenewalCommand::Issue { certificate, proof }.into()).await?;
             operations.access.metrics.certificates_issued.inc_by(outcome.changed);
         }
         let id =
@@ -53,15 +54,15 @@ impl NodeOperations {
         Ok(v1::EnrolmentCertificates { certificates: chain(&operations.read(permit).await?, &id)? })
     }
 
-    /// Signs a certificate, and returns the command that adds it with the outcome of a dry run. Devices retry
-    /// indefinitely, so requests that change nothing must stay out of the log.
+    /// Prepares a certificate, and returns it with the outcome of a dry run. Devices retry indefinitely, so requests
+    /// that change nothing must reach neither the signer nor the log.
     fn prepare(
         &self,
         reader: &StateReader,
         caller: &AuthenticatedCaller,
         proof: RenewalProof,
         request: &v1::EnrolRequest,
-    ) -> Result<(Operation, Outcome), Error> {
+    ) -> Result<(PreparedCertificate, Outcome), Error> {
         let (operations, now) = (&self.operations, self.operations.now());
         let applicant = renewals::applicant(reader, &proof, now)?;
         if !request.tenant.is_empty() && request.tenant != applicant.tenant.as_str() {
@@ -70,14 +71,14 @@ impl NodeOperations {
             ));
         }
         let request = signing_request(reader, applicant, &request.csr, now)?;
-        let certificate = Box::new(device::sign(reader, &operations.signer, request, now)?.certificate);
+        let prepared = operations.prepare_certificate(reader, request)?;
+        let certificate = Box::new(prepared.certificate.draft()?);
         let issue = Operation::from(RenewalCommand::Issue { certificate, proof });
-        let result =
-            operations.dry_run_operation(reader, AuthorizationProof::node(caller), issue.clone())?.result;
+        let result = operations.dry_run_operation(reader, AuthorizationProof::node(caller), issue)?.result;
         if let Err(Refusal::Limit { name, .. }) = &result {
             operations.state.counts.state_limit(name);
         }
-        Ok((issue, result?))
+        Ok((prepared, result?))
     }
 
     /// Returns the chains of the authorities that may issue a tenant's renewed certificates.

@@ -9,8 +9,10 @@ use revoq_proto::cause::{Cause, CauseField};
 use revoq_proto::current as v1;
 use revoq_replica::Error;
 use revoq_replica::cluster::ACTOR;
+use revoq_replica::diagnostics::unrecorded;
 use revoq_state::apply::BatchDryRun;
-use revoq_state::plan::FirstUsePlanner;
+use revoq_state::authorities::UnrecordedCertificate;
+use revoq_state::plan::{self, FirstUsePlanner};
 use revoq_state::{Command, NewCertificate, Operation, query};
 use tracing::{info, warn};
 
@@ -29,6 +31,8 @@ struct FirstUseBatch {
     leaves: Vec<SubmittedLeaf>,
     planned: Vec<PlannedRegistration>,
     failed: FailedRegistrations,
+    /// The issued certificates that no recovery can have lost.
+    unrecorded: Vec<UnrecordedCertificate>,
 }
 
 struct SubmittedLeaf {
@@ -53,6 +57,10 @@ impl NodeOperations {
         let (reader, stamp) = (state.read().await?, state.clock.stamp());
         let mut batch =
             self.on_worker(reader, move |snapshot| FirstUseBatch::plan(snapshot, requests, stamp)).await?;
+        // The evidence comes first, because a certificate that has a row looks like any other.
+        for found in std::mem::take(&mut batch.unrecorded) {
+            unrecorded::raise(&self.operations.cluster, &self.operations.messages, found).await?;
+        }
         let planned = std::mem::take(&mut batch.planned);
         let reader = if planned.is_empty() {
             state.stale_read()?
@@ -76,7 +84,14 @@ impl FirstUseBatch {
         stamp: Millis,
     ) -> Result<FirstUseBatch, Error> {
         let (planner, failed) = (FirstUsePlanner::new(snapshot.reader)?, FailedRegistrations::new());
-        let mut batch = FirstUseBatch { planner, stamp, leaves: Vec::new(), planned: Vec::new(), failed };
+        let mut batch = FirstUseBatch {
+            planner,
+            stamp,
+            leaves: Vec::new(),
+            planned: Vec::new(),
+            failed,
+            unrecorded: Vec::new(),
+        };
         // Rejected devices retry indefinitely, so a dry run keeps them from filling the log.
         let mut dry_run = BatchDryRun::new(snapshot.reader, Revision(snapshot.revision + 1), stamp);
         for (index, request) in requests.into_iter().enumerate() {
@@ -135,7 +150,7 @@ impl FirstUseBatch {
         Ok(())
     }
 
-    /// Records an issued certificate whose row a recovery may have lost.
+    /// Records an issued certificate that has no row: a recovery lost it, or the key was used outside this cluster.
     fn plan_issued(
         &mut self,
         snapshot: &LookupSnapshot<'_>,
@@ -147,6 +162,7 @@ impl FirstUseBatch {
         }
         self.leaves[index].set_device(&issued.tenant, &issued.device);
         let tenant = issued.tenant.clone();
+        self.unrecorded.extend(plan::evidence_of_theft(snapshot.reader, &issued, snapshot.now)?);
         let command =
             Command::new(ACTOR, self.stamp, Operation::RecordCertificate { certificate: Box::new(issued) });
         let dry_run = revoq_state::apply(snapshot.reader, Revision(snapshot.revision + 1), &command)?;

@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use async_recursion::async_recursion as boxed;
 use futures_util::future::join_all;
 use revoq_api::AuthenticatedCaller;
-use revoq_credentials::TenantName;
 use revoq_credentials::limits::USAGE_REPORT_MAX;
+use revoq_credentials::{Fingerprint, TenantName};
 use revoq_proto::convert::values;
 use revoq_proto::v1;
 use revoq_replica::Error;
@@ -32,9 +32,10 @@ pub(super) struct PlannedRegistration {
 pub(super) type FailedRegistrations = BTreeMap<usize, Error>;
 
 impl NodeOperations {
-    /// Commits a usage report. A broker node sends one at a time, and repeats it after an error.
+    /// Commits a usage report. A broker node sends one at a time, and repeats it after an error. Returns the
+    /// fingerprints that have no row.
     #[boxed]
-    pub async fn record_usage(&self, request: &v1::RecordUsageRequest) -> Result<(), Error> {
+    pub async fn record_usage(&self, request: &v1::RecordUsageRequest) -> Result<Vec<Fingerprint>, Error> {
         let count = request.fingerprints.len();
         if count > USAGE_REPORT_MAX {
             return Err(Error::invalid("fingerprints", count, format!("send at most {USAGE_REPORT_MAX}")));

@@ -2,9 +2,13 @@
 //!
 //! Every response follows a linearizable read, so it includes each change that was committed before the request.
 //! Only signatures are cached.
+//!
+//! An external key signs each edition of its CRL once, and the signature is replicated. Its OCSP responses come from a
+//! delegated responder. The leader does both in the background, so requests add nothing to the signer's work.
 
 mod cache;
 mod crls;
+mod external_keys;
 mod ocsp;
 
 use std::sync::Arc;
@@ -15,9 +19,9 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use revoq_consensus::StateReader;
 use revoq_credentials::{Authority, AuthorityName, Feature, TenantName};
-use revoq_pki::signer::SealedKeySigner;
 use revoq_replica::Error;
 use revoq_replica::cluster::{ACTOR, Cluster};
+use revoq_replica::locks::KeyedLocks;
 use revoq_replica::plane::ControlPlane;
 use revoq_replica::tasks::Tasks;
 use revoq_state::admission::publication;
@@ -40,24 +44,27 @@ pub type AuthorityId = (TenantName, AuthorityName);
 /// Signs CRLs and OCSP responses.
 pub struct StatusPublisher {
     cluster: Arc<Cluster>,
-    signer: SealedKeySigner,
     tasks: Tasks,
-    /// Held while a CRL is built, and during the pause that follows.
-    building: Arc<tokio::sync::Mutex<()>>,
+    /// Held while the entries of a CRL are read, and during the pause that follows.
+    reading: Arc<tokio::sync::Mutex<()>>,
+    /// Held until an authority's CRL is signed and committed.
+    building: KeyedLocks<AuthorityId>,
     crls: Mutex<SizedCache<AuthorityId, SignedCrl>>,
     responses: Mutex<SizedCache<ocsp::ResponseKey, Bytes>>,
 }
 
 impl StatusPublisher {
-    pub(crate) fn new(plane: &ControlPlane, signer: SealedKeySigner) -> StatusPublisher {
-        StatusPublisher {
+    pub(crate) fn start(plane: &ControlPlane) -> Arc<StatusPublisher> {
+        let publisher = Arc::new(StatusPublisher {
             cluster: plane.cluster.clone(),
-            signer,
             tasks: plane.tasks.clone(),
-            building: Arc::default(),
+            reading: Arc::default(),
+            building: KeyedLocks::default(),
             crls: Mutex::new(SizedCache::new(CRL_CACHE_BYTES_MAX)),
             responses: Mutex::new(SizedCache::new(OCSP_CACHE_BYTES_MAX)),
-        }
+        });
+        plane.tasks.spawn(publisher.clone().sign_ahead());
+        publisher
     }
 
     /// Makes the cluster record the times of denials. Fails while a node does not support that.

@@ -3,12 +3,13 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use revoq_credentials::{Authority, Fingerprint};
+use revoq_credentials::{Authority, Fingerprint, Millis};
 use revoq_pki::signer::ocsp::OcspQuery;
 use revoq_replica::Error;
 use revoq_replica::blocking::run_blocking;
 use revoq_rows::Reader;
 use revoq_state::admission::publication::{PublishedStatus, StatusReader};
+use revoq_state::query;
 
 use super::{AuthorityId, StatusPublisher};
 
@@ -62,10 +63,22 @@ impl StatusPublisher {
         if let Some(response) = self.responses.lock().get(&key) {
             return Ok(response);
         }
-        let response = Bytes::from(self.signer.sign_ocsp(authority, query, &key.statuses, now)?);
+        let responder = responder(reader, authority, now)?;
+        let signer = &self.cluster.signer.sealed;
+        let response =
+            Bytes::from(signer.sign_ocsp(authority, responder.as_deref(), query, &key.statuses, now)?);
         if !query.has_nonce() {
             self.responses.lock().insert(key, response.clone(), response.len());
         }
         Ok(response)
+    }
+}
+
+/// Returns the DER certificate of the delegated responder, if the authority has an external key.
+fn responder(reader: &dyn Reader, authority: &Authority, now: Millis) -> Result<Option<Vec<u8>>, Error> {
+    let Some(row) = query::external_key(reader, &authority.tenant, &authority.name)? else { return Ok(None) };
+    match row.responder.filter(|responder| (responder.not_before..=responder.not_after).contains(&now)) {
+        Some(responder) => Ok(Some(responder.der)),
+        None => Err(Error::Unavailable("the signer has not renewed the OCSP responder".to_owned())),
     }
 }

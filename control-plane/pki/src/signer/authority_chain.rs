@@ -2,7 +2,6 @@
 
 use std::collections::BTreeSet;
 
-use rcgen::PublicKeyData;
 use revoq_credentials::limits::AUTHORITY_ISSUERS_MAX;
 use revoq_credentials::subordinate::IssuerChain;
 use revoq_credentials::x509::{self, DeviceUri, ParsedCertificate};
@@ -12,8 +11,8 @@ use x509_parser::certificate::X509Certificate;
 
 use super::asn1::{ca_certificate, subject_key_identifier};
 use super::{
-    AuthoritySigner, CertificateSubject, GeneratedKey, IssuingAuthority, LeafKeyUsage, LeafProfile,
-    SealedKeySigner, SubjectAltName, device, random_serial, seconds,
+    CertificateSubject, GeneratedKey, LeafKeyUsage, LeafProfile, SubjectAltName, Unsigned, device, lint,
+    random_serial, seconds,
 };
 use crate::error::Error;
 
@@ -83,17 +82,25 @@ impl<'a> ChainMember<'a> {
     }
 }
 
-impl SealedKeySigner {
-    /// Verifies that `given`, DER certificates in any order, are a path from a key to a root, and that device
-    /// certificates are valid below it. For a renewal, `current` is the authority's certificate.
-    pub fn verify_chain(
-        &self,
-        sealed_key: &[u8],
+/// A chain that is valid if a trial certificate below it is.
+pub struct CheckedChain {
+    /// The trial certificate.
+    pub trial: Unsigned,
+    profile: LeafProfile,
+    chain: SignedChain,
+    subject: String,
+}
+
+impl CheckedChain {
+    /// Verifies that `given`, DER certificates in any order, are a path from a key to a root. For a renewal,
+    /// `current` is the authority's certificate.
+    pub fn new(
+        spki: &[u8],
         current: Option<&[u8]>,
         given: &[Vec<u8>],
         now: Millis,
-    ) -> Result<SignedChain, Error> {
-        let members = order(&self.open_key(sealed_key)?.pair().subject_public_key_info(), given)?;
+    ) -> Result<CheckedChain, Error> {
+        let members = order(spki, given)?;
         (0..).zip(&members).try_for_each(|(below, member)| member.check_ca(below, now))?;
         let (own, above) = members.split_first().expect("the path starts with the authority");
         own.check_issuing()?;
@@ -111,12 +118,23 @@ impl SealedKeySigner {
                 .fold(own.parsed.not_before, Millis::max),
             not_after: above.iter().map(|one| one.parsed.not_after).fold(own.parsed.not_after, Millis::min),
         };
-        let trial = self.sign(IssuingAuthority { certificate: own.der, sealed_key }, &trial_profile(now)?)?;
-        verify_leaf(&trial, members.iter().map(|member| member.der), now).map_err(|problem| {
-            own.invalid(format!(
+        let profile = trial_profile(now)?;
+        let subject = own.parsed.subject_text.clone();
+        Ok(CheckedChain { trial: profile.unsigned(own.der)?, profile, chain, subject })
+    }
+
+    /// Verifies that device certificates are valid below the chain, given the signature of the trial certificate.
+    pub fn finish(self, signature: &[u8]) -> Result<SignedChain, Error> {
+        let CheckedChain { trial, profile, chain, subject } = self;
+        let trial = trial.with_signature(signature)?;
+        lint::check(&trial.as_slice().into(), &profile, &chain.certificate)?;
+        let path = std::iter::once(chain.certificate.as_slice()).chain(chain.issuers.iter());
+        verify_leaf(&trial, path, profile.not_before).map_err(|problem| {
+            let remedy = format!(
                 "a trial certificate below it failed validation ({problem}); the chain must allow client \
                  authentication, use no SHA-1, and have no name constraints on URIs or directory names"
-            ))
+            );
+            Error::invalid("certificate", subject, remedy)
         })?;
         Ok(chain)
     }

@@ -2,9 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use rcgen::PublicKeyData;
-use revoq_credentials::{Authority, AuthorityName, Millis, TenantName, x509};
-use revoq_state::authorities::AuthorityRequest;
+use revoq_credentials::{Authority, x509};
 use x509_cert::der::asn1::{Ia5StringRef, OctetString, PrintableStringRef};
 use x509_cert::der::oid::AssociatedOid;
 use x509_cert::der::{self, Decode, Encode, Tag, Tagged};
@@ -13,8 +11,8 @@ use x509_cert::ext::pkix::{BasicConstraints, KeyUsage, KeyUsages};
 use x509_cert::name::{Name, RelativeDistinguishedName};
 use x509_cert::request::{CertReq, CertReqInfo, ExtensionReq, Version};
 
-use super::asn1::{self, ca_certificate, encoding_error};
-use super::{GeneratedKey, SUBJECT_CHARACTERS_MAX, SealedKeySigner};
+use super::asn1::{ca_certificate, encoding_error};
+use super::{AuthorityPublicKey, SUBJECT_CHARACTERS_MAX, Unsigned};
 use crate::error::Error;
 
 const SUBJECT_BYTES_MAX: usize = 1_024;
@@ -55,6 +53,19 @@ impl AuthoritySubject {
         Ok(AuthoritySubject(request.info.subject))
     }
 
+    /// Builds the signing request for this subject and a key.
+    pub fn request(self, key: AuthorityPublicKey) -> Result<Unsigned, Error> {
+        let content = request_info(&key, self.0).and_then(|info| info.to_der());
+        Ok(Unsigned::new(content.map_err(encoding_error)?, key))
+    }
+
+    /// Builds the signing request for the subject and the key of an existing authority.
+    pub fn renewal_request(authority: &Authority) -> Result<Unsigned, Error> {
+        let subject = Name::from_der(ca_certificate(&authority.der)?.subject().as_raw());
+        AuthoritySubject(subject.map_err(encoding_error)?)
+            .request(AuthorityPublicKey::of_certificate(&authority.der)?)
+    }
+
     /// Formats the subject like those of certificates.
     pub fn text(&self) -> String {
         self.0.to_der().ok().and_then(|der| x509::name_text_of(&der)).unwrap_or_default()
@@ -75,37 +86,7 @@ fn is_plain_attribute(part: &RelativeDistinguishedName) -> bool {
         && !text.contains(char::is_control)
 }
 
-impl SealedKeySigner {
-    /// Generates a key and its signing request.
-    pub fn new_request(
-        &self,
-        tenant: TenantName,
-        name: AuthorityName,
-        subject: AuthoritySubject,
-        created: Millis,
-    ) -> Result<AuthorityRequest, Error> {
-        let key = GeneratedKey::new()?;
-        let (csr, spki) = (request(&key, subject.0)?, key.pair().subject_public_key_info());
-        Ok(AuthorityRequest { tenant, name, csr, spki, sealed_key: self.seal.seal(&key.private())?, created })
-    }
-
-    /// Returns a DER request for the key and the subject of an existing authority.
-    pub fn renewal_request(&self, authority: &Authority) -> Result<Vec<u8>, Error> {
-        let key = self.key_of(authority)?;
-        request(
-            &key,
-            Name::from_der(ca_certificate(&authority.der)?.subject().as_raw()).map_err(encoding_error)?,
-        )
-    }
-}
-
-fn request(key: &GeneratedKey, subject: Name) -> Result<Vec<u8>, Error> {
-    let info = request_info(key, subject).map_err(encoding_error)?;
-    let (algorithm, signature) = asn1::sign(key, &info)?;
-    CertReq { info, algorithm, signature }.to_der().map_err(encoding_error)
-}
-
-fn request_info(key: &GeneratedKey, subject: Name) -> der::Result<CertReqInfo> {
+fn request_info(key: &AuthorityPublicKey, subject: Name) -> der::Result<CertReqInfo> {
     let extensions = ExtensionReq(vec![
         critical(&BasicConstraints { ca: true, path_len_constraint: Some(0) })?,
         // Some OCSP clients require digitalSignature.
@@ -114,7 +95,7 @@ fn request_info(key: &GeneratedKey, subject: Name) -> der::Result<CertReqInfo> {
     Ok(CertReqInfo {
         version: Version::V1,
         subject,
-        public_key: Decode::from_der(&key.pair().subject_public_key_info())?,
+        public_key: Decode::from_der(&key.spki())?,
         attributes: vec![extensions.try_into()?].try_into()?,
     })
 }

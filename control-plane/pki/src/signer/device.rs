@@ -12,9 +12,8 @@ use revoq_state::{NewCertificate, query};
 
 use super::authority_chain::verify_leaf;
 use super::{
-    AuthoritySigner, CertificateSubject, IssuingAuthority, LeafKeyUsage, LeafProfile, NAMES_MAX, PublicKey,
-    SUBJECT_CHARACTERS_MAX, StatusUrls, SubjectAltName, not_before, random_id, random_serial, sealed_key,
-    seconds,
+    CertificateSubject, LeafKeyUsage, LeafProfile, NAMES_MAX, PublicKey, SUBJECT_CHARACTERS_MAX, StatusUrls,
+    SubjectAltName, Unsigned, lint, not_before, random_id, random_serial, sealed_key, seconds,
 };
 use crate::error::Error;
 
@@ -22,7 +21,7 @@ use crate::error::Error;
 pub struct DeviceSigningRequest {
     pub tenant: TenantName,
     pub device: DeviceName,
-    /// `None` selects the tenant's only authority that can sign.
+    /// `None` selects the [default](authority).
     pub authority: Option<AuthorityName>,
     /// Defaults to the device name.
     pub common_name: Option<String>,
@@ -51,15 +50,15 @@ const YEAR_MS: u64 = 365 * 24 * 60 * 60 * 1_000;
 /// authority that was created moments earlier with the same lifetime.
 const TTL_TOLERANCE_MS: u64 = 5 * 60 * 1_000;
 
-/// Signs a device certificate.
-pub fn sign(
+/// Determines the contents of a device certificate.
+pub fn prepare(
     reader: &dyn Reader,
-    signer: &dyn AuthoritySigner,
     request: DeviceSigningRequest,
     now: Millis,
-) -> Result<SignedCertificate, Error> {
+) -> Result<UnsignedCertificate, Error> {
     let authority = authority(reader, &request.tenant, request.authority.as_ref())?;
-    let sealed_key = sealed_key(&authority)?;
+    sealed_key(&authority)?;
+    check_path(reader, &authority)?;
     let status_url = query::setting(reader, &REVOCATION_URL, None)?;
     let (not_after, ends_with_authority) = not_after(&authority, request.ttl_ms, now)?;
     let mut serial = random_serial()?;
@@ -78,31 +77,64 @@ pub fn sign(
         not_before: not_before(now).max(authority.not_before),
         not_after,
     };
-    let issuing = IssuingAuthority { certificate: &authority.der, sealed_key };
-    let der = signer.sign(issuing, &leaf)?;
-    if authority.issuers.is_some() {
-        check_path(reader, &authority, &der, now)?;
-    }
-    let chain = [der.as_slice()].into_iter().chain(authority.chain()).map(<[u8]>::to_vec).collect();
-    let certificate = describe(request.tenant, request.device, Some(authority.name), der)?;
-    Ok(SignedCertificate { certificate, chain, ends_with_authority })
+    let unsigned = leaf.unsigned(&authority.der)?;
+    Ok(UnsignedCertificate { unsigned, authority, device: request.device, leaf, ends_with_authority })
 }
 
-/// Rejects a leaf that the CAs above a subordinate authority deny or do not permit.
-fn check_path(reader: &dyn Reader, authority: &Authority, leaf: &[u8], now: Millis) -> Result<(), Error> {
-    let Authority { tenant, name, .. } = authority;
-    if let Some(denial) = query::authority_denial(reader, authority)? {
+/// A device certificate that awaits its signature.
+pub struct UnsignedCertificate {
+    pub unsigned: Unsigned,
+    pub authority: Authority,
+    device: DeviceName,
+    leaf: LeafProfile,
+    ends_with_authority: bool,
+}
+
+impl UnsignedCertificate {
+    /// Returns the row for a dry run. Its signature is not valid.
+    pub fn draft(&self) -> Result<NewCertificate, Error> {
+        self.row(self.unsigned.draft()?)
+    }
+
+    /// Adds the signature, and checks the result.
+    pub fn finish(&self, signature: &[u8], now: Millis) -> Result<SignedCertificate, Error> {
+        let Authority { tenant, name, issuers, .. } = &self.authority;
+        let der = self.unsigned.with_signature(signature)?;
+        lint::check(&der.as_slice().into(), &self.leaf, &self.authority.der)?;
+        if issuers.is_some() {
+            verify_leaf(&der, self.authority.chain(), now).map_err(|problem| {
+                Error::Precondition(format!(
+                    "the chain of authority `{tenant}/{name}` does not permit this certificate ({problem}); compare \
+                     its alternative names with the chain's name constraints"
+                ))
+            })?;
+        }
+        let chain = [der.as_slice()].into_iter().chain(self.authority.chain()).map(<[u8]>::to_vec).collect();
+        Ok(SignedCertificate {
+            certificate: self.row(der)?,
+            chain,
+            ends_with_authority: self.ends_with_authority,
+        })
+    }
+
+    fn row(&self, der: Vec<u8>) -> Result<NewCertificate, Error> {
+        let Authority { tenant, name, .. } = &self.authority;
+        describe(tenant.clone(), self.device.clone(), Some(name.clone()), der)
+    }
+}
+
+/// Rejects a subordinate authority that the CAs above it deny.
+fn check_path(reader: &dyn Reader, authority: &Authority) -> Result<(), Error> {
+    let Authority { tenant, name, issuers, .. } = authority;
+    if issuers.is_some()
+        && let Some(denial) = query::authority_denial(reader, authority)?
+    {
         return Err(Error::Precondition(format!(
             "authority `{tenant}/{name}` is {} by {denial} and cannot sign; use another authority",
             denial.state()
         )));
     }
-    verify_leaf(leaf, authority.chain(), now).map_err(|problem| {
-        Error::Precondition(format!(
-            "the chain of authority `{tenant}/{name}` does not permit this certificate ({problem}); compare \
-             its alternative names with the chain's name constraints"
-        ))
-    })
+    Ok(())
 }
 
 /// Parses a certificate, and rejects it if no device can authenticate with its key.
@@ -180,7 +212,8 @@ pub fn has_no_authority(reader: &dyn Reader, tenant: &TenantName) -> Result<bool
     Ok(tenant_exists && query::list_authorities(reader, tenant)?.iter().all(|one| one.sealed_key.is_none()))
 }
 
-/// Returns the named authority or, without a name, the tenant's only active authority with a signing key.
+/// Returns the named authority. The default is the tenant's only active authority with a signing key or, among
+/// several, the one that renews certificates.
 pub fn authority(
     reader: &dyn Reader,
     tenant: &TenantName,
@@ -201,6 +234,12 @@ pub fn authority(
     }
     let mut authorities = query::list_authorities(reader, tenant)?;
     authorities.retain(|one| one.sealed_key.is_some() && one.status.state == State::Active);
+    if authorities.len() > 1
+        && let Some(renewing) = query::renewals::policy(reader, tenant)?.and_then(|policy| policy.authority)
+        && let Some(index) = authorities.iter().position(|one| one.name == renewing)
+    {
+        return Ok(authorities.swap_remove(index));
+    }
     match authorities.len() {
         1 => Ok(authorities.swap_remove(0)),
         0 => Err(Error::Precondition(format!(
@@ -280,7 +319,7 @@ mod tests {
 
     use revoq_credentials::{Fingerprint, Status};
 
-    use super::super::{AuthorityProfile, GeneratedKey, SealedKeySigner};
+    use super::super::{AuthorityProfile, GeneratedKey, IssuingAuthority, SealedKeySigner};
     use super::*;
     use crate::seal::KeyEncryptionKey;
 

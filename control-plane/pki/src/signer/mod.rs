@@ -1,8 +1,8 @@
 //! Certificate issuance and the keys of authorities.
 //!
-//! An authority's key exists in plaintext only inside a [`AuthoritySigner`], for the duration of one
-//! signature. Every leaf certificate is parsed again and compared with its profile before it is returned
-//! (`lint`).
+//! A sealed key exists in plaintext only inside the [`SealedKeySigner`], for the duration of one signature. The key of
+//! a device authority may be in an external signer instead, so whatever such an authority signs is first built as an
+//! [`Unsigned`]. Every leaf certificate is parsed again and compared with its profile before it is returned (`lint`).
 
 mod asn1;
 mod authority_chain;
@@ -16,8 +16,10 @@ mod lint;
 pub mod ocsp;
 mod profile;
 pub mod renewal;
+pub mod responder;
 mod san;
 mod status_urls;
+mod unsigned;
 
 use std::sync::Arc;
 
@@ -26,10 +28,12 @@ use revoq_credentials::Authority;
 
 use crate::error::Error;
 use crate::seal::Seal;
+pub use authority_chain::CheckedChain;
 pub use authority_request::AuthoritySubject;
 pub use cluster::{
     ClusterAuthority, ClusterCertificateRequest, ClusterRole, ListenerIssuer, new_cluster_authority,
 };
+pub use crl::unsigned_crl;
 pub use csr::VerifiedCsr;
 pub use key::{GeneratedKey, PublicKey};
 pub(crate) use key::{random_id, random_serial};
@@ -37,6 +41,7 @@ pub use profile::{AuthorityProfile, BACKDATED_MS, SUBJECT_CHARACTERS_MAX, not_be
 pub(crate) use profile::{CertificateSubject, LeafKeyUsage, LeafProfile};
 pub use san::{NAMES_MAX, SubjectAltName};
 pub(crate) use status_urls::StatusUrls;
+pub use unsigned::{AuthorityPublicKey, ContentDigest, NewSealedKey, Unsigned};
 
 /// An authority's certificate and sealed key, as the cluster stores them.
 pub struct SealedAuthority {
@@ -55,19 +60,6 @@ pub struct IssuingAuthority<'a> {
     pub sealed_key: &'a [u8],
 }
 
-/// Holds the keys of authorities and signs with them.
-pub trait AuthoritySigner: Send + Sync + 'static {
-    /// Generates a key and a CA certificate, which is signed by `parent` or else self-signed.
-    fn new_authority(
-        &self,
-        profile: &AuthorityProfile,
-        parent: Option<&Issuer<'_, &KeyPair>>,
-    ) -> Result<SealedAuthority, Error>;
-
-    /// Signs a leaf certificate and returns its DER, which has passed the `lint`.
-    fn sign(&self, issuing: IssuingAuthority<'_>, leaf: &LeafProfile) -> Result<Vec<u8>, Error>;
-}
-
 /// A signer whose keys are in the replicated state, sealed with the cluster's key-encryption key.
 #[derive(Clone)]
 pub struct SealedKeySigner {
@@ -83,13 +75,8 @@ impl SealedKeySigner {
         GeneratedKey::from_pkcs8(&self.seal.open(sealed_key)?)
     }
 
-    fn key_of(&self, authority: &Authority) -> Result<GeneratedKey, Error> {
-        self.open_key(sealed_key(authority)?)
-    }
-}
-
-impl AuthoritySigner for SealedKeySigner {
-    fn new_authority(
+    /// Generates a key and a CA certificate, which is signed by `parent` or else self-signed.
+    pub fn new_authority(
         &self,
         profile: &AuthorityProfile,
         parent: Option<&Issuer<'_, &KeyPair>>,
@@ -104,16 +91,16 @@ impl AuthoritySigner for SealedKeySigner {
         Ok(SealedAuthority { certificate: certificate.map_err(signing_error)?.der().to_vec(), sealed_key })
     }
 
-    fn sign(&self, issuing: IssuingAuthority<'_>, leaf: &LeafProfile) -> Result<Vec<u8>, Error> {
-        let key = self.open_key(issuing.sealed_key)?;
-        let issuer = key.issuer(issuing.certificate)?;
-        let signed = leaf.params()?.signed_by(&leaf.public_key, &issuer).map_err(signing_error)?;
-        lint::check(signed.der(), leaf, issuing.certificate)?;
-        Ok(signed.der().to_vec())
+    /// Signs a leaf certificate and returns its DER, which has passed the `lint`.
+    pub(crate) fn sign(&self, issuing: IssuingAuthority<'_>, leaf: &LeafProfile) -> Result<Vec<u8>, Error> {
+        let unsigned = leaf.unsigned(issuing.certificate)?;
+        let der = unsigned.with_signature(&self.signature(issuing.sealed_key, &unsigned.digest)?)?;
+        lint::check(&der.as_slice().into(), leaf, issuing.certificate)?;
+        Ok(der)
     }
 }
 
-/// Fails for an external authority.
+/// Returns the [sealed key](Authority::sealed_key). Fails for an external authority.
 pub fn sealed_key(authority: &Authority) -> Result<&[u8], Error> {
     authority.sealed_key.as_deref().ok_or_else(|| {
         Error::Precondition(format!(

@@ -1,4 +1,4 @@
-//! OCSP requests and responses (RFC 6960). An authority signs its responses with its own key.
+//! OCSP requests and responses (RFC 6960). They are signed with the sealed key of an authority or of its responder.
 
 use std::time::Duration;
 
@@ -19,8 +19,8 @@ use x509_ocsp::{
 };
 use x509_parser::certificate::X509Certificate;
 
-use super::SealedKeySigner;
 use super::asn1::{self, ca_certificate, encoding_error};
+use super::{SealedKeySigner, sealed_key};
 use crate::error::Error;
 
 /// The maximum number of certificates in one OCSP request. One with more gets `malformedRequest`.
@@ -122,20 +122,23 @@ impl OcspQuery {
 }
 
 impl SealedKeySigner {
-    /// Returns a DER response. `statuses` correspond to [`OcspQuery::serials`].
+    /// Returns a DER response. `statuses` correspond to [`OcspQuery::serials`]. `responder` is the DER certificate of
+    /// the sealed key, if that is not the authority's own.
     pub fn sign_ocsp(
         &self,
         authority: &Authority,
+        responder: Option<&[u8]>,
         query: &OcspQuery,
         statuses: &[PublishedStatus],
         now: Millis,
     ) -> Result<Vec<u8>, Error> {
-        let key = self.key_of(authority)?;
+        let key = self.open_key(sealed_key(authority)?)?;
         let tbs_response_data =
             query.response_data(key.pair().public_key_raw(), statuses, now).map_err(encoding_error)?;
         let (signature_algorithm, signature) = asn1::sign(&key, &tbs_response_data)?;
         // The certificates only help the client to build a path, so one that is not strict DER is omitted.
-        let certs = Some(authority.chain().filter_map(|der| Certificate::from_der(der).ok()).collect());
+        let chain = responder.into_iter().chain(authority.chain());
+        let certs = Some(chain.filter_map(|der| Certificate::from_der(der).ok()).collect());
         let response = BasicOcspResponse { tbs_response_data, signature_algorithm, signature, certs };
         OcspResponse::successful(response).and_then(|response| response.to_der()).map_err(encoding_error)
     }

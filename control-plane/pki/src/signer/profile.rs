@@ -8,7 +8,7 @@ use revoq_credentials::Millis;
 pub use revoq_credentials::lineage::BACKDATED_MS;
 use time::OffsetDateTime;
 
-use super::{PublicKey, StatusUrls, SubjectAltName, random_serial};
+use super::{AuthorityPublicKey, PublicKey, StatusUrls, SubjectAltName, Unsigned, random_serial};
 use crate::error::Error;
 
 /// The maximum length of a common name or organization, in characters (X.520).
@@ -35,6 +35,12 @@ pub struct AuthorityProfile {
 }
 
 impl AuthorityProfile {
+    /// Builds the self-signed certificate for a key.
+    pub fn unsigned(&self, key: AuthorityPublicKey) -> Result<Unsigned, Error> {
+        let params = self.params()?;
+        Unsigned::capture(key, |key| params.self_signed(key))
+    }
+
     pub(super) fn params(&self) -> Result<CertificateParams, Error> {
         let mut params = CertificateParams::default();
         params.distinguished_name = DistinguishedName::new();
@@ -51,7 +57,7 @@ impl AuthorityProfile {
 
 /// The extended key usage of a leaf certificate.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum LeafKeyUsage {
+pub(crate) enum LeafKeyUsage {
     Client,
     Server,
     /// For replicas, which are both clients and servers of each other.
@@ -70,14 +76,14 @@ impl LeafKeyUsage {
 
 /// A subject of at most two attributes.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct CertificateSubject {
+pub(crate) struct CertificateSubject {
     pub(crate) organization: Option<String>,
     pub common_name: Option<String>,
 }
 
 /// The profile of an end-entity certificate.
 #[derive(Clone, Debug)]
-pub struct LeafProfile {
+pub(crate) struct LeafProfile {
     pub serial: Vec<u8>,
     pub subject: CertificateSubject,
     pub public_key: PublicKey,
@@ -89,6 +95,12 @@ pub struct LeafProfile {
 }
 
 impl LeafProfile {
+    /// Builds the certificate, below the authority with this DER certificate.
+    pub(super) fn unsigned(&self, authority: &[u8]) -> Result<Unsigned, Error> {
+        let params = self.params()?;
+        Unsigned::issued_by(authority, |issuer| params.signed_by(&self.public_key, issuer))
+    }
+
     pub(super) fn params(&self) -> Result<CertificateParams, Error> {
         let mut params = CertificateParams::default();
         params.distinguished_name = DistinguishedName::new();

@@ -12,14 +12,14 @@ use super::asn1::encoding_error;
 use crate::error::Error;
 
 #[derive(Clone, Debug)]
-pub struct StatusUrls {
+pub(crate) struct StatusUrls {
     crl: String,
     ocsp: String,
 }
 
 impl StatusUrls {
     /// `base` is the URL of the revocation listener, without a trailing slash.
-    pub fn new(base: &str, authority: &Authority) -> StatusUrls {
+    pub(crate) fn new(base: &str, authority: &Authority) -> StatusUrls {
         let Authority { tenant, name, .. } = authority;
         StatusUrls {
             crl: format!("{base}/crl/{tenant}/{name}.crl"),

@@ -34,9 +34,10 @@ use revoq_state::{Command, ConfigurationRun, IdempotentRequest, Operation, query
 
 use crate::error::Error;
 use crate::fence::Fencing;
+use crate::locks::TenantLocks;
+use crate::signer::AuthoritySigner;
 use crate::state::CredentialState;
 use crate::state::machine::decode_response;
-use crate::tenant_locks::TenantLocks;
 
 pub use revoq_credentials::audit::CONTROL_PLANE_ACTOR as ACTOR;
 
@@ -58,6 +59,7 @@ pub struct Cluster {
     pub fencing: Arc<Fencing>,
     pub messages: Arc<dyn HostedGroup>,
     pub seal: Arc<Keyring>,
+    pub signer: Arc<AuthoritySigner>,
     /// The shared secrets that this replica accepts.
     pub secrets: v1::SecretDigests,
     pub upgrade: upgrade::UpgradeGate,

@@ -47,9 +47,14 @@ impl Cluster {
         Ok(())
     }
 
-    /// Commits uses of credentials, and supersedes the certificates that they replace. Safe to repeat.
+    /// Commits uses of credentials, and supersedes the certificates that they replace. Safe to repeat. Returns the
+    /// fingerprints that have no row.
     #[boxed]
-    pub async fn commit_usage(&self, used: Vec<Fingerprint>, time: Millis) -> Result<(), Error> {
+    pub async fn commit_usage(
+        &self,
+        used: Vec<Fingerprint>,
+        time: Millis,
+    ) -> Result<Vec<Fingerprint>, Error> {
         match self.supersede_predecessors(used.clone()).await {
             Err(Error::Refused(refusal)) => {
                 debug!(%refusal, "a certificate changed before it was superseded");
@@ -57,11 +62,11 @@ impl Cluster {
             superseded => superseded?,
         }
         let reader = self.state.read().await?;
-        let used = run_blocking(move || Ok(plan::unrecorded_uses(&reader, &used, time)?)).await?;
-        if !used.is_empty() {
-            self.propose(ACTOR, Operation::RecordUsage { used, time }).await??;
+        let uses = run_blocking(move || Ok(plan::unrecorded_uses(&reader, &used, time)?)).await?;
+        if !uses.changed.is_empty() {
+            self.propose(ACTOR, Operation::RecordUsage { used: uses.changed, time }).await??;
         }
-        Ok(())
+        Ok(uses.unknown)
     }
 
     /// Commits the usage reports that arrive on watch streams.

@@ -94,6 +94,8 @@ pub enum LimitKind {
     RevocationConnections,
     /// CRL and OCSP requests above the rate limit.
     RevocationRequests,
+    /// Requests that failed because too many waited for the external signer.
+    Signatures,
     /// Changes that were refused, because the replicas are low on disk space.
     Disk,
 }
@@ -226,6 +228,7 @@ impl ReplicaCounters {
             LimitKind::SsoExchanges => "sso_exchanges",
             LimitKind::RevocationConnections => "revocation_connections",
             LimitKind::RevocationRequests => "revocation_requests",
+            LimitKind::Signatures => "signatures",
             LimitKind::Disk => "disk",
         };
         if times > 0 {

@@ -14,7 +14,7 @@ use revoq_message_log::findings::StoredFinding;
 use revoq_message_log::{LogCommand, MAINTENANCE_BATCH_MAX, UpgradeRule, query as log};
 use revoq_proto::current as v1;
 use revoq_proto::current::inquiry::{self, Conclusions, Query};
-use revoq_proto::diagnostics::{ClientKey, FINDING_KINDS};
+use revoq_proto::diagnostics::{ALL_FINDING_KINDS, ClientKey};
 use revoq_state::query;
 use tokio::time::timeout;
 use tracing::{debug, info};
@@ -60,7 +60,7 @@ type Suspects = HashMap<String, Vec<(ClientKey, Vec<&'static str>)>>;
 
 /// Never returns.
 pub(crate) async fn run(brokers: Arc<BrokerNodes>, cluster: Arc<Cluster>, messages: Arc<MessageLogHost>) {
-    FINDING_KINDS.into_iter().for_each(|kind| cluster.state.counts.findings(kind, 0));
+    ALL_FINDING_KINDS.iter().for_each(|kind| cluster.state.counts.findings(kind, 0));
     let mut census = Census {
         brokers,
         cluster,

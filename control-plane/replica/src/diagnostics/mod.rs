@@ -7,5 +7,6 @@ pub mod reports;
 mod simulated_day_test;
 pub mod stored;
 pub mod trace;
+pub mod unrecorded;
 
 pub use findings::is_suppressed;

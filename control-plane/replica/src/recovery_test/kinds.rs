@@ -26,6 +26,7 @@ impl KindCoverage {
             Operation::ClusterAuthority(step) => self.record_variant(step),
             Operation::Crl { step, .. } => self.record_variant(step.as_ref()),
             Operation::Expiry(step) => self.record_variant(step),
+            Operation::ExternalKey(step) => self.record_variant(step),
             Operation::FenceNode { step, .. } => self.record_variant(step),
             Operation::Jwt { step, .. } => self.record_variant(step.as_ref()),
             Operation::Recovery(step) => self.record_variant(step),

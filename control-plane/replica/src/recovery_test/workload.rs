@@ -9,9 +9,10 @@ use revoq_credentials::{Fingerprint, Millis, NodeFenceStep, Revision, Revocation
 use revoq_pki::signer::{ClusterAuthority, SealedKeySigner};
 use revoq_pki::{KeyEncryptionKey, SealingKey, fresh_ticket_keys};
 use revoq_rows::MemoryStore;
+use revoq_state::ExternalKeyStep;
 use revoq_state::certificates::renewal::{RenewalCommand, RenewalProof};
 use revoq_state::cluster::authority::AuthorityStep;
-use revoq_state::cluster::key_rotation::KeyRotationStep;
+use revoq_state::cluster::key_rotation::{KeyRotationStep, SealingKeyId};
 use revoq_state::logins::JwtStep;
 use revoq_state::revocation::crl::{CrlBatch, CrlHeader, CrlSource, CrlStep};
 use revoq_state::sso::SsoStep;
@@ -170,6 +171,7 @@ impl Workload {
             Operation::Resize { replicas } => {
                 replicas[0].address = query::nodes(rows)?.swap_remove(0).address.unwrap_or_default();
             }
+            Operation::ExternalKey(step) => adapt_external_key_step(step, query::sealing_keys(rows)?.current),
             Operation::RotateKey { step } => adapt_rotation_step(step, rows, cluster)?,
             Operation::Sso(SsoStep::Configure(provider)) => {
                 provider.sealed_secret = query::sealing_keys(rows)?.current.label(vec![1]);
@@ -194,6 +196,16 @@ fn adapt_crl_step(step: &mut CrlStep, source: &CrlSource, time: Millis) {
         CrlStep::Rematch { from, .. } => *from = source.rematch().unwrap_or(*from),
         CrlStep::IfUnchanged { configured, .. } => *configured = Some(source.configured()),
         _ => {}
+    }
+}
+
+fn adapt_external_key_step(step: &mut ExternalKeyStep, sealing: SealingKeyId) {
+    let sealed = sealing.label(vec![1]);
+    match step {
+        ExternalKeyStep::Create(authority, _) => authority.sealed_key = Some(sealed),
+        ExternalKeyStep::Request(request, _) => request.sealed_key = sealed,
+        ExternalKeyStep::Responder(responder) => responder.sealed_key = sealed,
+        ExternalKeyStep::Crl(..) => {}
     }
 }
 

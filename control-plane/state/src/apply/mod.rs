@@ -183,6 +183,8 @@ fn dispatch(txn: &mut CommandTransaction<'_>, operation: &Operation) -> Result<O
         Crl { tenant, source, step } => crls::step(txn, tenant, source, step),
         Jwt { tenant, issuer, step } => jwt::step(txn, tenant, issuer, step),
         Subordinate(step) => subordinates::apply(txn, step),
+        ExternalKey(step) => lifecycle::authorities::external_keys::apply(txn, step),
+        NoteUnrecorded(found) => lifecycle::authorities::unrecorded::note(txn, found),
         Webhook(operation) => webhooks::apply::apply(txn, operation),
         Bridge(operation) => lifecycle::bridges::apply(txn, operation),
         PublishCrl(new) => publication::add_edition(txn, new),

@@ -5,6 +5,8 @@
 //! | `au` | tenant, authority | [`Authority`](revoq_credentials::Authority), including deleted ones |
 //! | `af` | fingerprint | tenant and name of an authority that is not deleted |
 //! | `aq` | tenant, authority | [`AuthorityRequest`](crate::authorities::AuthorityRequest) |
+//! | `xk` | tenant, authority | [`ExternalKeyRow`](crate::authorities::ExternalKeyRow), also for a deleted authority |
+//! | `xu` | tenant, authority, fingerprint | [`UnrecordedCertificate`](crate::authorities::UnrecordedCertificate) |
 //! | `ck` | issuer name of an intermediate, id of the leaf registered with it | – |
 //! | `cs` | subject name of an intermediate, SHA-256 of tenant and intermediate, id | – |
 //! | `ia` | tenant, subject name, fingerprint | [`KnownIntermediate`](revoq_credentials::KnownIntermediate) |
@@ -39,6 +41,22 @@ pub(crate) fn authority_requests(tenant: &TenantName) -> Vec<u8> {
 
 pub(crate) fn authority_request(tenant: &TenantName, name: &AuthorityName) -> Vec<u8> {
     RowKeyBuilder(authority_requests(tenant)).text(name).end()
+}
+
+pub(crate) const EXTERNAL_KEYS: [u8; 2] = *b"xk";
+
+pub(crate) fn external_key(tenant: &TenantName, name: &AuthorityName) -> Vec<u8> {
+    RowKeyBuilder::of(&EXTERNAL_KEYS).text(tenant).text(name).end()
+}
+
+/// The unrecorded certificates of one tenant, or of all.
+pub(crate) fn unrecorded_in(tenant: Option<&TenantName>) -> Vec<u8> {
+    tenant.into_iter().fold(RowKeyBuilder::of(b"xu"), RowKeyBuilder::text).end()
+}
+
+/// The unrecorded certificates of an authority; the fingerprint follows.
+pub(crate) fn unrecorded(tenant: &TenantName, name: &AuthorityName) -> Vec<u8> {
+    RowKeyBuilder(unrecorded_in(Some(tenant))).text(name).end()
 }
 
 pub(crate) fn authority_fingerprint(fingerprint: &Fingerprint) -> Vec<u8> {

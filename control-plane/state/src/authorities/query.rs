@@ -7,6 +7,7 @@ use revoq_rows::{ReadError, Reader};
 
 use super::keys;
 use super::rows::AuthorityRequest;
+use super::{ExternalKeyRow, UnrecordedCertificate};
 use crate::format::is_migrated;
 use crate::keys::table;
 use crate::read::{row, rows};
@@ -110,4 +111,42 @@ pub fn authority_requests(
     tenant: &TenantName,
 ) -> Result<Vec<AuthorityRequest>, ReadError> {
     rows(reader, keys::authority_requests(tenant), usize::MAX)
+}
+
+/// The external key of an authority or request. `None` if its key is sealed.
+pub fn external_key(
+    reader: &dyn Reader,
+    tenant: &TenantName,
+    name: &AuthorityName,
+) -> Result<Option<ExternalKeyRow>, ReadError> {
+    row(reader, &keys::external_key(tenant, name))
+}
+
+/// The external keys of all authorities and requests, except deleted ones.
+pub fn external_keys(reader: &dyn Reader) -> Result<Vec<ExternalKeyRow>, ReadError> {
+    let mut current = Vec::new();
+    for row in rows::<ExternalKeyRow>(reader, keys::EXTERNAL_KEYS.to_vec(), usize::MAX)? {
+        if authority(reader, &row.tenant, &row.authority)?.is_some()
+            || authority_request(reader, &row.tenant, &row.authority)?.is_some()
+        {
+            current.push(row);
+        }
+    }
+    Ok(current)
+}
+
+/// The unrecorded certificates of one tenant or of all, unless their authority is revoked or deleted.
+pub fn unrecorded_certificates(
+    reader: &dyn Reader,
+    tenant: Option<&TenantName>,
+) -> Result<Vec<UnrecordedCertificate>, ReadError> {
+    let all: Vec<UnrecordedCertificate> = rows(reader, keys::unrecorded_in(tenant), usize::MAX)?;
+    let mut current = Vec::new();
+    for own in all.chunk_by(|a, b| a.tenant == b.tenant && a.authority == b.authority) {
+        let authority = authority(reader, &own[0].tenant, &own[0].authority)?;
+        if authority.is_some_and(|authority| authority.status.state < State::Revoked) {
+            current.extend_from_slice(own);
+        }
+    }
+    Ok(current)
 }

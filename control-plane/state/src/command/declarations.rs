@@ -10,7 +10,7 @@ use revoq_credentials::{
     Transition, audit, settings,
 };
 
-use super::Operation;
+use super::{ExternalKeyStep, Operation};
 use crate::audit::transition_action;
 use crate::authorities::SubordinateOperation;
 use crate::bridges::{BridgeOperation, BridgeStep};
@@ -101,6 +101,11 @@ declare! {
         "authority.cancel-request", step.subject(), [SubordinateAuthorities], Itself;
     Self::Subordinate(step @ SubordinateOperation::Complete(..)) =>
         "authority.complete", step.subject(), [SubordinateAuthorities], Itself;
+    Self::ExternalKey(step) =>
+        step.action(), step.subject(),
+        [Format7, matches!(step, ExternalKeyStep::Request(..)).then_some(SubordinateAuthorities)], Never;
+    Self::NoteUnrecorded(found) =>
+        "certificate.unrecorded", format!("device {}/{}", found.tenant, found.device), [Format7], Itself;
 
     // Certificates
     Self::AddCertificate { certificate: new } =>

@@ -5,7 +5,7 @@
 
 use revoq_credentials::{Selector, TenantName, Transition};
 
-use super::Operation;
+use super::{ExternalKeyStep, Operation};
 use crate::authorities::SubordinateOperation;
 use crate::bridges::BridgeStep;
 use crate::certificates::ExpiryCommand;
@@ -42,6 +42,9 @@ impl Operation {
             Subordinate(SubordinateOperation::Cancel(..)) => Removal,
             // Denials reach certificates through links, and relying parties through published CRLs.
             LinkCertificates { .. } | FinishLinking { .. } | PublishCrl(_) => Upkeep,
+            ExternalKey(ExternalKeyStep::Create(..) | ExternalKeyStep::Request(..)) => Addition,
+            // Each authority has a limited number of these rows.
+            ExternalKey(_) | NoteUnrecorded(_) => Upkeep,
             RecordCertificate { .. } => Repeatable,
             Batch { operations, .. } => operations.iter().map(Operation::growth).max().unwrap_or(Removal),
             RecordUsage { .. } => Upkeep,

@@ -3,6 +3,7 @@
 
 pub(crate) mod audit_entries;
 pub(crate) mod declarations;
+mod external_keys;
 mod growth;
 mod settings;
 mod steps;
@@ -17,7 +18,7 @@ use revoq_credentials::{
     TopicMap, Transition,
 };
 
-use crate::authorities::SubordinateOperation;
+use crate::authorities::{SubordinateOperation, UnrecordedCertificate};
 use crate::bridges::BridgeOperation;
 use crate::certificates::renewal::RenewalCommand;
 use crate::certificates::{ExpiryCommand, NewCertificate};
@@ -36,6 +37,7 @@ use crate::revocation::crl::CrlStep;
 use crate::revocation::suspension::{ChangeId, SelectorRange, SuspensionTarget};
 use crate::sso::SsoStep;
 use crate::webhooks::WebhookOperation;
+pub use external_keys::ExternalKeyStep;
 pub use growth::Growth;
 
 /// The version of commands that this build proposes, and the highest that it applies.
@@ -220,6 +222,12 @@ pub enum Operation {
     /// Requests, completes or renews an authority below an external CA.
     #[n(120)]
     Subordinate(#[n(0)] SubordinateOperation),
+    /// Changes an authority whose key is in a signer.
+    #[n(703)]
+    ExternalKey(#[n(0)] ExternalKeyStep),
+    /// Keeps the evidence that an authority's key was used outside the cluster.
+    #[n(704)]
+    NoteUnrecorded(#[n(0)] UnrecordedCertificate),
 
     // Certificates
     /// Adds an issued certificate or registers a leaf. Creates the device if it does not exist.

@@ -27,6 +27,7 @@ impl Operation {
             AddCertificate { certificate: of }
             | RecordCertificate { certificate: of }
             | RestoreCertificate { certificate: of, .. } => AuditTarget::device(&of.tenant, &of.device),
+            NoteUnrecorded(of) => AuditTarget::device(&of.tenant, &of.device),
             Recall { certificate: of } => AuditTarget::device(&of.tenant, &of.device),
             SetPassword { password: of } => AuditTarget::device(&of.tenant, &of.device),
             AddToken { token: of } => AuditTarget::device(&of.tenant, &of.device),
@@ -86,6 +87,7 @@ impl Operation {
             ) => Some(tenant),
             CreateAuthority { authority } => Some(&authority.tenant),
             RevokeSerial { serial, .. } | RevokeUnseenSerial { serial, .. } => Some(&serial.tenant),
+            ExternalKey(step) => Some(step.authority().0),
             PublishCrl(edition) => Some(&edition.tenant),
             AddAdministrator { administrator: of }
             | AddAdministratorWithin { administrator: of }

@@ -1,5 +1,6 @@
 //! Whether the cluster is closed, and which parts of its history are lost.
 
+use revoq_credentials::Millis;
 use revoq_credentials::lineage::{HistoryGap, HistoryPosition};
 use revoq_rows::{ReadError, Reader};
 
@@ -22,6 +23,11 @@ pub(crate) fn gaps(reader: &dyn Reader) -> Result<Vec<HistoryGap>, ReadError> {
 /// The position of a certificate that is signed now.
 pub fn position(reader: &dyn Reader) -> Result<HistoryPosition, ReadError> {
     Ok(HistoryPosition::new(&gaps(reader)?, audit_head(reader)?.map_or(0, |head| head.number)))
+}
+
+/// Whether something that has this creation time was certainly created after the latest recovery.
+pub fn follows_recoveries(reader: &dyn Reader, created: Millis, now: Millis) -> Result<bool, ReadError> {
+    Ok(created <= now && gaps(reader)?.last().is_some_and(|gap| gap.from.max(gap.until) < created))
 }
 
 /// The number of transitions that are kept for lost certificates.

@@ -6,4 +6,4 @@ pub(crate) mod query;
 mod rows;
 pub mod suspension;
 
-pub use rows::{CRL_VALIDITY_MS, CrlEdition, NewCrlEdition, Revocation};
+pub use rows::{CRL_VALIDITY_MS, CrlAge, CrlEdition, NewCrlEdition, Revocation};

@@ -34,14 +34,15 @@ pub struct CrlEdition {
 }
 
 impl CrlEdition {
-    /// Returns `latest` if it is fresh and has these entries, and otherwise its successor.
+    /// Returns `latest` if it is young enough and has these entries, and otherwise its successor.
     pub fn for_entries(
         latest: Option<CrlEdition>,
         entries: &[(Serial, Revocation)],
+        age: CrlAge,
         now: Millis,
     ) -> CrlEdition {
         let digest = Fingerprint::of(&revoq_rows::encode(&entries));
-        latest.filter(|latest| latest.digest == digest && latest.is_fresh(now)).unwrap_or_else(|| {
+        latest.filter(|latest| latest.digest == digest && latest.is_within(age, now)).unwrap_or_else(|| {
             let revocations = entries.iter().map(|(_, revocation)| revocation.time);
             let earlier = revocations.chain(latest.map(|latest| latest.this_update));
             let this_update = earlier.fold(now.minus(CRL_BACKDATED_MS), Millis::max).min(now);
@@ -58,10 +59,23 @@ impl CrlEdition {
         self.this_update.plus(CRL_VALIDITY_MS)
     }
 
-    /// Whether `now` is in the first half of the validity period.
-    pub fn is_fresh(&self, now: Millis) -> bool {
-        (self.this_update..self.this_update.plus(CRL_VALIDITY_MS / 2)).contains(&now)
+    /// Whether the edition is at most this old.
+    pub fn is_within(&self, age: CrlAge, now: Millis) -> bool {
+        let end = match age {
+            CrlAge::Fresh => self.this_update.plus(CRL_VALIDITY_MS / 2),
+            CrlAge::Valid => self.next_update(),
+        };
+        (self.this_update..end).contains(&now)
     }
+}
+
+/// How old an edition with unchanged entries may be.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum CrlAge {
+    /// In the first half of its validity period.
+    Fresh,
+    /// Before its nextUpdate.
+    Valid,
 }
 
 /// Records a new edition, unless another one was recorded after the proposer read the entries. A higher number

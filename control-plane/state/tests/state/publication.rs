@@ -60,12 +60,15 @@ fn a_revocation_is_dated_from_the_start_of_its_denial() -> Result<(), Error> {
 
 #[test]
 fn a_crl_is_reissued_halfway_and_its_number_never_falls() -> Result<(), Error> {
-    let first = CrlEdition::for_entries(None, &[], START);
+    let first = CrlEdition::for_entries(None, &[], CrlAge::Fresh, START);
     let halfway = first.this_update.plus(CRL_VALIDITY_MS / 2);
-    assert_eq!(CrlEdition::for_entries(Some(first), &[], halfway.minus(1)), first);
+    assert_eq!(CrlEdition::for_entries(Some(first), &[], CrlAge::Fresh, halfway.minus(1)), first);
+    let end = first.next_update();
+    assert_eq!(CrlEdition::for_entries(Some(first), &[], CrlAge::Valid, end.minus(1)), first);
+    assert_ne!(CrlEdition::for_entries(Some(first), &[], CrlAge::Valid, end), first);
     for now in [halfway, START.minus(DAY)] {
-        let next = CrlEdition::for_entries(Some(first), &[], now);
-        assert!(next.number > first.number && next.is_fresh(now), "{next:?}");
+        let next = CrlEdition::for_entries(Some(first), &[], CrlAge::Fresh, now);
+        assert!(next.number > first.number && next.is_within(CrlAge::Fresh, now), "{next:?}");
     }
     let (mut plane, Authority { tenant, name: authority, .. }, _) = plane();
     let publish = Operation::PublishCrl(NewCrlEdition { tenant, authority, previous: None, edition: first });

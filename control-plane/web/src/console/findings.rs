@@ -6,7 +6,7 @@ use maud::{Markup, html};
 use revoq_api::AdminAction;
 use revoq_api::view::{FINDINGS_MAX, findings_by_cause, select_findings};
 use revoq_proto::current as v1;
-use revoq_proto::diagnostics::FINDING_KINDS;
+use revoq_proto::diagnostics::ALL_FINDING_KINDS;
 use serde::Deserialize;
 
 use super::change::{CredentialTransitionKind, TransitionTargetKind};
@@ -33,7 +33,7 @@ pub(super) async fn page(
     let found = browser.api().list_findings(browser.caller(), request).await?;
     let found = select_findings(found, &query.kind, FINDINGS_MAX);
     let causes = findings_by_cause(&found.findings);
-    let kinds = [("", "All")].into_iter().chain(FINDING_KINDS.map(|kind| (kind, title(kind))));
+    let kinds = [("", "All")].into_iter().chain(ALL_FINDING_KINDS.iter().map(|&kind| (kind, title(kind))));
     let has_more = found.has_more || causes.len() > CAUSES_SHOWN;
     let content = html! {
         p { "These clients may be cloned or misconfigured. A finding never suspends a device by itself." }
@@ -78,6 +78,7 @@ pub(super) async fn tile(browser: &ConsoleSession, timeout: Duration) -> Markup 
 
 fn title(kind: &str) -> &str {
     match kind {
+        "unrecorded_certificate" => "Certificate from a stolen key",
         "cloned_credential" => "Cloned credential",
         "client_id_conflict" => "Client identifier conflict",
         "policy_denials" => "Policy denials",

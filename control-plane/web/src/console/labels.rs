@@ -6,7 +6,7 @@ use maud::{Markup, html};
 use revoq_api::AdminAction;
 use revoq_api::view::Device;
 use revoq_credentials::limits::LABELS_PER_DEVICE_MAX;
-use revoq_proto::diagnostics::{DISMISS_ALWAYS, DISMISS_PREFIX, FINDING_KINDS, SHARED_LOGIN};
+use revoq_proto::diagnostics::{ALL_FINDING_KINDS, DISMISS_ALWAYS, DISMISS_PREFIX, SHARED_LOGIN};
 use revoq_proto::v1;
 use serde::Deserialize;
 
@@ -44,7 +44,7 @@ pub(super) async fn page(
         lines.retain(|line| parse_one(line).key != SHARED_LOGIN);
         lines.push(format!("{SHARED_LOGIN}=yes"));
     }
-    if FINDING_KINDS.contains(&query.dismiss.as_str()) {
+    if ALL_FINDING_KINDS.contains(&query.dismiss.as_str()) {
         let key = format!("{DISMISS_PREFIX}{}", query.dismiss);
         let until = if query.always {
             DISMISS_ALWAYS.to_owned()

@@ -10,7 +10,7 @@ use utoipa::ToSchema;
 use super::api_client::{ApiClient, TenantParameter};
 use super::map_entries::MapEntries;
 use super::response::{Created, JsonBodyExtractor, RestPathExtractor, Ttl};
-use super::texts::{CommonNameText, NameText, PemText};
+use super::texts::{CommonNameText, NameText, PemText, given};
 use super::{JsonResult, Problem};
 
 #[derive(Deserialize, ToSchema)]
@@ -23,6 +23,10 @@ pub(super) struct NewAuthority {
     /// The validity period. Defaults to ten years.
     #[serde(default)]
     ttl: Ttl,
+    /// The name of a key in the replicas' signer, to use instead of a generated one. Only for cluster administrators.
+    #[serde(default, deserialize_with = "given")]
+    #[schema(nullable = false, pattern = "^[A-Za-z0-9][A-Za-z0-9._-]{0,127}$")]
+    key: Option<String>,
 }
 
 /// Create an authority with its own key.
@@ -31,10 +35,23 @@ pub(super) async fn create_authority(
     ApiClient { api, caller, tenant }: ApiClient,
     JsonBodyExtractor(new): JsonBodyExtractor<NewAuthority>,
 ) -> Result<Created<AuthorityCreated>, Problem> {
-    let NewAuthority { name: NameText(name), common_name: CommonNameText(common_name), ttl: Ttl(ttl_ms) } =
-        new;
-    let message = v1::CreateAuthorityRequest { tenant, name, common_name, ttl_ms };
-    AuthorityCreated::new(api.create_authority(caller, message).await?).map(Created).ok_or_else(Problem::gone)
+    let NewAuthority {
+        name: NameText(name),
+        common_name: CommonNameText(common_name),
+        ttl: Ttl(ttl_ms),
+        key,
+    } = new;
+    let created = match key {
+        Some(key) => {
+            let message = v1::CreateAuthorityWithKeyRequest { tenant, name, common_name, ttl_ms, key };
+            api.create_authority_with_key(caller, message).await?
+        }
+        None => {
+            api.create_authority(caller, v1::CreateAuthorityRequest { tenant, name, common_name, ttl_ms })
+                .await?
+        }
+    };
+    AuthorityCreated::new(created).map(Created).ok_or_else(Problem::gone)
 }
 
 /// An external authority, and how its certificates are registered.

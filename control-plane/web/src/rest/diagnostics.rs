@@ -11,7 +11,7 @@ use revoq_api::view::{
     TraceStatus, select_findings,
 };
 use revoq_api::{AdminAction, ApiError, ResponseStream};
-use revoq_proto::diagnostics::FINDING_KINDS;
+use revoq_proto::diagnostics::ALL_FINDING_KINDS;
 use revoq_proto::v1;
 use serde::de::Error as _;
 use serde::{Deserialize, Deserializer, Serialize};
@@ -156,14 +156,14 @@ pub(super) async fn subscribers(
 pub(super) struct KindQuery {
     /// Only findings of this kind.
     #[serde(default, deserialize_with = "finding_kind")]
-    #[param(value_type = String, required = false, pattern = "^(cloned_credential|client_id_conflict|policy_denials|flapping)$")]
+    #[param(value_type = String, required = false, pattern = "^(unrecorded_certificate|cloned_credential|client_id_conflict|policy_denials|flapping)$")]
     kind: String,
 }
 
 fn finding_kind<'de, D: Deserializer<'de>>(deserializer: D) -> Result<String, D::Error> {
     Some(String::deserialize(deserializer)?)
-        .filter(|kind| FINDING_KINDS.contains(&kind.as_str()))
-        .ok_or_else(|| D::Error::custom(format!("must be one of {}", FINDING_KINDS.join(", "))))
+        .filter(|kind| ALL_FINDING_KINDS.contains(&kind.as_str()))
+        .ok_or_else(|| D::Error::custom(format!("must be one of {}", ALL_FINDING_KINDS.join(", "))))
 }
 
 /// List the findings of the last 24 hours, gravest first.

@@ -9,7 +9,7 @@ use utoipa::ToSchema;
 
 use super::api_client::{ApiClient, TenantParameter};
 use super::response::{JsonBodyExtractor, RestPathExtractor};
-use super::texts::{NameText, PemText};
+use super::texts::{NameText, PemText, given};
 use super::{JsonResult, Problem};
 
 #[derive(Deserialize, ToSchema)]
@@ -18,6 +18,10 @@ pub(super) struct NewAuthorityRequest {
     /// An RFC 4514 string, such as `CN=Devices,O=Acme,C=DE`. Defaults to the name as the common name.
     #[serde(default)]
     subject: String,
+    /// The name of a key in the replicas' signer, to use instead of a generated one. Only for cluster administrators.
+    #[serde(default, deserialize_with = "given")]
+    #[schema(nullable = false, pattern = "^[A-Za-z0-9][A-Za-z0-9._-]{0,127}$")]
+    key: Option<String>,
 }
 
 /// Get a signing request for an external CA. A key is generated only if the name is new.
@@ -25,10 +29,15 @@ pub(super) struct NewAuthorityRequest {
 pub(super) async fn request_authority(
     ApiClient { api, caller, tenant }: ApiClient,
     RestPathExtractor(name): RestPathExtractor<String>,
-    JsonBodyExtractor(NewAuthorityRequest { subject }): JsonBodyExtractor<NewAuthorityRequest>,
+    JsonBodyExtractor(NewAuthorityRequest { subject, key }): JsonBodyExtractor<NewAuthorityRequest>,
 ) -> JsonResult<AuthoritySigningRequest> {
-    let response =
-        api.request_authority(caller, v1::RequestAuthorityRequest { tenant, name, subject }).await?;
+    let response = match key {
+        Some(key) => {
+            let message = v1::RequestAuthorityWithKeyRequest { tenant, name, subject, key };
+            api.request_authority_with_key(caller, message).await?
+        }
+        None => api.request_authority(caller, v1::RequestAuthorityRequest { tenant, name, subject }).await?,
+    };
     Ok(Json(response.request.ok_or_else(Problem::gone)?.into()))
 }
 

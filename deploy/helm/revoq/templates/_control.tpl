@@ -35,9 +35,13 @@ containers:
       {{- if .Values.control.restore }}
       - {name: backup, mountPath: /backup, readOnly: true}
       {{- end }}
+      {{- if include "revoq.vault-volume" . }}
+      - {name: revoq-vault, mountPath: /etc/vault, readOnly: true}
+      {{- end }}
       {{- include "revoq.archive-mounts" (list . false) | nindent 6 }}
-{{- if or .Values.control.web.tlsSecret .Values.control.restore (include "revoq.archive-volumes" .) }}
+{{- if or .Values.control.web.tlsSecret .Values.control.restore (include "revoq.archive-volumes" .) (include "revoq.vault-volume" .) }}
 volumes:
+  {{- include "revoq.vault-volume" . | nindent 2 }}
   {{- include "revoq.archive-volumes" . | nindent 2 }}
   {{- with .Values.control.web.tlsSecret }}
   - {name: web, secret: {secretName: {{ . | quote }}}}
@@ -105,6 +109,10 @@ name: {{ include "revoq.name" . }}-control, key: replicas
 {{- end }}
 {{- end }}
 {{- include "revoq.s3-env" . }}
+{{- include "revoq.vault-env" . }}
+{{- if eq (.Values.logFormat | default "text") "json" }}
+- {name: REVOQ_CONTROL_LOG_FORMAT, value: json}
+{{- end }}
 {{- if .Values.control.web.tlsSecret }}
 - {name: REVOQ_CONTROL_WEB_LISTEN, value: "[::]:9443"}
 - {name: REVOQ_CONTROL_WEB_CERTIFICATE, value: /etc/revoq/tls.crt}

@@ -1,8 +1,8 @@
 //! A revocation in Vault, easy-rsa, `openssl ca` or strongSwan ends `mosquitto_sub` on every broker node.
 
 use anyhow::{Context, Result, ensure};
-use revoq_tests::hosts::proxies::reserve_port;
-use revoq_tests::process::{OutputFollower, run, run_with};
+use revoq_tests::process::{OutputFollower, run_with};
+use revoq_tests::vault::Vault;
 use revoq_tests::{ClusterAccess, InProcessTestCluster};
 use serde_json::{Value, json};
 use tokio::process::Command;
@@ -144,56 +144,21 @@ async fn strongswan(lab: &ClusterAccess) -> Result<()> {
     Subscribers::start(lab, "meter").await.map(drop)
 }
 
-struct Vault {
-    api: String,
-    _process: OutputFollower,
-}
-
-impl Vault {
-    async fn start(cluster: &ClusterAccess) -> Result<Vault> {
-        // Vault does not report an ephemeral port.
-        let (address, _reservation) = reserve_port().await?;
-        write(cluster, "vault.hcl", "disable_clustering = true")?;
-        let line = format!(
-            "server -dev -dev-no-store-token -dev-root-token-id=root -dev-listen-address={address} \
-             -config=vault.hcl -log-level=error"
-        );
-        let mut process = OutputFollower::start(
-            Command::new("vault").args(line.split(' ')).current_dir(cluster.directory()),
-        )?;
-        process.wait_for_line("Root Token", TIMEOUT).await?;
-        Ok(Vault { api: format!("http://{address}/v1"), _process: process })
+/// Issues a certificate, connects with it, and revokes it.
+async fn revoke_connected(vault: &Vault, cluster: &ClusterAccess, device: &str) -> Result<Subscribers> {
+    let issued = vault.call("pki/issue/device", json!({"common_name": device})).await?;
+    for (ending, field) in [("pem", "certificate"), ("key", "private_key")] {
+        write(cluster, &format!("{device}.{ending}"), issued[field].as_str().context(field)?)?;
     }
-
-    /// Posts `body`, or reads if it is null.
-    async fn call(&self, path: &str, body: Value) -> Result<Value> {
-        let (url, text) = (format!("{}/{path}", self.api), body.to_string());
-        let mut arguments =
-            vec!["-sS", "--noproxy", "*", "--fail-with-body", "-H", "X-Vault-Token: root", &url];
-        if !body.is_null() {
-            arguments.extend(["-d", &text]);
-        }
-        let done = run("curl", arguments).await?;
-        ensure!(done.code == 0, "{path}: {done:?}");
-        Ok(serde_json::from_str::<Value>(&done.out).unwrap_or_default()["data"].take())
-    }
-
-    /// Issues a certificate, connects with it, and revokes it.
-    async fn revoke_connected(&self, cluster: &ClusterAccess, device: &str) -> Result<Subscribers> {
-        let issued = self.call("pki/issue/device", json!({"common_name": device})).await?;
-        for (ending, field) in [("pem", "certificate"), ("key", "private_key")] {
-            write(cluster, &format!("{device}.{ending}"), issued[field].as_str().context(field)?)?;
-        }
-        let subscribers = Subscribers::start(cluster, device).await?;
-        self.call("pki/revoke", json!({"serial_number": issued["serial_number"]})).await?;
-        Ok(subscribers)
-    }
+    let subscribers = Subscribers::start(cluster, device).await?;
+    vault.call("pki/revoke", json!({"serial_number": issued["serial_number"]})).await?;
+    Ok(subscribers)
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn full_and_delta_lists_end_subscribers_on_three_nodes_with_vault() -> Result<()> {
     let lab = InProcessTestCluster::start(1, 3).await?;
-    let vault = Vault::start(&lab).await?;
+    let vault = Vault::start(lab.directory()).await?;
     vault.call("sys/mounts/pki", json!({"type": "pki"})).await?;
     let root =
         vault.call("pki/root/generate/internal", json!({"common_name": "Vault", "ttl": "700h"})).await?;
@@ -202,11 +167,11 @@ async fn full_and_delta_lists_end_subscribers_on_three_nodes_with_vault() -> Res
     ctl(&lab, "setting set outbound_allow 127.0.0.1").await?;
     let url = format!("{}/pki/crl", vault.api);
     ctl(&lab, &format!("crl follow vault {url} --delta-url {url}/delta --interval 1s")).await?;
-    vault.revoke_connected(&lab, "pump").await?.ended().await?;
+    revoke_connected(&vault, &lab, "pump").await?.ended().await?;
 
     // From now on, a revocation appears only in the delta CRL.
     vault.call("pki/config/crl", json!({"auto_rebuild": true, "enable_delta": true})).await?;
-    let subscribers = vault.revoke_connected(&lab, "valve").await?;
+    let subscribers = revoke_connected(&vault, &lab, "valve").await?;
     vault.call("pki/crl/rotate-delta", Value::Null).await?;
     subscribers.ended().await?;
     wait_for_source(&lab, |source| source["entries"] == 2 && source["problems"] == json!([])).await?;

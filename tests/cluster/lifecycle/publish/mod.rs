@@ -1,6 +1,7 @@
 //! Issuing authorities as OpenSSL sees them: their CRLs, OCSP responses and chains.
 
 mod company_root;
+mod signer;
 mod status;
 
 use anyhow::{Context, Result, ensure};
@@ -10,8 +11,13 @@ use tempfile::TempDir;
 use tokio::process::Command;
 
 async fn start(replicas: usize) -> Result<InProcessTestCluster> {
-    let config = "revocation_listen = '127.0.0.1:0'";
-    let lab = InProcessTestCluster::open_with_control(TempDir::new()?, replicas, 1, config).await?;
+    start_with(TempDir::new()?, replicas, "").await
+}
+
+/// `more` is added to the replicas' configuration file.
+async fn start_with(directory: TempDir, replicas: usize, more: &str) -> Result<InProcessTestCluster> {
+    let config = format!("revocation_listen = '127.0.0.1:0'\n{more}");
+    let lab = InProcessTestCluster::open_with_control(directory, replicas, 1, &config).await?;
     lab.wait_feature("published-revocation").await?;
     succeed(&lab, &format!("revoqctl setting set revocation_url {}/", url(&lab, 0)?)).await?;
     Ok(lab)

@@ -1,7 +1,7 @@
 //! Devices renew their certificates and enrol, with the examples of the manual.
 
 mod est;
-mod mqtt;
+pub(super) mod mqtt;
 pub(crate) mod successors;
 
 use std::time::Duration;

@@ -19,7 +19,7 @@ const RENEW: &str = "$revoq/certificate/renew";
 const ACCEPTED: &str = "$revoq/certificate/renew/accepted";
 
 /// Returns the topic and payload of the response.
-pub(super) async fn request(client: &mut MqttTestClient, csr: &str) -> Result<String> {
+pub(crate) async fn request(client: &mut MqttTestClient, csr: &str) -> Result<String> {
     client.publish(RENEW, csr).await?;
     let response = client.next_message().await?;
     Ok(format!("{}\n{}", response.topic.as_str(), std::str::from_utf8(&response.payload)?))

@@ -126,7 +126,7 @@ impl EstClient<'_> {
     fn is_renewal(&self, enrolled: &RenewalResult) -> bool {
         match (enrolled, &self.peer.identity) {
             (Err(RenewalError::Denied(_)), identity) => !matches!(identity, HandshakeIdentity::Anonymous),
-            (Ok(chain), HandshakeIdentity::Issued(client)) => {
+            (Ok(chain), HandshakeIdentity::Issued(client, _)) => {
                 chain.first().is_some_and(|leaf| is_current_or_earlier(leaf, client))
             }
             _ => false,

@@ -42,7 +42,7 @@ impl MqttConnection {
     pub(super) fn trace_opening(&mut self, peer_info: &PeerInfo, client: &ClientIdentity<'_>) {
         self.select_traces(client);
         let certificate = || match &peer_info.identity {
-            HandshakeIdentity::Issued(principal) | HandshakeIdentity::Unrecorded(principal, _) => {
+            HandshakeIdentity::Issued(principal, _) | HandshakeIdentity::Unrecorded(principal, _) => {
                 principal.certificate().map(|fingerprint| format!("certificate {fingerprint}"))
             }
             HandshakeIdentity::UnknownLeaf { fingerprint, .. } => {

@@ -6,6 +6,7 @@ use revoq_credentials::AuthorityName;
 use revoq_credentials::pem;
 use revoq_proto::v1;
 use revoq_proto::v1::authority_requests_client::AuthorityRequestsClient;
+use revoq_proto::v1::keys_client::KeysClient;
 use revoq_proto::v1::published_crls_client::PublishedCrlsClient;
 use serde::Serialize;
 
@@ -29,6 +30,9 @@ pub enum IssuingAuthorityCommand {
         /// The subject, such as 'CN=Devices,O=Acme,C=DE' [default: CN=NAME]
         #[arg(long, default_value = "", hide_default_value = true)]
         subject: String,
+        /// Use this key in the replicas' signer, such as Vault or an HSM, instead of generating one
+        #[arg(long, value_name = "NAME")]
+        key: Option<String>,
         /// Write the request to a new file instead of printing it
         #[arg(long, value_name = "FILE")]
         out: Option<PathBuf>,
@@ -61,9 +65,18 @@ pub enum IssuingAuthorityCommand {
 pub(crate) async fn run(app: &mut CommandContext<'_>, command: IssuingAuthorityCommand) -> Result<(), Error> {
     let (tenant, api) = (app.tenant().await?.to_string(), app.api()?);
     match command {
-        IssuingAuthorityCommand::Request { name, subject, out } => {
-            let message = v1::RequestAuthorityRequest { tenant, name: name.to_string(), subject };
-            let response = api.change(message, rpc!(AuthorityRequestsClient::create)).await?;
+        IssuingAuthorityCommand::Request { name, subject, key, out } => {
+            let response = match key {
+                Some(key) => {
+                    let message =
+                        v1::RequestAuthorityWithKeyRequest { tenant, name: name.to_string(), subject, key };
+                    api.change(message, rpc!(KeysClient::request_authority)).await?
+                }
+                None => {
+                    let message = v1::RequestAuthorityRequest { tenant, name: name.to_string(), subject };
+                    api.change(message, rpc!(AuthorityRequestsClient::create)).await?
+                }
+            };
             let request = AuthoritySigningRequest::from(
                 response.request.ok_or(Error::IncompleteResponse("the request"))?,
             );

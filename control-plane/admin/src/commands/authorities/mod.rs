@@ -11,6 +11,7 @@ use revoq_credentials::{AuthorityName, Selector, Transition, pem, x509};
 use revoq_proto::v1;
 use revoq_proto::v1::authorities_client::AuthoritiesClient;
 use revoq_proto::v1::declaration::Object;
+use revoq_proto::v1::keys_client::KeysClient;
 use revoq_proto::v1::restores_client::RestoresClient;
 use serde::Serialize;
 
@@ -96,6 +97,9 @@ pub struct CreateAuthorityArgs {
     /// How long the authority is valid [default: ten years]
     #[arg(long, value_parser = parse::lifetime, value_name = "DURATION")]
     pub ttl: Option<Duration>,
+    /// Use this key in the replicas' signer, such as Vault or an HSM, instead of generating one
+    #[arg(long, value_name = "NAME")]
+    pub key: Option<String>,
     /// Whether the authority may exist.
     #[command(flatten)]
     pub repeat: RepeatArgs,
@@ -175,7 +179,8 @@ async fn create(app: &mut CommandContext<'_>, arguments: CreateAuthorityArgs) ->
                 x509::parse(&authority.certificate).map(|parsed| parsed.subject_text).unwrap_or_default();
             authority.name == name && authority.signs && subject.ends_with(&arguments.common_name)
         };
-        if listed.authorities.iter().any(is_described) {
+        if listed.authorities.iter().any(is_described) && has_key(app, name, arguments.key.as_deref()).await?
+        {
             return RepeatArgs::report(app, name, listed.revision);
         }
     }
@@ -185,9 +190,27 @@ async fn create(app: &mut CommandContext<'_>, arguments: CreateAuthorityArgs) ->
         common_name: arguments.common_name,
         ttl_ms: ttl_ms(arguments.ttl),
     };
-    let response = app.api()?.change(request, rpc!(AuthoritiesClient::create)).await?;
+    let response = match arguments.key {
+        Some(key) => {
+            let v1::CreateAuthorityRequest { tenant, name, common_name, ttl_ms } = request;
+            let request = v1::CreateAuthorityWithKeyRequest { tenant, name, common_name, ttl_ms, key };
+            app.api()?.change(request, rpc!(KeysClient::create_authority)).await?
+        }
+        None => app.api()?.change(request, rpc!(AuthoritiesClient::create)).await?,
+    };
     let created = AuthorityCreated::new(response).ok_or(Error::IncompleteResponse("the authority"))?;
     app.output.document_or_text(&created, || details(&created.authority))
+}
+
+/// Whether an authority has the external key that the user asked for, if any.
+async fn has_key(app: &CommandContext<'_>, authority: &str, key: Option<&str>) -> Result<bool, Error> {
+    let Some(key) = key else { return Ok(true) };
+    let tenant = app.tenant().await?;
+    let keys = app.api()?.limited_to(None).read(v1::ShowKeysRequest {}, rpc!(KeysClient::show)).await?;
+    Ok(keys
+        .external_keys
+        .iter()
+        .any(|one| one.tenant == tenant.as_str() && one.authority == authority && one.name == key))
 }
 
 async fn trust(app: &mut CommandContext<'_>, arguments: TrustAuthorityArgs) -> Result<(), Error> {

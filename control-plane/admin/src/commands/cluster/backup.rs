@@ -57,7 +57,8 @@ pub struct BackupArgs {
     /// Write no backup, but move the files of a restored copy of this cluster into a subdirectory of the archive
     #[arg(long, conflicts_with_all = ["messages", "keep", "every"])]
     reclaim: bool,
-    /// Authenticate with the replicas' secret instead of an administrator's certificate; needs --endpoint
+    /// Authenticate with the replicas' secret instead of an administrator's certificate; needs --endpoint.
+    /// `REVOQ_CONTROL_SECRET_FILE` can name a file with it
     #[arg(long, env = "REVOQ_CONTROL_SECRET", hide_env_values = true, value_parser = Secret::parse)]
     secret: Option<Secret>,
 }
@@ -68,6 +69,7 @@ pub struct BackupArgs {
 /// [`Error::Status`], [`Error::File`].
 pub(crate) async fn run(app: &mut CommandContext<'_>, arguments: BackupArgs) -> Result<(), Error> {
     let BackupArgs { target, messages, keep, every, reclaim, secret } = arguments;
+    let secret = crate::app::secret_or_file(secret)?;
     if !reclaim && target.to_string_lossy().to_lowercase().starts_with("s3://") {
         let text = "this command writes only to files and directories: for S3, set `archive` on the replicas";
         return Err(Error::Usage(text.to_owned()));

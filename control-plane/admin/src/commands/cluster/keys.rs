@@ -11,7 +11,10 @@ use crate::view::{ClusterKeys, CommittedChange};
 
 pub(crate) async fn show(app: &mut CommandContext<'_>) -> Result<(), Error> {
     let keys = ClusterKeys::from(app.api()?.read(v1::ShowKeysRequest {}, rpc!(KeysClient::show)).await?);
-    app.output.document_or_text(&keys, || format!("{}\n{}", details(&keys), rows(&keys.replicas)))
+    app.output.document_or_text(&keys, || {
+        let external = (!keys.external_keys.is_empty()).then(|| format!("\n{}", rows(&keys.external_keys)));
+        format!("{}\n{}{}", details(&keys), rows(&keys.replicas), external.unwrap_or_default())
+    })
 }
 
 pub(super) async fn rotate(app: &mut CommandContext<'_>) -> Result<(), Error> {

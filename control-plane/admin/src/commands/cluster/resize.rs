@@ -23,7 +23,8 @@ pub struct ResizeClusterArgs {
     /// The complete new list of replicas, as for `revoq-control --replicas`
     #[arg(required = true, value_delimiter = ',', value_parser = parse_replica, value_name = "NAME=HOST:PORT")]
     replicas: Vec<v1::Seat>,
-    /// Authenticate with the replicas' secret instead of an administrator's certificate
+    /// Authenticate with the replicas' secret instead of an administrator's certificate.
+    /// `REVOQ_CONTROL_SECRET_FILE` can name a file with it
     #[arg(long, env = "REVOQ_CONTROL_SECRET", hide_env_values = true, value_parser = Secret::parse)]
     secret: Option<Secret>,
     /// The deployed list. If it equals the new one, a cluster that does not respond is no error
@@ -46,7 +47,7 @@ pub(crate) async fn run(app: &mut CommandContext<'_>, resize: ResizeClusterArgs)
     let ResizeClusterArgs { replicas, secret, from } = resize;
     let (count, is_unchanged) = (replicas.len(), from == replicas);
     let patience = if is_unchanged { app.global().timeout } else { RETRY_TIMEOUT };
-    let response = match secret {
+    let response = match crate::app::secret_or_file(secret)? {
         Some(secret) => resize_by_secret(replicas, &secret, patience).await,
         None => app.api()?.change(v1::ResizeRequest { replicas }, rpc!(ClusterClient::resize)).await,
     };

@@ -2,7 +2,7 @@
 use clap::{Args, Subcommand};
 use revoq_credentials::{DeviceName, LabelKey, LabelValue, Selector, Transition};
 use revoq_proto::convert::values::to_label;
-use revoq_proto::diagnostics::FINDING_KINDS;
+use revoq_proto::diagnostics::ALL_FINDING_KINDS;
 use revoq_proto::v1;
 use revoq_proto::v1::devices_client::DevicesClient;
 
@@ -79,7 +79,7 @@ pub enum DeviceCommand {
     /// Without --tenant, this covers all tenants that you can see. It names any broker node that did not respond.
     Findings {
         /// List only findings of this kind
-        #[arg(long, value_parser = FINDING_KINDS)]
+        #[arg(long, value_parser = ALL_FINDING_KINDS.to_vec())]
         kind: Option<String>,
         /// List at most this many findings
         #[arg(long, default_value_t = 100, value_name = "COUNT", value_parser = parse::number(1_u32, Some(1_000)))]

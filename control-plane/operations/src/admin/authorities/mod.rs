@@ -1,4 +1,4 @@
-//! Device authorities, both those whose key Revoq holds and trusted external ones.
+//! Device authorities, both those that issue certificates here and trusted external ones.
 
 pub(super) mod crls;
 pub(super) mod links;
@@ -11,14 +11,12 @@ use revoq_credentials::{
     Authority, AuthorityName, Fingerprint, Millis, Refusal, Revision, Role, Status, TenantName, pem, x509,
 };
 use revoq_pki::signer::device::DeviceSigningRequest;
-use revoq_pki::signer::{
-    AuthorityProfile, AuthoritySigner, SUBJECT_CHARACTERS_MAX, device, not_before, seconds,
-};
+use revoq_pki::signer::{AuthorityProfile, SUBJECT_CHARACTERS_MAX, device, not_before, seconds};
 use revoq_proto::convert::parse;
 use revoq_proto::v1;
 use revoq_replica::Error;
 use revoq_replica::blocking::run_blocking;
-use revoq_state::{Operation, plan, query};
+use revoq_state::{ExternalKeyStep, Operation, plan, query};
 
 use super::cluster::warnings;
 use super::{AdminOperations, TTL_MAX_MS, YEAR_MS, common_name, ttl};
@@ -37,8 +35,46 @@ impl AdminOperations {
         request: v1::CreateAuthorityRequest,
     ) -> Result<v1::CreateAuthorityResponse, Error> {
         let tenant = parse("tenant", &request.tenant)?;
-        let name: AuthorityName = parse("name", &request.name)?;
         let permit = self.access.permit_in(caller, AdminAction::CreateAuthority, &tenant)?;
+        self.create_root(permit, request, None).await
+    }
+
+    pub(super) async fn create_authority_with_key(
+        &self,
+        caller: &AuthenticatedCaller,
+        request: v1::CreateAuthorityWithKeyRequest,
+    ) -> Result<v1::CreateAuthorityResponse, Error> {
+        let v1::CreateAuthorityWithKeyRequest { tenant, name, common_name, ttl_ms, key } = request;
+        let permit = self.permit_external_key(caller, AdminAction::CreateAuthorityWithKey, &tenant)?;
+        self.create_root(permit, v1::CreateAuthorityRequest { tenant, name, common_name, ttl_ms }, Some(key))
+            .await
+    }
+
+    /// The signer has the keys of all tenants, so no tenant may choose among them.
+    fn permit_external_key<'a>(
+        &self,
+        caller: &'a AuthenticatedCaller,
+        action: AdminAction,
+        tenant: &str,
+    ) -> Result<AuthorizationProof<'a>, Error> {
+        let permit = self.access.permit_in(caller, action, &parse("tenant", tenant)?)?;
+        if caller.bound_to().is_some() {
+            return Err(Error::Forbidden(
+                "only a cluster administrator may give an authority a key in the signer".to_owned(),
+            ));
+        }
+        Ok(permit)
+    }
+
+    /// Creates a self-signed authority. `external_key` names a key in the signer.
+    async fn create_root(
+        &self,
+        permit: AuthorizationProof<'_>,
+        request: v1::CreateAuthorityRequest,
+        external_key: Option<String>,
+    ) -> Result<v1::CreateAuthorityResponse, Error> {
+        let tenant = parse("tenant", &request.tenant)?;
+        let name: AuthorityName = parse("name", &request.name)?;
         let common_name = match common_name(&request.common_name)? {
             "" => name.to_string(),
             given => given.to_owned(),
@@ -48,9 +84,19 @@ impl AdminOperations {
         let not_after = seconds(now.plus(ttl_ms));
         let profile =
             AuthorityProfile { common_name, not_before: not_before(now), not_after, path_length: 0 };
-        let generated = self.signer.new_authority(&profile, None)?;
-        let authority = row(tenant, name, generated.certificate, Some(generated.sealed_key), now)?;
-        self.add_authority(permit, &authority).await
+        let key = self.signer.new_key(external_key).await?;
+        let unsigned = profile.unsigned(key.public.clone())?;
+        let der = unsigned.with_signature(&self.signer.sign_with_new(&key, &unsigned.digest).await?)?;
+        let authority = row(tenant, name, der, Some(key.sealed), now)?;
+        let operation = match key.external {
+            Some(external) => {
+                Operation::ExternalKey(ExternalKeyStep::Create(Box::new(authority.clone()), external))
+            }
+            None => Operation::CreateAuthority { authority: authority.clone() },
+        };
+        let added = self.add_authority(permit, &authority, operation).await?;
+        self.publisher.prepare_responder(&(authority.tenant, authority.name)).await;
+        Ok(added)
     }
 
     /// Creates a tenant's first authority in order to issue a certificate.
@@ -96,7 +142,8 @@ impl AdminOperations {
         let authority = Authority { first_use, ..authority };
         check_trustable(&authority, self.now())?;
         self.check_overlap(permit, &authority).await?;
-        let added = self.add_authority(permit, &authority).await?;
+        let operation = Operation::CreateAuthority { authority: authority.clone() };
+        let added = self.add_authority(permit, &authority, operation).await?;
         let linked = self.link(permit, &authority).await?;
         let mut warnings: Vec<String> = warnings::of_key_usage(&(&authority).into()).into_iter().collect();
         if let Some(earlier) = plan::revoked_predecessor(&self.read(permit).await?, &authority)? {
@@ -160,8 +207,8 @@ impl AdminOperations {
         &self,
         permit: AuthorizationProof<'_>,
         authority: &Authority,
+        operation: Operation,
     ) -> Result<v1::CreateAuthorityResponse, Error> {
-        let operation = Operation::CreateAuthority { authority: authority.clone() };
         let revision = self.change_idempotently(permit, operation).await?.revision.0;
         Ok(v1::CreateAuthorityResponse { authority: Some(authority.into()), revision, ..Default::default() })
     }

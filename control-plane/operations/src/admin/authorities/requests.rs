@@ -1,18 +1,21 @@
 //! Issuing authorities below an external CA: signing requests, and the chains that complete them.
 
 use revoq_api::{AdminAction, AuthenticatedCaller};
+use revoq_consensus::StateReader;
 use revoq_credentials::x509::CertificateSummary;
 use revoq_credentials::{Authority, AuthorityName, Millis, State, TenantName};
-use revoq_pki::signer::{AuthoritySubject, sealed_key};
+use revoq_pki::signer::{AuthoritySubject, CheckedChain, device};
 use revoq_proto::convert::parse;
 use revoq_proto::v1;
 use revoq_replica::Error;
 use revoq_replica::blocking::run_blocking;
+use revoq_replica::signer::AuthorityKey;
 use revoq_rows::{ReadError, Reader};
 use revoq_state::authorities::{AuthorityRequest, SubordinateOperation};
-use revoq_state::{Operation, query};
+use revoq_state::{ExternalKeyStep, Operation, query};
 
 use super::{parse_certificates, row};
+use crate::access::AuthorizationProof;
 use crate::admin::{AdminOperations, changed};
 
 impl AdminOperations {
@@ -22,41 +25,87 @@ impl AdminOperations {
         caller: &AuthenticatedCaller,
         request: v1::RequestAuthorityRequest,
     ) -> Result<v1::RequestAuthorityResponse, Error> {
+        let permit = self.access.permit_in(
+            caller,
+            AdminAction::RequestAuthority,
+            &parse("tenant", &request.tenant)?,
+        )?;
+        self.signing_request(permit, request, None).await
+    }
+
+    pub(crate) async fn request_authority_with_key(
+        &self,
+        caller: &AuthenticatedCaller,
+        request: v1::RequestAuthorityWithKeyRequest,
+    ) -> Result<v1::RequestAuthorityResponse, Error> {
+        let v1::RequestAuthorityWithKeyRequest { tenant, name, subject, key } = request;
+        let permit = self.permit_external_key(caller, AdminAction::RequestAuthorityWithKey, &tenant)?;
+        self.signing_request(permit, v1::RequestAuthorityRequest { tenant, name, subject }, Some(key)).await
+    }
+
+    /// `external_key` names a key in the signer.
+    async fn signing_request(
+        &self,
+        permit: AuthorizationProof<'_>,
+        request: v1::RequestAuthorityRequest,
+        external_key: Option<String>,
+    ) -> Result<v1::RequestAuthorityResponse, Error> {
         let tenant = parse("tenant", &request.tenant)?;
         let name: AuthorityName = parse("name", &request.name)?;
-        let permit = self.access.permit_in(caller, AdminAction::RequestAuthority, &tenant)?;
         let subject =
             (!request.subject.is_empty()).then(|| AuthoritySubject::parse(&request.subject)).transpose()?;
         let reader = self.read(permit).await?;
-        if let Some(existing) = self.request_for_existing_key(&reader, &tenant, &name)? {
-            if subject.is_some_and(|subject| subject.text() != existing.subject) {
-                return Err(Error::Precondition(format!(
-                    "authority `{tenant}/{name}` already has the subject `{}`; omit the subject, or use another name",
-                    existing.subject
-                )));
-            }
-            return Ok(v1::RequestAuthorityResponse { request: Some(existing), revision: reader.applied() });
+        let revision = reader.applied();
+        let stored_key = query::external_key(&reader, &tenant, &name)?.map(|row| row.key.name);
+        if let Some(existing) = self.request_for_existing_key(reader, &tenant, &name).await? {
+            let conflict = if subject.is_some_and(|subject| subject.text() != existing.subject) {
+                format!("the subject `{}`; omit the subject", existing.subject)
+            } else if external_key.is_some() && external_key != stored_key {
+                "another key; omit the key".to_owned()
+            } else {
+                return Ok(v1::RequestAuthorityResponse { request: Some(existing), revision });
+            };
+            return Err(Error::Precondition(format!(
+                "authority `{tenant}/{name}` already has {conflict}, or use another name"
+            )));
         }
-        drop(reader);
         let subject = subject.map_or_else(|| AuthoritySubject::parse(&format!("CN={name}")), Ok)?;
-        let new = self.signer.new_request(tenant, name, subject, self.now())?;
+        let key = self.signer.new_key(external_key).await?;
+        let unsigned = subject.request(key.public.clone())?;
+        let csr = unsigned.with_signature(&self.signer.sign_with_new(&key, &unsigned.digest).await?)?;
+        let new = AuthorityRequest {
+            tenant,
+            name,
+            csr,
+            spki: key.public.spki(),
+            sealed_key: key.sealed,
+            created: self.now(),
+        };
         let request = Some(pending(new.clone())?);
-        let outcome = self.change(permit, Operation::Subordinate(SubordinateOperation::Request(new))).await?;
-        Ok(v1::RequestAuthorityResponse { request, revision: outcome.revision.0 })
+        let operation = match key.external {
+            Some(external) => Operation::ExternalKey(ExternalKeyStep::Request(new, external)),
+            None => Operation::Subordinate(SubordinateOperation::Request(new)),
+        };
+        Ok(v1::RequestAuthorityResponse {
+            request,
+            revision: self.change(permit, operation).await?.revision.0,
+        })
     }
 
-    fn request_for_existing_key(
+    async fn request_for_existing_key(
         &self,
-        reader: &dyn Reader,
+        reader: StateReader,
         tenant: &TenantName,
         name: &AuthorityName,
     ) -> Result<Option<v1::AuthoritySigningRequest>, Error> {
-        match query::authority(reader, tenant, name)? {
-            Some(authority) => {
-                message(tenant, name, self.signer.renewal_request(&authority)?, self.now()).map(Some)
-            }
-            None => query::authority_request(reader, tenant, name)?.map(pending).transpose(),
-        }
+        let Some(authority) = query::authority(&reader, tenant, name)? else {
+            return query::authority_request(&reader, tenant, name)?.map(pending).transpose();
+        };
+        let key = AuthorityKey::of(&reader, &authority)?;
+        drop(reader);
+        let unsigned = AuthoritySubject::renewal_request(&authority)?;
+        let csr = unsigned.with_signature(&self.signer.sign(&key, &unsigned.digest).await?)?;
+        message(tenant, name, csr, self.now()).map(Some)
     }
 
     pub(crate) async fn list_authority_requests(
@@ -96,23 +145,33 @@ impl AdminOperations {
         let given = parse_certificates(&request.chain)?;
         let missing = |what| Error::NotFound { what, value: format!("{tenant}/{name}") };
         let reader = self.read(permit).await?;
-        let (key, current) = match query::authority(&reader, &tenant, &name)? {
-            Some(authority) => (sealed_key(&authority)?.to_vec(), Some(authority.der)),
+        let (key, spki, current) = match query::authority(&reader, &tenant, &name)? {
+            Some(authority) => (
+                AuthorityKey::of(&reader, &authority)?,
+                device::parse(&authority.der)?.spki,
+                Some(authority.der),
+            ),
             None => {
                 let request = query::authority_request(&reader, &tenant, &name)?;
-                (request.ok_or_else(|| missing("authority request"))?.sealed_key, None)
+                let request = request.ok_or_else(|| missing("authority request"))?;
+                self.signer.check_drill(&reader, request.created)?;
+                (AuthorityKey::of_request(&reader, &request)?, request.spki, None)
             }
         };
         drop(reader);
-        let (signer, now, is_new) = (self.signer.clone(), self.now(), current.is_none());
-        let chain =
-            run_blocking(move || Ok(signer.verify_chain(&key, current.as_deref(), &given, now)?)).await?;
+        let now = self.now();
+        let is_new = current.is_none();
+        let checked =
+            run_blocking(move || Ok(CheckedChain::new(&spki, current.as_deref(), &given, now)?)).await?;
+        let signature = self.signer.sign(&key, &checked.trial.digest).await?;
+        let chain = run_blocking(move || Ok(checked.finish(&signature)?)).await?;
         if is_new {
             let authority = row(tenant.clone(), name.clone(), chain.certificate.clone(), None, now)?;
             self.check_overlap(permit, &authority).await?;
         }
         let step = SubordinateOperation::Complete(tenant.clone(), name.clone(), chain);
         let revision = self.change(permit, Operation::Subordinate(step)).await?.revision.0;
+        self.publisher.prepare_responder(&(tenant.clone(), name.clone())).await;
         let reader = self.read(permit).await?;
         let authority = query::authority(&reader, &tenant, &name)?.ok_or_else(|| missing("authority"))?;
         let denial = query::authority_denial(&reader, &authority)?;

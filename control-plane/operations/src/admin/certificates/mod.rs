@@ -13,12 +13,13 @@ use revoq_consensus::StateReader;
 use revoq_credentials::{
     Certificate, DeviceCredential, Fingerprint, Outcome, Revision, Selector, Status, TenantName,
 };
-use revoq_pki::signer::device::DeviceSigningRequest;
+use revoq_pki::signer::device::{DeviceSigningRequest, SignedCertificate, UnsignedCertificate};
 use revoq_pki::signer::{GeneratedKey, NAMES_MAX, SubjectAltName, VerifiedCsr, device};
 use revoq_proto::convert::{parse, parse_optional};
 use revoq_proto::v1;
 use revoq_replica::Error;
 use revoq_replica::blocking::run_blocking;
+use revoq_replica::signer::AuthorityKey;
 use revoq_rows::{ReadError, Reader};
 use revoq_state::plan::{self, CertificatePlacement};
 use revoq_state::query::{self, AdmissionEvaluator, CertificateFilter, Page, SelectorMatches};
@@ -30,6 +31,12 @@ use super::revocation::effective_state;
 use super::{AdminOperations, PageRequest, TTL_MAX_MS, common_name, ttl};
 use crate::access::AuthorizationProof;
 use serials::parse_selector;
+
+/// A device certificate, and the key that must sign it.
+pub(crate) struct PreparedCertificate {
+    pub(crate) certificate: UnsignedCertificate,
+    key: AuthorityKey,
+}
 
 impl AdminOperations {
     /// Issues a certificate for a generated key, which is returned once and never stored.
@@ -103,8 +110,9 @@ impl AdminOperations {
             created_authority = self.create_first_authority(permit.caller(), &request).await?;
             reader = self.read(permit).await?;
         }
-        let signed = device::sign(&reader, &self.signer, request, self.now())?;
+        let prepared = self.prepare_certificate(&reader, request)?;
         drop(reader);
+        let signed = self.sign_prepared(&prepared).await?;
         let (certificate, revision) = self.add_certificate(permit, signed.certificate).await?;
         self.access.metrics.certificates_issued.inc();
         Ok(v1::IssueCertificateResponse {
@@ -115,6 +123,26 @@ impl AdminOperations {
             ends_with_authority: signed.ends_with_authority,
             created_authority: created_authority.map(|name| name.to_string()).unwrap_or_default(),
         })
+    }
+
+    /// Does all the reading that a new certificate needs.
+    pub(crate) fn prepare_certificate(
+        &self,
+        reader: &dyn Reader,
+        request: DeviceSigningRequest,
+    ) -> Result<PreparedCertificate, Error> {
+        let certificate = device::prepare(reader, request, self.now())?;
+        self.signer.check_drill(reader, certificate.authority.created)?;
+        Ok(PreparedCertificate { key: AuthorityKey::of(reader, &certificate.authority)?, certificate })
+    }
+
+    /// The caller must hold no reader, because an external signer may hang.
+    pub(crate) async fn sign_prepared(
+        &self,
+        prepared: &PreparedCertificate,
+    ) -> Result<SignedCertificate, Error> {
+        let signature = self.signer.sign(&prepared.key, &prepared.certificate.unsigned.digest).await?;
+        Ok(prepared.certificate.finish(&signature, self.now())?)
     }
 
     /// Registers an existing device certificate, given as DER or PEM and optionally followed by its

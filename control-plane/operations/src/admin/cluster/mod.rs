@@ -47,12 +47,13 @@ impl AdminOperations {
         _: v1::ClusterStatusRequest,
     ) -> Result<v1::ClusterStatusResponse, Error> {
         let permit = self.access.permit(caller, AdminAction::ShowCluster)?;
-        let (survey, brokers, known, shed, archive, summaries) = tokio::join!(
+        let (survey, brokers, known, shed, archive, signer, summaries) = tokio::join!(
             self.cluster.survey(),
             self.fencing.broker_status(),
             self.cluster.node_features(),
             self.brokers.load.of_cluster(),
             Box::pin(self.archiver.warnings()),
+            Box::pin(self.signer_warnings()),
             self.expiry.refresh()
         );
         let summaries = if caller.scope().is_none() { summaries? } else { Vec::new() };
@@ -60,7 +61,8 @@ impl AdminOperations {
         let reader = self.state.stale_read()?;
         let settings = query::settings(&reader)?;
         let has_policies = self.state.is_in_use(Feature::Policies);
-        let mut warnings = warnings::of_settings(&settings);
+        let mut warnings = warnings::of_stolen_keys(&reader, caller.scope())?;
+        warnings.extend(warnings::of_settings(&settings));
         warnings.extend(query::restored(&reader)?.map(|_| AWAITS_REPLAY.to_owned()));
         warnings.extend(self.state.is_drill().then(|| DRILL.to_owned()));
         if permit.tenant().is_none() {
@@ -70,6 +72,8 @@ impl AdminOperations {
             warnings.extend(self.unconfirmed_time_warning(&reader)?);
             warnings.extend(self.authority_warning(&reader));
             warnings.extend(archive?);
+            warnings.extend(signer?);
+            warnings.extend(self.cluster.secrets_warning().map(str::to_owned));
             warnings.extend(warnings::of_tenants(&reader, has_policies)?);
         }
         warnings.extend(super::policies::imported::warning(&reader, caller.scope())?);

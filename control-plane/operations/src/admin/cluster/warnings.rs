@@ -7,6 +7,7 @@ use revoq_credentials::{
     Millis, Policy, RevocationReason, Selector, Settings, State, TenantName, Transition,
 };
 use revoq_proto::v1;
+use revoq_replica::diagnostics::unrecorded;
 use revoq_rows::{ReadError, Reader};
 use revoq_state::query::{self, SelectorMatches};
 use revoq_state::{Operation, plan};
@@ -30,6 +31,23 @@ pub(crate) fn first_few(warnings: impl Iterator<Item = String>, rest: &str) -> V
         warnings.push(format!("{more} more {rest}"));
     }
     warnings
+}
+
+/// Warns about the authorities whose key was used outside the cluster.
+pub(super) fn of_stolen_keys(
+    reader: &dyn Reader,
+    scope: Option<&TenantName>,
+) -> Result<Vec<String>, ReadError> {
+    let mut found = unrecorded::current(reader, scope)?;
+    found.dedup_by(|a, b| a.tenant == b.tenant && a.authority == b.authority);
+    let each = found.iter().map(|found| {
+        format!(
+            "the key of authority {}/{} may be stolen, because a client connected with a certificate that this cluster \
+             did not issue: see `revoqctl device findings`",
+            found.tenant, found.authority
+        )
+    });
+    Ok(first_few(each, "authorities may have a stolen key"))
 }
 
 /// Warns about an authority that is trusted although it may not sign certificates. Rejecting it now would

@@ -14,6 +14,7 @@ use revoq_proto::current as v1;
 use revoq_replica::Error;
 use revoq_replica::diagnostics::reports::{self, Detail};
 use revoq_replica::diagnostics::stored::of_client as stored_findings;
+use revoq_replica::diagnostics::unrecorded;
 use revoq_rows::Reader;
 use revoq_state::query;
 
@@ -65,7 +66,10 @@ impl AdminOperations {
         let Presence { is_connected, last_disconnect } =
             Presence::new(device.as_ref(), &report, presence, &reports.missing);
         let limits = limits(&reader, &tenant, device.as_ref())?;
-        let findings = reports::latest_findings([report.findings, findings].concat());
+        let mut stolen = unrecorded::current(&reader, Some(&tenant))?;
+        stolen.retain(|found| found.device.as_str() == client.device);
+        let stolen = stolen.iter().map(unrecorded::finding).collect();
+        let findings = reports::latest_findings([report.findings, findings, stolen].concat());
         let mut diagnosis = v1::Diagnosis {
             client: Some(client.clone()),
             time_ms: self.now().0,

@@ -12,10 +12,10 @@ use revoq_proto::convert::parse;
 use revoq_proto::current as v1;
 use revoq_proto::current::inquiry::Query;
 use revoq_proto::current::session_activity::Subscription;
-use revoq_proto::diagnostics::ClientKey;
+use revoq_proto::diagnostics::{ClientKey, UNRECORDED_CERTIFICATE};
 use revoq_replica::Error;
 use revoq_replica::diagnostics::reports::{self, Detail};
-use revoq_replica::diagnostics::{is_suppressed, stored};
+use revoq_replica::diagnostics::{is_suppressed, stored, unrecorded};
 use revoq_rows::Reader;
 use revoq_state::query;
 
@@ -110,6 +110,7 @@ impl AdminOperations {
         let (permit, tenant, reader) =
             self.read_visible(caller, AdminAction::ListFindings, &request.tenant).await?;
         let (limit, now) = (limit(request.limit, 100, LIST_MAX)?, self.now().0);
+        let stolen = unrecorded::current(&reader, tenant.as_ref())?;
         let tenant = tenant.map(|name| name.to_string());
         let query =
             v1::ListFindingsRequest { tenant: tenant.clone().unwrap_or_default(), limit: LIST_MAX + 1 };
@@ -121,7 +122,12 @@ impl AdminOperations {
         let mut missing = replies.missing;
         missing.extend(in_log.is_none().then(|| "the message log".to_owned()));
         let on_nodes = replies.items.into_iter().flat_map(|reply| reply.findings);
-        let all = reports::latest_findings(on_nodes.chain(in_log.unwrap_or_default()).collect());
+        let all = reports::latest_findings(
+            on_nodes
+                .chain(in_log.unwrap_or_default())
+                .chain(stolen.iter().map(unrecorded::finding))
+                .collect(),
+        );
         let is_cut = all.len() > LIST_MAX as usize;
         let (findings, has_more) = first(with_actions(&reader, gravest(&all))?, limit);
         Ok(v1::ListFindingsResponse { findings, has_more: has_more || is_cut, missing })
@@ -170,13 +176,15 @@ pub(super) fn with_actions(
     for mut finding in findings {
         if let Some(client) = finding.client.as_ref().filter(|client| !client.device.is_empty()) {
             let device = query::device(reader, &client.tenant.parse()?, &client.device.parse()?)?;
-            let Some(device) =
-                device.filter(|device| !is_suppressed(&finding.kind, finding.last_ms, &device.labels))
-            else {
-                continue;
-            };
-            if device.status.state == State::Active {
-                finding.suspend_command = command("device suspend", client);
+            match device {
+                // It concerns the authority, which can sign for any other device.
+                None if finding.kind == UNRECORDED_CERTIFICATE => {}
+                None => continue,
+                Some(device) if is_suppressed(&finding.kind, finding.last_ms, &device.labels) => continue,
+                Some(device) if device.status.state == State::Active => {
+                    finding.suspend_command = command("device suspend", client);
+                }
+                Some(_) => {}
             }
         }
         kept.push(finding);

@@ -43,7 +43,7 @@ impl Recall {
             A::CreateAccess => Recall::ApiToken,
             A::IssueCertificate | A::SignCertificate => Recall::IssuedCertificate,
             A::RegisterCertificate => Recall::RegisteredCertificate,
-            A::CreateAuthority | A::TrustAuthority => Recall::Authority,
+            A::CreateAuthority | A::CreateAuthorityWithKey | A::TrustAuthority => Recall::Authority,
             A::CreateWebhook | A::CreateAuthorizedWebhook => Recall::NewWebhook,
             A::UpdateWebhook | A::UpdateAuthorizedWebhook => Recall::UpdatedWebhook,
             A::CreateBridge | A::UpdateBridge => Recall::Bridge,
@@ -154,7 +154,8 @@ impl AdminOperations {
         call: &EncodedCall,
         revision: Revision,
     ) -> Result<v1::CreateAuthorityResponse, ApiError> {
-        let named = if call.action == AdminAction::CreateAuthority {
+        let named = if call.action != AdminAction::TrustAuthority {
+            // The request with a key has the same first fields.
             let v1::CreateAuthorityRequest { tenant, name, .. } = decode(&call.request);
             v1::AuthorityName { tenant, name }
         } else {

@@ -15,8 +15,8 @@ use zeroize::Zeroizing;
 
 use super::profile::{not_before, seconds};
 use super::{
-    AuthorityProfile, AuthoritySigner, CertificateSubject, GeneratedKey, IssuingAuthority, LeafKeyUsage,
-    LeafProfile, PublicKey, SealedKeySigner, SubjectAltName, random_serial, signing_error,
+    AuthorityProfile, CertificateSubject, GeneratedKey, IssuingAuthority, LeafKeyUsage, LeafProfile,
+    PublicKey, SealedKeySigner, SubjectAltName, random_serial, signing_error,
 };
 use crate::error::Error;
 use crate::seal::Seal;

@@ -24,8 +24,7 @@ use crate::error::Error;
 use crate::seal::{KeyEncryptionKey, hmac_sha256};
 use crate::signer::asn1::subject_key_identifier;
 use crate::signer::{
-    AuthorityProfile, AuthoritySigner as _, IssuingAuthority, LeafProfile, SealedKeySigner, seconds,
-    signing_error,
+    AuthorityProfile, IssuingAuthority, LeafProfile, SealedKeySigner, seconds, signing_error,
 };
 
 /// The lifetime of a listener's chain during an overlap. For this long after the overlap, a copy of the chain can

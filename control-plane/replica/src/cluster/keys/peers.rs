@@ -53,9 +53,18 @@ impl Cluster {
         others.chain([(self.state.group.status().node, self.key_inventory())]).collect()
     }
 
+    /// Warns if a secret that admits broker nodes also admits replicas.
+    pub fn secrets_warning(&self) -> Option<&'static str> {
+        self.secrets.brokers.iter().any(|digest| self.secrets.replicas.contains(digest)).then_some(
+            "`broker_secret` equals `secret`, or one of their previous values, so every broker node can administer the \
+             cluster and open its backups: rotate both to different values",
+        )
+    }
+
     fn key_inventory(&self) -> v1::KeyInventory {
         let keys = self.seal.ids().iter().map(|id| id.0).collect();
-        v1::KeyInventory { keys, secrets: Some(self.secrets.clone()) }
+        let signer_problems = self.signer.problems().into_iter().collect();
+        v1::KeyInventory { keys, secrets: Some(self.secrets.clone()), signer_problems }
     }
 
     /// Stores the pending key on all replicas. Returns the node numbers of those that have confirmed it.

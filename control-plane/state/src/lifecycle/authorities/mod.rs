@@ -1,8 +1,10 @@
 //! Applies the commands about authorities.
 
+pub(crate) mod external_keys;
 pub(crate) mod first_use;
 pub(crate) mod links;
 pub(crate) mod subordinates;
+pub(crate) mod unrecorded;
 
 use revoq_credentials::{
     Authority, AuthorityName, AuthorityView, Change, Fingerprint, Refusal, State, Status, TenantName,

@@ -27,6 +27,10 @@ pub(crate) fn apply(
         }
         SubordinateOperation::Cancel(tenant, name) => {
             take_request(transaction, tenant, name, "authority request")?;
+            // The key has signed nothing but the request, so it may serve another authority.
+            if authorities::query::external_key(transaction, tenant, name)?.is_some() {
+                transaction.delete(authorities::keys::external_key(tenant, name));
+            }
             transaction.audit(subject);
         }
         SubordinateOperation::Complete(tenant, name, chain) => {

@@ -8,7 +8,11 @@ use super::pki::{DAY, FIRST_OWN_CA, PKI, START};
 use revoq_credentials::records::AuditHead;
 use revoq_credentials::subordinate::IssuerChain;
 use revoq_credentials::*;
-use revoq_state::authorities::{AuthorityRequest, SignedChain, SubordinateOperation};
+use revoq_state::ExternalKeyStep;
+use revoq_state::authorities::{
+    AuthorityRequest, ExternalKey, NewResponder, ResponderCertificate, SignedChain, SubordinateOperation,
+    UnrecordedCertificate,
+};
 use revoq_state::bridges::{BridgeAddress, BridgeConfig, BridgeOperation, BridgeStep};
 use revoq_state::certificates::ExpiryCommand;
 use revoq_state::certificates::renewal::{RenewalCommand, RenewalPolicy, RenewalProof};
@@ -55,6 +59,7 @@ pub(super) fn all() -> impl Iterator<Item = (u64, Operation)> {
         })],
         vec![Operation::set_setting("topic_token".into(), Some("a/{token}/#".into()), None)],
         format_7(),
+        external_keys(SealingKeyId(800)),
     ];
     (1..).zip(groups).flat_map(|(number, group)| (100 * number..).zip(group))
 }
@@ -80,6 +85,46 @@ fn format_7() -> Vec<Operation> {
         Operation::Batch { tenant: t(), operations: vec![suspend], part_of: Some(7) },
         Operation::UndoSuspension { tenant: t(), target, change, comment: "c".into() },
         Operation::TransitionRange { selector, range: SelectorRange::ALL, transition, comment: "c".into() },
+    ]
+}
+
+fn external_keys(sealing: SealingKeyId) -> Vec<Operation> {
+    let key = |number| ExternalKey { name: format!("k{number}"), spki: vec![number] };
+    let der = b"hsm".to_vec();
+    let authority = Authority {
+        fingerprint: Fingerprint::of(&der),
+        der,
+        sealed_key: Some(sealing.label(vec![4])),
+        ..PKI.cas[FIRST_OWN_CA].authority(t(), name("hsm"))
+    };
+    let request = AuthorityRequest {
+        tenant: t(),
+        name: name("hsm-sub"),
+        csr: vec![1],
+        spki: vec![2],
+        sealed_key: sealing.label(vec![2]),
+        created: START,
+    };
+    let certificate = ResponderCertificate { der: vec![3], not_before: START, not_after: END };
+    let responder =
+        NewResponder { tenant: t(), authority: name("hsm"), certificate, sealed_key: sealing.label(vec![5]) };
+    let edition = revoq_rows::decode(&revoq_rows::encode(&(1, START, hash(1)))).expect("an edition");
+    let crl = NewCrlEdition { tenant: t(), authority: name("hsm"), previous: None, edition };
+    let found = UnrecordedCertificate {
+        tenant: t(),
+        authority: name("hsm"),
+        device: name("d"),
+        fingerprint: hash(3),
+        time: START,
+    };
+    vec![
+        Operation::ExternalKey(ExternalKeyStep::Create(authority.into(), key(1))),
+        Operation::ExternalKey(ExternalKeyStep::Request(request.clone(), key(1))),
+        Operation::ExternalKey(ExternalKeyStep::Request(request, key(2))),
+        Operation::Subordinate(SubordinateOperation::Cancel(t(), name("hsm-sub"))),
+        Operation::ExternalKey(ExternalKeyStep::Responder(responder)),
+        Operation::ExternalKey(ExternalKeyStep::Crl(crl, vec![6].into())),
+        Operation::NoteUnrecorded(found),
     ]
 }
 

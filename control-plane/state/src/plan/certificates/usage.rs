@@ -6,21 +6,30 @@ use revoq_rows::{ReadError, Reader};
 use crate::limits::LAST_USED_RESOLUTION_MS;
 use crate::revocation;
 
-/// The credentials among `used` whose rows a use at `time` would change.
+/// The credentials of a usage report that need further work.
+#[derive(Debug, Default)]
+pub struct UnrecordedUses {
+    /// Those whose rows the use changes.
+    pub changed: Vec<Fingerprint>,
+    /// Those that have no row.
+    pub unknown: Vec<Fingerprint>,
+}
+
+/// Classifies the credentials that were used at `time`.
 pub fn unrecorded_uses(
     reader: &dyn Reader,
     used: &[Fingerprint],
     time: Millis,
-) -> Result<Vec<Fingerprint>, ReadError> {
-    let mut unrecorded = Vec::new();
+) -> Result<UnrecordedUses, ReadError> {
+    let mut uses = UnrecordedUses::default();
     for fingerprint in used {
-        if revocation::query::credential_by_fingerprint(reader, fingerprint)?
-            .is_some_and(|row| changes_on_use(&row, time))
-        {
-            unrecorded.push(*fingerprint);
+        match revocation::query::credential_by_fingerprint(reader, fingerprint)? {
+            Some(row) if changes_on_use(&row, time) => uses.changed.push(*fingerprint),
+            Some(_) => {}
+            None => uses.unknown.push(*fingerprint),
         }
     }
-    Ok(unrecorded)
+    Ok(uses)
 }
 
 /// Whether a use requires a write. `apply` depends on the result.

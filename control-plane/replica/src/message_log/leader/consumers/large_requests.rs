@@ -5,7 +5,7 @@ use std::sync::Arc;
 use revoq_credentials::TenantName;
 use tokio::sync::{OwnedMutexGuard, OwnedSemaphorePermit, Semaphore};
 
-use crate::tenant_locks::TenantLocks;
+use crate::locks::TenantLocks;
 
 /// The concurrent requests with a message that is larger than a batch. Each tenant may have one.
 const LARGE_REQUESTS_MAX: usize = 4; // limit: webhooks
