@@ -83,3 +83,28 @@ async fn a_filter_that_names_openraft_enables_it() -> Result<()> {
     ensure!(fleet.replica_process(0).log().contains("openraft"));
     Ok(())
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn every_line_of_a_json_log_is_an_object_even_a_fatal_error() -> Result<()> {
+    let replica_environment = vec![("REVOQ_CONTROL_LOG_FORMAT", "json")];
+    let broker_environment = vec![("REVOQ_BROKER_LOG_FORMAT", "JSON")];
+    let config = FleetConfig { replica_environment, broker_environment, ..FleetConfig::sized(1, 1) };
+    let fleet = ProcessFleet::start(config).await?;
+    let mut without_name = tokio::process::Command::new(revoq_tests::process::binary("revoq-control")?);
+    let failed = revoq_tests::process::run_with(without_name.env("REVOQ_CONTROL_LOG_FORMAT", "json")).await?;
+    for process in [fleet.broker_process(0), fleet.replica_process(0)] {
+        process.terminate(Duration::from_secs(60)).await?;
+    }
+    for log in [fleet.replica_process(0).log(), fleet.broker_process(0).log(), failed.err] {
+        ensure!(!log.is_empty() && !log.contains("unknown environment variable"), "{log}");
+        for line in log.lines() {
+            let event: serde_json::Value =
+                serde_json::from_str(line).map_err(|_| anyhow::anyhow!("not JSON: {line}"))?;
+            ensure!(
+                ["timestamp", "level", "target", "message"].iter().all(|key| event[key].is_string()),
+                "{line}"
+            );
+        }
+    }
+    Ok(())
+}

@@ -5,6 +5,7 @@ use std::process::ExitCode;
 use std::thread::available_parallelism;
 
 use revoq_broker::{Broker, CommandLine, Error, ExtendedConfig};
+use revoq_process::logging;
 use tokio::runtime::Builder;
 use tokio::signal::unix::{SignalKind, signal};
 
@@ -20,8 +21,8 @@ fn main() -> ExitCode {
         eprintln!("revoq-broker: cannot handle SIGHUP: {error}");
         return ExitCode::FAILURE;
     }
-    if let Err(error) = revoq_process::logging::init(&std::env::var(LOG).unwrap_or_default()) {
-        eprintln!("revoq-broker: {LOG}: {error}");
+    if let Err(error) = start_log() {
+        eprintln!("revoq-broker: {error}");
         return ExitCode::from(2);
     }
     let command = match CommandLine::load(std::env::args_os()) {
@@ -47,6 +48,11 @@ fn main() -> ExitCode {
             }
         }
     }
+}
+
+fn start_log() -> Result<(), String> {
+    let format = logging::Format::from_variable("REVOQ_BROKER_LOG_FORMAT")?;
+    logging::init(&std::env::var(LOG).unwrap_or_default(), format).map_err(|error| format!("{LOG}: {error}"))
 }
 
 fn check(config: &ExtendedConfig) -> anyhow::Result<()> {

@@ -7,6 +7,7 @@ use std::time::Duration;
 use anyhow::{Context, Result};
 use clap::Parser;
 use revoq_control::{ExtendedArgs, ExtendedConfig, Replica, verify_archive};
+use revoq_process::logging::{self, Format};
 use tokio::runtime::Runtime;
 use tokio::signal::unix::{SignalKind, signal};
 
@@ -24,14 +25,30 @@ fn main() -> ExitCode {
     }
     let args = ExtendedArgs::try_parse()
         .unwrap_or_else(|error| revoq_process::version::exit(&error, revoq_process::commit!()));
+    let format = match start_log(&args) {
+        Ok(format) => format,
+        Err(error) => {
+            eprintln!("revoq-control: {error:#}");
+            return ExitCode::FAILURE;
+        }
+    };
     match run(&args) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
-            eprintln!("revoq-control: {error:#}");
+            match format {
+                Format::Text => eprintln!("revoq-control: {error:#}"),
+                Format::Json => tracing::error!("{error:#}"),
+            }
             let known = error.downcast_ref::<revoq_control::Error>();
             known.map_or(ExitCode::FAILURE, |error| ExitCode::from(error.exit_code()))
         }
     }
+}
+
+fn start_log(args: &ExtendedArgs) -> Result<Format> {
+    let format = Format::from_variable("REVOQ_CONTROL_LOG_FORMAT").map_err(anyhow::Error::msg)?;
+    logging::init(&args.base.log_filter(), format).context("--log")?;
+    Ok(format)
 }
 
 fn run(args: &ExtendedArgs) -> Result<()> {
@@ -43,7 +60,6 @@ fn run(args: &ExtendedArgs) -> Result<()> {
 }
 
 async fn serve(args: &ExtendedArgs) -> Result<()> {
-    revoq_process::logging::init(&args.base.log_filter()).context("--log")?;
     let mut terminate = signal(SignalKind::terminate())?;
     let mut interrupt = signal(SignalKind::interrupt())?;
     if let Some(location) = &args.verify_archive {

@@ -71,7 +71,11 @@ async fn main() -> Result<()> {
     let (hangup, has_terminal) = (signal(SignalKind::hangup())?, stderr().is_terminal());
     let arguments = LocalClusterArguments::try_parse()
         .unwrap_or_else(|error| revoq_process::version::exit(&error, revoq_process::commit!()));
-    revoq_process::logging::init(&std::env::var("RUST_LOG").unwrap_or_default()).context("RUST_LOG")?;
+    revoq_process::logging::init(
+        &std::env::var("RUST_LOG").unwrap_or_default(),
+        revoq_process::logging::Format::Text,
+    )
+    .context("RUST_LOG")?;
     let mut interrupt = signal(SignalKind::interrupt())?;
     let mut terminate = signal(SignalKind::terminate())?;
     let signalled = async {

@@ -24,21 +24,48 @@ const CONTROL_PARTS: [&str; 4] = ["revoq_integrations", "revoq_operations", "rev
 #[error("{0}; expected a filter such as info or revoq_broker=debug,info")]
 pub struct Error(ParseError);
 
-/// Logs the events that match `filter` to standard error, in color only if that is a terminal and `NO_COLOR`
-/// is not set.
+/// The format of the log.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Format {
+    /// For people. It has colors only on a terminal, and only if `NO_COLOR` is not set.
+    Text,
+    /// One object for each line, with the event's fields beside `timestamp`, `level`, `target` and `message`.
+    Json,
+}
+
+impl Format {
+    /// Reads the format from an environment variable, which may be unset or empty.
+    ///
+    /// # Errors
+    /// Returns a message if the value is neither `text` nor `json`.
+    pub fn from_variable(name: &str) -> Result<Format, String> {
+        let value = std::env::var_os(name).unwrap_or_default();
+        match value.to_string_lossy().trim().to_ascii_lowercase().as_str() {
+            "" | "text" => Ok(Format::Text),
+            "json" => Ok(Format::Json),
+            other => Err(format!("{name}: `{other}` is not a log format; use text or json")),
+        }
+    }
+}
+
+/// Logs the events that match `filter` to standard error.
 ///
 /// # Errors
 /// Fails if `filter` is not valid [`EnvFilter`] syntax.
 ///
 /// # Panics
 /// Panics if it is called twice.
-pub fn init(filter: &str) -> Result<(), Error> {
+pub fn init(filter: &str, format: Format) -> Result<(), Error> {
     let filter = parse(filter)?;
     let has_color =
         stderr().is_terminal() && std::env::var_os("NO_COLOR").is_none_or(|value| value.is_empty());
     let subscriber = tracing_subscriber::fmt().with_env_filter(filter).with_writer(stderr);
     // A failed write would be reported with `eprintln!`, which panics once the terminal or pipe is closed.
-    subscriber.with_ansi(has_color).log_internal_errors(false).init();
+    let subscriber = subscriber.log_internal_errors(false);
+    match format {
+        Format::Text => subscriber.with_ansi(has_color).init(),
+        Format::Json => subscriber.with_ansi(false).json().flatten_event(true).with_span_list(false).init(),
+    }
     Ok(())
 }
 

@@ -43,6 +43,9 @@ volumes:
 {{- define "revoq.broker-env" -}}
 {{- $listeners := include "revoq.listeners" . | fromYaml }}
 - {name: REVOQ_BROKER_CONTROL_PLANE, value: {{ include "revoq.replicas" (list . "possible") | quote }}}
+{{- if eq (.Values.logFormat | default "text") "json" }}
+- {name: REVOQ_BROKER_LOG_FORMAT, value: json}
+{{- end }}
 - name: REVOQ_BROKER_JOIN_SECRET
   valueFrom: {secretKeyRef: {name: {{ include "revoq.secret" . | quote }}, key: brokers}}
 - {name: REVOQ_BROKER_MESH_LISTEN, value: "[::]:7490"}
