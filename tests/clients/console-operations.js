@@ -512,40 +512,6 @@ const scenarios = {
     assert.deepEqual(await page.locator("h2").allInnerTexts(), ["p30", "Test a request"]);
   },
 
-  async retained() {
-    const client = await connect("pump", issue("pump"));
-    const many = Array.from({ length: 51 }, (_, n) => [`many/${100 + n}`, "1"]);
-    const all = [[`a/${MARKUP}`, `secret ${MARKUP}`], ["a/binary", Buffer.from([0, 255])], ["a/large", "€".repeat(30_000)], ...many];
-    await Promise.all(all.map(([topic, payload]) => client.publishAsync(topic, payload, { qos: 1, retain: true })));
-    const show = async (filter) => {
-      await follow("Messages");
-      await field("filter").fill(filter);
-      await follow("Show");
-    };
-    await show("many/#");
-    await follow("More");
-    assert.deepEqual(await page.locator("[data-head=Topic]").allInnerTexts(), ["many/150"]);
-    await show("a/#/b");
-    assert.match(await text(".problem"), /not valid/);
-    for (const [topic, expected] of [["a/large", /€\s+Showing the first 65,536 bytes/], ["a/binary", /00 ff/]]) {
-      await show(topic);
-      await follow(topic);
-      assert.match(await text(), expected);
-    }
-    await confirm("Delete", "a/binary");
-    await show("a/+");
-    assert.equal(await page.locator("tbody tr").count(), 2);
-    await inspect("retained");
-    await follow(all[0][0]);
-    assert.equal(await text("#payload"), all[0][1]);
-    await inspect("retained-message");
-    revoqctl("setting set message_access withhold");
-    for (const address of [page.url(), "/retained"]) {
-      assert.doesNotMatch(await (await open(address)).text(), /secret/);
-      assert.match(await text(".warning"), /Payloads are hidden/);
-    }
-  },
-
   async policies() {
     revoqctl("device create pump --label kind=pump");
     const [pump, valve] = [await connect("pump", { ...issue("pump"), protocolVersion: 5 }), await connect("valve", issue("valve"))];

@@ -74,11 +74,6 @@ async fn the_menu_fits_a_phone_and_works_by_keyboard_without_script() -> Result<
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn retained_messages_are_browsed_within_message_access() -> Result<()> {
-    run("retained", 1, 1).await
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_policy_has_the_effect_that_its_preview_and_test_showed() -> Result<()> {
     run("policies", 1, 1).await
 }

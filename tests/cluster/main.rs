@@ -12,6 +12,7 @@ mod commands;
 mod configuration;
 mod console;
 mod console_devices;
+mod console_messages;
 mod console_operations;
 mod console_sso;
 mod cut;

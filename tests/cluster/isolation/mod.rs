@@ -6,6 +6,7 @@ mod cases;
 mod commands;
 mod device_pages;
 mod fixture;
+mod message_pages;
 mod pages;
 mod pools;
 mod routes;

@@ -81,9 +81,8 @@ fn diagnostics(&RequestTarget { tenant, .. }: &RequestTarget<'_>) -> Vec<PageCas
     ]
 }
 
-/// Clients, retained messages and the policy editor.
+/// Clients and the policy editor.
 fn operations(&RequestTarget { tenant, .. }: &RequestTarget<'_>) -> Vec<PageCase> {
-    let mark = if tenant == RIVAL { "covert" } else { "own" };
     let draft = format!("tenant={tenant}&name=draft&text=allow+connect");
     let tested = format!("{draft}&clients=all&test=1&request=connect&device=pump");
     vec![
@@ -93,19 +92,6 @@ fn operations(&RequestTarget { tenant, .. }: &RequestTarget<'_>) -> Vec<PageCase
             "POST /client/disconnect",
             OwnOnly,
             &format!("/client/disconnect?tenant={tenant}&id=online"),
-            "",
-        ),
-        page("GET /retained", OwnOnly, &format!("/retained?tenant={tenant}"), ""),
-        page(
-            "GET /retained/message",
-            OwnOnly,
-            &format!("/retained/message?tenant={tenant}&topic=state/{mark}"),
-            "",
-        ),
-        page(
-            "POST /retained/delete",
-            OwnOnly,
-            &format!("/retained/delete?tenant={tenant}&topic=state/{mark}"),
             "",
         ),
         // The preview shows an error as part of the page.

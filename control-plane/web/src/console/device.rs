@@ -81,6 +81,7 @@ fn actions(browser: &ConsoleSession, device: &Device, awaits_approval: bool) -> 
         p .actions {
             @if may_change && awaits_approval { a .button .primary href=(selection::approval_url(tenant, name)) { "Approve this device" } }
             @if browser.may(AdminAction::Follow) { a .button href=(link::about_device("values", tenant, name)) { "Live data" } }
+            (super::messages::device_links(browser, tenant, name))
             @if browser.may(AdminAction::Trace) { a .button href=(link::trace(tenant, "device", name)) { "Live trace" } }
             @if browser.may(AdminAction::SetLabels) { a .button href=(link::about_device("labels", tenant, name)) { "Edit labels" } }
             @if browser.may(AdminAction::ApplyPolicy) { a .button href=(limit_url(tenant, name)) { "Limit this device" } }

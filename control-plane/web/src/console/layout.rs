@@ -17,6 +17,8 @@ pub(super) enum MenuItem {
     TopClients,
     Findings,
     Trace,
+    LiveMessages,
+    Publish,
     Retained,
     Subscribers,
     Credentials,
@@ -50,6 +52,8 @@ const MENU: [(&str, &[MenuEntry]); 5] = [
     (
         "Messages",
         &[
+            (MenuItem::LiveMessages, "/messages", "Live"),
+            (MenuItem::Publish, "/publish", "Publish"),
             (MenuItem::Retained, "/retained", "Retained"),
             (MenuItem::Subscribers, "/subscribers", "Subscribers"),
             (MenuItem::Webhooks, "/webhooks", "Webhooks"),

@@ -29,6 +29,7 @@ mod labels;
 mod layout;
 mod link;
 mod live;
+mod messages;
 mod new_device;
 mod nodes;
 mod overview;
@@ -43,7 +44,6 @@ mod refusals;
 mod register;
 mod remedy;
 mod response;
-mod retained;
 mod search;
 mod selection;
 mod setting_controls;
@@ -118,9 +118,6 @@ pub(crate) fn router(console: WebConsoleState) -> Router {
         .route("/subscribers", get(subscribers::page))
         .route("/trace", get(trace::page))
         .route("/live/trace", get(trace::live))
-        .route("/retained", get(retained::page))
-        .route("/retained/message", get(retained::message))
-        .route("/retained/delete", post(retained::delete))
         .route("/settings", get(settings::page).post(settings::set))
         .route("/settings/{key}", get(settings::preview))
         .route("/access", get(api_tokens::page).post(api_tokens::create))
@@ -129,6 +126,7 @@ pub(crate) fn router(console: WebConsoleState) -> Router {
         .route("/console.js", get(async || asset("text/javascript", include_str!("script.js"))))
         .merge(device_routes::router())
         .merge(integrations::router())
+        .merge(messages::router())
         .fallback(async || Problem::new(StatusCode::NOT_FOUND, "Page not found."))
         .layer(DefaultBodyLimit::max(BODY_BYTES_MAX))
         .layer(middleware::from_fn_with_state(console.clone(), guard::guard))
