@@ -50,7 +50,7 @@ async function submitMessage(page, { topic, payload, retain = false, wait }) {
 }
 
 async function publish(page, message) {
-  await openPage(page, "Publish");
+  await openPage(page, "Live");
   return submitMessage(page, message);
 }
 
@@ -73,7 +73,7 @@ async function browseRetained(page, filter = "#") {
 async function deleteSubtree(page, name, count) {
   const messages = `${count.toLocaleString("en-US")} retained message${count === 1 ? "" : "s"}`;
   await topicRow(page, name).locator(".name").click();
-  await navigate(page, control(page, "Delete retained messages"));
+  await navigate(page, control(page, "Delete retained"));
   assert.match(await page.locator("#effect").innerText(), new RegExp(`^Dry run: ${messages} `));
   await navigate(page, control(page, `Delete ${messages}`));
   assert.equal(await page.locator("#deleted").innerText(), `Deleted ${messages}.`);

@@ -4,7 +4,7 @@
 
 const assert = require("node:assert/strict");
 const { execFileSync, spawn } = require("node:child_process");
-const { readFileSync } = require("node:fs");
+const { readFileSync, writeFileSync } = require("node:fs");
 const { join } = require("node:path");
 const { createInterface } = require("node:readline");
 const mqtt = require("mqtt");
@@ -57,6 +57,7 @@ async function connect(device) {
 // Starts a paho-mqtt device that answers commands. Returns a function that reads the next command that it received.
 async function startResponder(device, version) {
   revoqctl(`certificate issue ${device} --out ${device}`);
+  writeFileSync(`${device}/root.pem`, revoqctl("cluster root"));
   const child = spawn(python, [join(__dirname, "responder.py"), port, device, version, `devices/${device}/command`, "1"], { stdio: ["ignore", "pipe", "inherit"] });
   cleanups.push(() => child.kill());
   const lines = createInterface(child.stdout)[Symbol.asyncIterator]();
@@ -156,7 +157,7 @@ const scenarios = {
     await send("site/south/level", "resumed");
     await steps.seeValue(page, "site/south/level", "resumed");
     await select("south");
-    await follow("Show only this branch");
+    await follow("Only this branch");
     assert.equal(await page.getByLabel("Topic filter").inputValue(), "site/south/#");
     await open("/messages?filter=a/%23/b");
     await shows("#omissions", /not valid/);
@@ -212,6 +213,8 @@ const scenarios = {
     await page.mouse.up();
     assert.equal(await text("#selected-topic"), "z/closed");
     await row("leaf").waitFor();
+    await row("z").click({ position: { x: 14, y: 14 } });
+    assert.deepEqual([await row("closed").count(), await text("#selected-topic")], [0, "z/closed"]);
   },
 
   async text() {
@@ -268,10 +271,9 @@ const scenarios = {
     await page.getByText("Response topic, expiry").click();
     const properties = { response_topic: "answers", expiry_s: "600", content_type: "text/x", user_properties: "a=b=c" };
     for (const [name, value] of Object.entries(properties)) await page.locator(`[name=${name}]`).fill(value);
-    assert.match(await steps.submitMessage(page, { payload: "large" }), /ff ff.*hexadecimal.*first 262,144 bytes.*answers/s);
+    assert.match(await steps.submitMessage(page, { payload: "large" }), /ff ff.*hexadecimal.*first 65,536 bytes.*answers/s);
     const { ResponseTopic, ContentType, UserProperty, MessageExpiryInterval } = await nextCommand();
     assert.deepEqual([ResponseTopic, ContentType, UserProperty, MessageExpiryInterval <= 600], ["answers", "text/x", [["a", "b=c"]], true]);
-    await inspect("command-large");
     assert.match(await steps.submitMessage(page, { payload: "ignore", wait: "2 seconds" }), /no reply arrived in time/);
 
     await open("/devices/default/meter");
@@ -307,7 +309,7 @@ const scenarios = {
     for (const topic of topics) await send(topic, `secret of ${topic}`, { retain: true });
     revoqctl("tenant create acme");
     revoqctl("setting set message_access allow --tenant acme");
-    await open("/publish?tenant=acme");
+    await open("/messages?tenant=acme");
     await steps.submitMessage(page, { topic: "site/north/level", payload: "other", retain: true });
     await until(() => retainedTopics(" --tenant acme").length === 1);
     await open("/");
@@ -319,7 +321,7 @@ const scenarios = {
     await inspect("retained");
 
     await select("north");
-    await control("Delete retained messages").focus();
+    await control("Delete retained").focus();
     await Promise.all([page.waitForEvent("load"), page.keyboard.down("Enter")]);
     for (let n = 0; n < 5; n++) await page.keyboard.down("Enter");
     await page.keyboard.up("Enter");
@@ -361,11 +363,11 @@ const scenarios = {
     await signInAs("mia", "--role messenger --tenant default");
     await steps.followFilter(page, "#");
     await select("state");
-    assert.equal(await control("Delete retained messages").count(), 0);
+    assert.equal(await control("Delete retained").count(), 0);
     assert.match(await steps.submitMessage(page, { topic: "a", payload: "1" }), /^Published to a/);
     await signInAs("audrey", "--role auditor");
-    for (const name of ["Publish", "Live"]) {
-      await steps.openPage(page, name);
+    for (const address of ["/publish?device=pump", "/messages"]) {
+      await open(address);
       assert.match(await text(".warning"), /requires the role messenger/);
     }
     await inspect("auditor");
@@ -402,9 +404,9 @@ const scenarios = {
     await send("other", "1", { retain: true });
     revoqctl("setting set message_access allow");
     await steps.followFilter(page, "#");
-    await shows("#omissions", /Only the first retained messages/);
+    await shows("#omissions", /There are more retained messages/);
     await steps.browseRetained(page);
-    assert.match(await text("#explorer"), /49,999 topics.*Only the first retained messages.*49,899 more not shown/s);
+    assert.match(await text("#explorer"), /49,999 topics.*There are more retained messages.*49,899 more not shown/s);
     await checkBounds();
     await inspect("large-tree");
     await page.getByText("Show more").click();
@@ -415,7 +417,7 @@ const scenarios = {
       await follow("Show the next retained messages");
       await page.getByText("Loading …").waitFor({ state: "hidden" });
     }
-    assert.equal(await text("#omissions"), "");
+    assert.match(await text("#omissions"), /^This part omits the earlier[^\n]*$/);
     await row("other").waitFor();
     await steps.deleteSubtree(page, "meters", TOPICS);
     assert.deepEqual(retainedTopics(), ["other"]);

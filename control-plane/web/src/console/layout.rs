@@ -18,7 +18,6 @@ pub(super) enum MenuItem {
     Findings,
     Trace,
     LiveMessages,
-    Publish,
     Retained,
     Subscribers,
     Credentials,
@@ -53,7 +52,6 @@ const MENU: [(&str, &[MenuEntry]); 5] = [
         "Messages",
         &[
             (MenuItem::LiveMessages, "/messages", "Live"),
-            (MenuItem::Publish, "/publish", "Publish"),
             (MenuItem::Retained, "/retained", "Retained"),
             (MenuItem::Subscribers, "/subscribers", "Subscribers"),
             (MenuItem::Webhooks, "/webhooks", "Webhooks"),

@@ -79,7 +79,7 @@ pub(super) async fn dry_run(
             " would be deleted by the filter " code { bdi { (printable(&query.filter)) } } "."
         }
         @if !total.next.is_empty() { p .warning { "More messages may match. Repeat the deletion to remove them too." } }
-        p { "This cannot be undone, and subscribers are not notified. It includes matching messages that are retained after this dry run." }
+        p { "This cannot be undone, and subscribers are not notified. Matching messages that are retained after this dry run are deleted too." }
         form .actions method="post" action=(query.address("/retained/delete")) {
             @if total.messages > 0 { button .danger { "Delete " (counted(total.messages)) } }
             a .button href=(query.address("/retained")) { "Cancel" }

@@ -24,7 +24,7 @@ impl Explorer<'_> {
             (super::assets())
             div #explorer data-tenant=(self.tenant) data-messages=[&self.live] data-retained=[&self.retained] data-cursor=(self.cursor) {
                 div .tools {
-                    input #topic-search type="search" aria-label="Search topics and values" placeholder="Search topics and values";
+                    input #topic-search type="search" aria-label="Search topics and values" placeholder="Search the tree";
                     @if is_live { button #pause type="button" { "Pause" } button #clear type="button" { "Clear" } }
                     span #tree-state role="status" { @if is_live { "Connecting …" } @else { "Loading …" } }
                     span #tree-totals .hint {}
@@ -52,9 +52,9 @@ impl Explorer<'_> {
                     h2 #selected-topic {}
                     div .actions {
                         @if self.live.is_some() { button #publish-here type="button" { "Publish here" } }
-                        a #narrow .button { "Show only this branch" }
+                        a #narrow .button { "Only this branch" }
                         @if self.retained.is_some() && browser.may(AdminAction::DeleteRetained) {
-                            a #delete-branch .button { "Delete retained messages" }
+                            a #delete-branch .button { "Delete retained" }
                         }
                     }
                     dl #facts {}
@@ -87,7 +87,7 @@ fn chart_template() -> Markup {
 /// Renders the form that selects the tenant and the topic filter.
 pub(super) fn filter_form(tenants: &TenantSelector, filter: &str, submit: &str) -> Markup {
     html! {
-        form .filter {
+        form #topic-filter .filter {
             (tenants.render_field())
             label { "Topic filter" input name="filter" value=(filter) size="32" autocapitalize="off" spellcheck="false"; }
             button { (submit) }

@@ -87,6 +87,7 @@ class Explorer {
   // A live tree starts with one page of retained messages, which leaves room for live topics.
   async #loadRetained(address, start) {
     const tree = this.#tree;
+    this.#omissions.set("earlier", start && "This part omits the earlier retained messages. Select Show to return to the start.");
     try {
       let cursor = start;
       do {
@@ -109,7 +110,7 @@ class Explorer {
   // `cursor` repeats the page that did not fit, so that no message is left out between two parts.
   #reportMoreRetained(cursor) {
     const advice = this.#isLive ? "The page Retained has the others." : "Narrow the filter, or show the next ones.";
-    this.#omissions.set("retained", `Only the first retained messages are shown and searched. ${advice}`);
+    this.#omissions.set("retained", `There are more retained messages than this tree shows and searches. ${advice}`);
     const next = new URL(location.href);
     next.searchParams.set("cursor", cursor);
     next.searchParams.delete("deleted");

@@ -8,6 +8,8 @@ use serde::Serialize;
 use crate::console::parts;
 use crate::console::telemetry::{self, Reading};
 
+/// The maximum number of payload bytes that are shown of a retained message or a reply.
+pub(super) const PAYLOAD_BYTES_MAX: u32 = 64 * 1024; // limit: console
 /// The maximum number of payload bytes in a row of the topic tree.
 pub(super) const PREVIEW_BYTES_MAX: u32 = 96; // limit: console
 /// The maximum length of the name and digits of a number that the topic tree can chart.
@@ -25,7 +27,9 @@ pub(super) struct ShownPayload {
 }
 
 impl ShownPayload {
-    pub(super) fn new(start: &[u8], is_truncated: bool) -> ShownPayload {
+    pub(super) fn new(read: &[u8], is_truncated: bool) -> ShownPayload {
+        let start = &read[..read.len().min(PAYLOAD_BYTES_MAX as usize)];
+        let is_truncated = is_truncated || start.len() < read.len();
         let is_plain = |text: &&str| text.chars().all(|c| !c.is_control() || c.is_ascii_whitespace());
         let decoded = decode(start, is_truncated).filter(is_plain);
         let text = match decoded {
@@ -37,7 +41,7 @@ impl ShownPayload {
 
     pub(super) fn render(&self) -> Markup {
         html! {
-            @if self.bytes == 0 { p .hint { "The payload is empty." } } @else { pre .payload { code { (self.text) } } }
+            @if self.bytes == 0 { p .hint { "The payload is empty." } } @else { pre .payload tabindex="0" { code { (self.text) } } }
             @if self.is_binary { p .hint { "The payload is binary, and shown in hexadecimal." } }
             @if self.is_truncated { p .hint { "Showing the first " (parts::counted(self.bytes, "byte")) "." } }
         }

@@ -23,23 +23,24 @@ const WAITS: [(&str, &str); 4] =
 /// The maximum number of a device's subscriptions that are suggested as the topic of a command.
 const SUGGESTIONS_MAX: usize = 10; // limit: console
 
+/// Serves the form for a command to one device.
 pub(super) async fn page(
     browser: ConsoleSession,
     ConsoleQueryExtractor(mut query): ConsoleQueryExtractor<MessageQuery>,
 ) -> HtmlResult {
-    let tenants = browser.tenants(&query.tenant).await?;
-    query.tenant.clone_from(&tenants.current);
+    if query.device.is_empty() {
+        return Err(Problem::new(StatusCode::BAD_REQUEST, "Open this page from a device's page."));
+    }
+    query.tenant = browser.tenants(&query.tenant).await?.current;
     let obstacle = Obstacle::find(&browser, AdminAction::PublishMessage, &query.tenant).await?;
     let content = html! {
         (super::assets())
-        @if query.device.is_empty() { (tenants.render_form()) }
         @match obstacle {
             Some(obstacle) => (obstacle.render(&browser, &query.address("/publish"))),
             None => (form(&browser, &query).await),
         }
     };
-    let title = if query.device.is_empty() { "Publish a message" } else { "Send a command" };
-    browser.page(MenuItem::Publish, title, content)
+    browser.page(MenuItem::Devices, &format!("Send a command to {}", query.device), content)
 }
 
 /// Renders the form. For a device, it suggests a topic and waits for a reply.
@@ -182,7 +183,7 @@ pub(super) async fn publish(
     if headers.contains_key("x-part") {
         return html_response(content);
     }
-    browser.page(MenuItem::Publish, "Message published", content)
+    browser.page(MenuItem::LiveMessages, "Message published", content)
 }
 
 fn outcome(request: &v1::PublishMessageRequest, response: &v1::PublishMessageResponse) -> Markup {

@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 use super::MessageQuery;
 use super::deletion::DeletionResult;
 use super::explorer::{self, Explorer};
-use super::payload::{PREVIEW_BYTES_MAX, ShownPayload, TreeMessage};
+use super::payload::{PAYLOAD_BYTES_MAX, PREVIEW_BYTES_MAX, ShownPayload, TreeMessage};
 use crate::console::layout::MenuItem;
 use crate::console::response::{ConsoleQueryExtractor, HtmlResult};
 use crate::console::signed_in::ConsoleSession;
@@ -22,8 +22,6 @@ const TITLE: &str = "Retained messages";
 const ROWS: u32 = 50;
 /// The number of messages that the script gets per request.
 const TOPICS_PER_REQUEST: u32 = 1_000;
-/// The maximum number of payload bytes that are shown of one retained message.
-const PAYLOAD_BYTES_MAX: u32 = 64 * 1024; // limit: console
 
 impl MessageQuery {
     /// Lists a page of retained messages, with the first `payload_bytes_max` bytes of each.

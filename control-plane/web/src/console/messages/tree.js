@@ -111,12 +111,12 @@ class TreeView {
     }
   }
 
-  #handleClick({ target }) {
+  #handleClick({ target, clientX }) {
     const row = target.closest("[role=treeitem]");
     if (!row || hasSelectedText(row)) return;
     const key = keys.get(row);
-    // The row itself is the target in the indentation, where the arrow is.
-    if (target === row && key.children) this.#setOpen(key, !this.#isOpen(key));
+    const isOnArrow = clientX < row.firstChild.getBoundingClientRect().left;
+    if (isOnArrow && key.children) this.#setOpen(key, !this.#isOpen(key));
     else this.#activate(key);
     this.#onChange();
   }
