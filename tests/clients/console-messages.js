@@ -223,7 +223,7 @@ const scenarios = {
       [MARKUP, MARKUP, MARKUP, MARKUP],
       ["rtl\u202etxt", "a\u200fb\u202ec", "rtl\\u{202e}txt", "a\\u{200f}b\\u{202e}c"],
       ["__proto__", '{"__proto__":1}', "__proto__", '{\n  "__proto__": 1\n}'],
-      ["controls", "\x1b[31m\0", "controls", "1b 5b 33 31 6d 00"],
+      ["controls\x01\n", "\x1b[31m\0", "controls\\u{1}\\u{a}", "1b 5b 33 31 6d 00"],
       ["binary", Buffer.from([0, 255]), "binary", "00 ff"],
       ["/gap//end", "lines\n\ttabs", "end", "lines\n\ttabs"],
       [`${"d/".repeat(17)}deep`, "deep", "d/d/deep", "deep"],
@@ -243,6 +243,8 @@ const scenarios = {
     };
     await send("large", "€".repeat(80_000), { retain: true });
     await check("live");
+    await select(cases[3][2]);
+    assert(await control("Publish here").isDisabled());
     await steps.browseRetained(page);
     await check("retained");
     await follow("Delete all that match the filter");
@@ -251,9 +253,8 @@ const scenarios = {
     assert.equal(await text(".payload"), MARKUP);
     await inspect("text-message");
     await steps.browseRetained(page);
-    await steps.deleteSubtree(page, "(empty)", 1);
-    await steps.deleteSubtree(page, MARKUP, 1);
-    assert.equal(retainedTopics().length, cases.length - 1);
+    for (const level of ["(empty)", MARKUP, cases[3][2]]) await steps.deleteSubtree(page, level, 1);
+    assert.equal(retainedTopics().length, cases.length - 2);
   },
 
   async commands() {

@@ -81,6 +81,8 @@ class Details {
     setText(byId("selected-topic"), topic ? abbreviated(topic, 1_000) : "(empty)");
     byId("narrow").href = addressOf(location.pathname, branch);
     byId("delete-branch")?.setAttribute("href", addressOf("/retained/delete", branch));
+    // A text field drops line breaks, so the form would publish to another topic.
+    byId("publish-here")?.toggleAttribute("disabled", /[\r\n]/.test(topic));
     // Its buttons belong to the previous topic.
     byId("numbers").replaceChildren();
   }
