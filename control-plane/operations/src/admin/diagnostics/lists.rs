@@ -177,11 +177,22 @@ pub(super) fn with_actions(
             };
             if device.status.state == State::Active {
                 finding.suspend_command = command("device suspend", client);
+            } else if let Some(remedy) = remedy_while_denied(&finding.kind) {
+                finding.next_step = format!("The device is already {}. {remedy}", device.status.state);
             }
         }
         kept.push(finding);
     }
     Ok(kept)
+}
+
+/// Returns what remains to be done, for the kinds of finding whose next step is a suspension.
+fn remedy_while_denied(kind: &str) -> Option<&'static str> {
+    match kind {
+        "cloned_credential" => Some("Replace its credential before it returns to service."),
+        "policy_denials" => Some("Correct the client or its policy before it returns to service."),
+        _ => None,
+    }
 }
 
 fn limit(requested: u32, default: u32, most: u32) -> Result<u32, Error> {
