@@ -41,8 +41,9 @@ pub use offline::{are_sessions_counted, offline};
 pub use pages::{MessagePage, QueuedMessage, message, page};
 pub(crate) use persistent::positions;
 pub use persistent::{
-    PersistentSession, SessionBacklog, SubscriptionInfo, backlog, devices_with_client_id, offline_in_tenant,
-    offline_with_credential, persistent_session, queued_count, subscription_infos,
+    OfflinePage, PersistentSession, SessionBacklog, SubscriptionInfo, backlog, devices_with_client_id,
+    offline_in_tenant, offline_page, offline_with_credential, persistent_session, queued_count,
+    subscription_infos,
 };
 pub use presence::{DevicePresence, LastDisconnect, device_presence, expired_session};
 pub use quotas::{

@@ -171,6 +171,48 @@ pub fn offline_in_tenant(
     })
 }
 
+/// A page of a tenant's offline sessions. Each client is a device name and a client ID.
+#[derive(Debug, Default)]
+pub struct OfflinePage {
+    /// The clients, ordered by device and then by ID.
+    pub clients: Vec<(String, String)>,
+    /// The client after which the list continues, unless this is the last page.
+    pub next: Option<(String, String)>,
+}
+
+/// Returns up to `limit` offline sessions of a tenant that follow `after`. Examines about `scan_budget` sessions.
+pub fn offline_page(
+    reader: &dyn Reader,
+    tenant: &str,
+    after: Option<&Client<'_>>,
+    limit: usize,
+    mut scan_budget: usize,
+) -> Result<OfflinePage, ReadError> {
+    let (begin, to) = prefix(keys::sessions(tenant));
+    let mut from = after.map_or(begin, |after| [&keys::session(after)[..], &[0]].concat());
+    let mut page = OfflinePage::default();
+    loop {
+        let rows = reader.scan(&from, &to, PAGE)?;
+        for (key, bytes) in &rows {
+            if decode_row::<SessionRow>(key, bytes)?.holder.is_some() {
+                continue;
+            }
+            if page.clients.len() == limit {
+                return Ok(OfflinePage { next: page.clients.last().cloned(), ..page });
+            }
+            let Client { device, id, .. } = keys::client(key)?;
+            page.clients.push((device.to_owned(), id.to_owned()));
+        }
+        let Some((last, _)) = rows.last().filter(|_| rows.len() == PAGE) else { return Ok(page) };
+        scan_budget = scan_budget.saturating_sub(PAGE);
+        if scan_budget == 0 {
+            let Client { device, id, .. } = keys::client(last)?;
+            return Ok(OfflinePage { next: Some((device.to_owned(), id.to_owned())), ..page });
+        }
+        from = [&last[..], &[0]].concat();
+    }
+}
+
 /// Returns the number of messages queued for a persistent session.
 pub fn queued_count(reader: &dyn Reader, tenant: &str, session: Position) -> Result<u64, ReadError> {
     Ok(positions(reader, (tenant, session), usize::MAX)?.0.len() as u64)
