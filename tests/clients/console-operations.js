@@ -419,7 +419,7 @@ const scenarios = {
     assert.doesNotMatch(await text(), /`|was denied 12 times/);
     await inspect("diagnosis");
     await open("/top-clients?by=reconnects");
-    assert.match(await text("tbody"), /^valve.*pump/s);
+    assert.match(await text("tbody"), /^default\/valve.*default\/pump/s);
     await inspect("top-clients");
     await open("/subscribers?topic=orders/7");
     assert.equal(await cell(MARKUP, "Subscriptions"), "orders/+, QoS 1");
@@ -438,18 +438,24 @@ const scenarios = {
     await reloadUntil(async () => /UTC\s+client disconnect/.test(await row("valve").innerText()));
 
     await follow("Findings");
-    await reloadUntil(async () => /Flapping: valve/.test(await text()));
+    await reloadUntil(async () => /Flapping: default\/valve/.test(await text()));
     await inspect("findings");
-    const dismiss = page.locator(".finding", { hasText: "Flapping: valve" }).getByRole("link", { name: "Always dismiss" });
+    const dismiss = page.locator(".finding", { hasText: "Flapping: default/valve" }).getByRole("button", { name: "Always dismiss" });
     await Promise.all([page.waitForEvent("load"), dismiss.click()]);
-    await follow("Save labels");
     await expectDevices("label=dismiss-flapping%3Dalways", "valve");
     await open("/");
     await page.locator(".figures a[href='/findings']", { hasText: "1 finding" }).click();
-    await page.locator(".finding", { hasText: "Policy denials: pump" }).getByRole("link", { name: "Suspend" }).click();
+    await page.locator(".finding", { hasText: "Policy denials: default/pump" }).getByRole("link", { name: "Suspend" }).click();
     await page.getByRole("button", { name: "Suspend" }).click();
     await page.getByText("Effective everywhere").waitFor();
     await expectDevices("state=suspended", "pump");
+    await expectDevices("attention=finding", "pump");
+    await follow("pump");
+    await page.locator(".finding", { hasText: "The device is already suspended." }).waitFor();
+    assert.doesNotMatch(await text(".finding"), /suspend it|Suspend/);
+    await follow("Dismiss");
+    await page.getByText(/^policy denials dismissed \d{4}-/).waitFor();
+    await expectDevices("attention=finding", "");
     for (const node of [0, 1, 2]) await assert.rejects(connect(`retry-${node}`, pump, node));
     await open("/");
     assert.equal(await text("[data-head=Clients]"), "1");
@@ -597,7 +603,7 @@ const scenarios = {
     await signInAs("audrey", "--role auditor");
     assert.deepEqual(await crawl("auditor"), []);
     await signInAs("otto", "--role operator --tenant default");
-    assert.deepEqual(await crawl("operator"), ["change", "client", "issue", "labels", "new-device", "register", "retained", "selection", "token"]);
+    assert.deepEqual(await crawl("operator"), ["change", "client", "import", "issue", "labels", "new-device", "password", "register", "retained", "selection", "token"]);
     await follow("Admin");
     assert.equal(await page.locator("main button").count(), 0);
     await signInAs("ada", "--role administrator --tenant default");
@@ -648,6 +654,10 @@ const scenarios = {
   async pages() {
     const devices = await text(".figures a[href='/devices'] strong");
     await crawl(devices);
+    await open("/devices");
+    assert.deepEqual(await page.locator(".total").allInnerTexts(), devices === "0" ? [] : [`${devices} devices`]);
+    await open("/devices?text=meter");
+    if (devices !== "0") assert.equal(await text(".total"), "At least 10,000 devices");
     await open("/policy");
     await field("name").fill("draft");
     await field("clients").selectOption("all");

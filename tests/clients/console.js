@@ -67,6 +67,7 @@ const scenarios = {
     await tabTo(page, "Suspend this device");
     await page.keyboard.press("Enter");
     const effect = await text(page, "#effect");
+    await tabTo(page, "Suspend");
     await page.keyboard.press("Enter");
     await page.waitForURL("**/fences/**");
     await page.getByText("Effective everywhere").waitFor();

@@ -11,6 +11,7 @@ mod command_line;
 mod commands;
 mod configuration;
 mod console;
+mod console_day;
 mod console_devices;
 mod console_messages;
 mod console_operations;

@@ -28,14 +28,14 @@ pub mod view;
 
 pub use backend::{AuditVerification, BrowserSession, HeldSlot, WebBackend};
 pub use caller::{AuthenticatedCaller, has_role, person_actor};
-pub use device_queries::DeviceQueries;
+pub use device_queries::{DeviceCriteria, DeviceQueries, Total};
 pub use error::{ApiError, ErrorCode, ErrorDetails, shortened};
 pub use nodes::is_replaced;
 pub use operation::{
     AdminAction, Api, ApiFuture, IDEMPOTENCY_KEY, IDEMPOTENCY_KEY_MAX, Operations, Route, Scope,
 };
 pub use operator_queries::{
-    InspectedClients, OperatorQueries, PolicyChange, PolicyEffect, PolicyPreview, Traffic,
+    InspectedClients, OfflineSessions, OperatorQueries, PolicyChange, PolicyEffect, PolicyPreview, Traffic,
 };
 pub use sso::{SSO_ATTEMPT_TTL_S, SSO_WHOLE_CLUSTER, SsoBackend, SsoCallback, SsoOutcome};
 pub use stream::ResponseStream;

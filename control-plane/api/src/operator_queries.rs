@@ -1,7 +1,7 @@
 //! The console's queries about clients, traffic and policy changes.
 
 use async_trait::async_trait;
-use revoq_credentials::DeviceName;
+use revoq_credentials::{DeviceName, TenantName};
 use revoq_proto::session_search::SessionOrder;
 use revoq_proto::v1;
 
@@ -22,6 +22,16 @@ pub struct InspectedClients {
     pub next_page_token: String,
     /// Whether an unfinished upgrade reduced a search to the largest queues, or to an exact client identifier.
     pub is_search_limited: bool,
+}
+
+/// A page of the persistent sessions whose clients are offline.
+pub struct OfflineSessions {
+    /// The sessions, ordered by device and then by client identifier.
+    pub sessions: Vec<v1::KeptSession>,
+    /// The number on all pages, unless the message log is still counting them after an upgrade.
+    pub total: Option<u64>,
+    /// Empty on the last page.
+    pub next_page_token: String,
 }
 
 /// The recent traffic of the broker nodes.
@@ -95,6 +105,17 @@ pub trait OperatorQueries {
         order: SessionOrder,
         page_token: &str,
     ) -> Result<InspectedClients, ApiError>;
+
+    /// Returns a page of a tenant's offline sessions.
+    async fn offline_sessions(
+        &self,
+        caller: &AuthenticatedCaller,
+        tenant: &TenantName,
+        page_token: &str,
+    ) -> Result<OfflineSessions, ApiError>;
+
+    /// Returns the number of audit entries. A tenant's entries are not counted.
+    async fn count_audit(&self, caller: &AuthenticatedCaller) -> Result<Option<u64>, ApiError>;
 
     /// Returns the recent traffic.
     async fn traffic(&self, caller: &AuthenticatedCaller) -> Result<Traffic, ApiError>;

@@ -75,7 +75,7 @@ pub use passwords::{Password, PasswordsImported, SetPasswordResult};
 pub use persistent_sessions::{PersistentSession, SessionPurgeResult, Subscription};
 pub use policies::{Policy, PolicyClientSelector, PolicyStatement, PolicyTestResult};
 pub use publishing::{MessageReply, PublishOutcome, PublishedMessage, UserProperty};
-pub use queues::{MessageQueueStats, QueueList, TenantUsage};
+pub use queues::{MessageQueueStats, QueueList, TenantUsage, size};
 pub use renewals::{EnrolmentToken, EnrolmentTokenCreated, RenewalSettings};
 pub use retained::{MessagePublisher, PAYLOAD_BYTES_SHOWN, RetainedDeleted, RetainedList, RetainedMessage};
 pub use sessions::{NodeSessionCount, Refusal, Session, SessionList, uncounted_nodes_warning};

@@ -112,7 +112,9 @@ impl Tabular for TenantUsage {
     }
 }
 
-pub(super) fn size(bytes: u64) -> String {
+/// Formats a number of bytes with a binary unit.
+#[must_use]
+pub fn size(bytes: u64) -> String {
     let units = [("TiB", 1_u64 << 40), ("GiB", 1 << 30), ("MiB", 1 << 20), ("KiB", 1 << 10)];
     match units.into_iter().find(|(_, factor)| bytes >= *factor) {
         Some((unit, factor)) => format!("{:.1} {unit}", bytes as f64 / factor as f64),

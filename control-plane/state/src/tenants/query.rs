@@ -132,8 +132,35 @@ pub struct DeviceSearch<'a> {
     pub label: Option<(&'a LabelKey, &'a LabelValue)>,
     /// The state of the devices.
     pub state: Option<State>,
+    /// Only the devices with these names.
+    pub among: Option<&'a [DeviceName]>,
     /// The order.
     pub order: DeviceOrder,
+}
+
+impl DeviceSearch<'_> {
+    /// Examines the next batch of the tenant's devices, and returns those that match.
+    pub fn next_matches(
+        &self,
+        reader: &dyn Reader,
+        tenant: &TenantName,
+        token: Option<&PageToken>,
+    ) -> Result<Page<Device>, ReadError> {
+        let mut batch = match self.among {
+            Some(names) => {
+                let found = names.iter().filter_map(|name| device(reader, tenant, name).transpose());
+                Page { items: found.collect::<Result<_, _>>()?, next: None }
+            }
+            None => list_devices(reader, tenant, self.label, PAGE_SIZE_MAX, token)?,
+        };
+        let text = self.text.to_lowercase();
+        batch.items.retain(|device| {
+            self.state.is_none_or(|state| device.status.state == state)
+                && self.label.is_none_or(|(key, value)| device.labels.get(key) == Some(value))
+                && device.name.as_str().to_lowercase().contains(text.as_str())
+        });
+        Ok(batch)
+    }
 }
 
 /// A full page of the matching devices. There is no index, so this may read all devices of the tenant. It keeps
@@ -145,16 +172,11 @@ pub fn search_devices(
     size: usize,
     token: Option<&PageToken>,
 ) -> Result<Page<Device>, ReadError> {
-    let text = search.text.to_lowercase();
-    let is_match = |device: &Device| {
-        search.state.is_none_or(|state| device.status.state == state)
-            && device.name.as_str().to_lowercase().contains(text.as_str())
-    };
     let (mut first, mut has_more) = (BTreeMap::new(), false);
     let mut scanned: Option<PageToken> = None;
     loop {
-        let batch = list_devices(reader, tenant, search.label, PAGE_SIZE_MAX, scanned.as_ref())?;
-        for device in batch.items.into_iter().filter(is_match) {
+        let batch = search.next_matches(reader, tenant, scanned.as_ref())?;
+        for device in batch.items {
             let position = search.order.position(&device);
             if token.is_none_or(|after| position > after.0) {
                 first.insert(position, device);

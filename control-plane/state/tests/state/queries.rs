@@ -197,7 +197,7 @@ fn the_rows_read_for_a_page_do_not_depend_on_the_fleet() {
     assert_eq!(reader.1.take(), 0);
 
     let order = query::DeviceOrder::NameDescending;
-    let search = query::DeviceSearch { text: "D299", label: None, state: None, order };
+    let search = query::DeviceSearch { text: "D299", label: None, state: None, among: None, order };
     let first = query::search_devices(&reader, &tenant, search, 9, None).expect("reads");
     let second = query::search_devices(&reader, &tenant, search, 9, first.next.as_ref()).expect("reads");
     let names: Vec<_> = second.items.iter().map(|device| device.name.as_str()).collect();

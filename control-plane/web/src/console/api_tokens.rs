@@ -25,6 +25,7 @@ pub(super) async fn page(browser: ConsoleSession) -> HtmlResult {
     let content = html! {
         section {
             h2 { "API tokens" }
+            (parts::listed(tokens.len(), true, "token"))
             @if tokens.is_empty() { (parts::empty("No API tokens yet.", "")) }
             @else { (table("API tokens", &tokens, browser.may(AdminAction::RemoveAdministrator))) }
         }
@@ -34,6 +35,7 @@ pub(super) async fn page(browser: ConsoleSession) -> HtmlResult {
         }
         section {
             h2 { "Administrators" }
+            (parts::listed(administrators.len(), true, "administrator"))
             (table("Administrators", &administrators, false))
         }
     };
@@ -86,8 +88,10 @@ fn removal(Administrator { name, tenant, .. }: &Administrator) -> Markup {
         Some(tenant) => (format!("remove-{tenant}/{name}"), link::with(&path, &[("tenant", tenant)])),
         None => (format!("remove-{name}"), path),
     };
-    let question =
-        html! { "The API token " strong { (name) } " will stop working immediately. This cannot be undone." };
+    let question = html! {
+        "The API token " strong { (name) } @if let Some(tenant) = tenant { " of tenant " (tenant) }
+        " will stop working immediately. This cannot be undone."
+    };
     parts::confirm(&id, "Remove", name, question, &action)
 }
 

@@ -1,15 +1,15 @@
 //! The audit log page, newest entries first.
 
 use maud::{Markup, html};
-use revoq_api::AuditVerification;
 use revoq_api::view::AuditEntry;
+use revoq_api::{AuditVerification, Total};
 use serde::Deserialize;
 
 use super::badge::Tone;
 use super::layout::MenuItem;
 use super::response::{ConsoleQueryExtractor, HtmlResult};
 use super::signed_in::ConsoleSession;
-use super::{badge, link, parts};
+use super::{badge, link, parts, tenant_switcher};
 
 const ROWS: usize = 50;
 /// The maximum number of entries that the console verifies. `revoqctl audit verify` covers the whole log.
@@ -27,20 +27,27 @@ pub(super) async fn page(
     browser: ConsoleSession,
     ConsoleQueryExtractor(AuditPageQuery { text, before }): ConsoleQueryExtractor<AuditPageQuery>,
 ) -> HtmlResult {
-    let found = browser.api().latest_audit(&browser.caller(), before, ROWS, text.trim()).await?;
+    let caller = browser.scoped_caller();
+    let stored = if text.trim().is_empty() { browser.api().count_audit(&caller).await? } else { None };
+    let found = browser.api().latest_audit(&caller, before, ROWS, text.trim()).await?;
     let older = found.until.to_string();
     let shown = found.entries.iter().cloned().map(AuditEntry::from);
     let content = html! {
         form .filter {
+            (tenant_switcher::field(browser.selection()))
             label { "Contains" input name="text" value=(text) maxlength="256"; }
             button { "Show" }
+        }
+        @match stored {
+            Some(count) => (parts::total(Total::Exactly(count), "entry")),
+            None => (parts::listed(found.entries.len(), before == 0 && found.until <= 1, "entry")),
         }
         @if found.entries.is_empty() && found.until > 1 {
             (parts::empty("No matching entries so far. Select Older to continue the search.", ""))
         }
         @else if found.entries.is_empty() { (parts::empty("No matching entries.", "")) }
         @else { (entries(shown)) }
-        @if found.until > 1 { p { a href=(link::with("/audit", &[("text", &text), ("before", &older)])) { "Older" } } }
+        @if found.until > 1 { p { a .button href=(link::with("/audit", &[("tenant", browser.selection()), ("text", &text), ("before", &older)])) { "Older" } } }
         @if browser.is_cluster_wide() { p { a .button href="/audit/verify" { "Verify the log" } } }
     };
     browser.page(MenuItem::Audit, "Audit", content)
@@ -70,7 +77,7 @@ pub(super) fn subject(subject: &str) -> Markup {
         subject.split_once("device ").and_then(|(before, name)| Some((before, name.split_once('/')?)));
     html! {
         @match named {
-            Some((before, (tenant, name))) => { (parts::short(before)) "device " (parts::device(tenant, name)) },
+            Some((before, (tenant, name))) => { (parts::short(before)) "device " (parts::device_with_tenant(tenant, name)) },
             None => (parts::short(subject)),
         }
     }

@@ -34,6 +34,11 @@ pub(super) fn credential(
     html! { (state(effective.unwrap_or(own))) @if let Some(parent) = denied_by { ", denied by " (parent) } }
 }
 
+/// Replaces the stored state: such a device is active, and its certificate is suspended.
+pub(super) fn awaiting_approval() -> Markup {
+    word(Tone::Open, "awaiting approval")
+}
+
 pub(super) fn word(tone: Tone, word: &str) -> Markup {
     let class = match tone {
         Tone::Good => "good",

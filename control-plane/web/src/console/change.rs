@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use axum::http::{HeaderMap, StatusCode, Uri, header};
+use axum::http::{HeaderMap, StatusCode};
 use axum::response::{IntoResponse as _, Redirect, Response};
 use maud::{Markup, html};
 use revoq_api::view::{Reported, TransitionResult};
@@ -146,13 +146,30 @@ impl ChangeQuery {
         })
     }
 
-    fn subject(&self) -> String {
+    /// The page of the target, or else the list that it is in.
+    fn home(&self) -> String {
         match self.kind {
+            TransitionTargetKind::Device if !self.tenant.is_empty() => link::device(&self.tenant, &self.name),
+            TransitionTargetKind::Authority => link::in_tenant("/authorities", &self.tenant),
+            TransitionTargetKind::Tenant => "/tenants".to_owned(),
+            _ => link::in_tenant("/devices", &self.tenant),
+        }
+    }
+
+    fn subject(&self, browser: &ConsoleSession) -> String {
+        let is_in_any_tenant =
+            matches!(self.kind, TransitionTargetKind::Certificate | TransitionTargetKind::Token)
+                && self.tenant.trim().is_empty();
+        let target = match self.kind {
             TransitionTargetKind::Device => self.name.clone(),
             TransitionTargetKind::Password => format!("the password of {}", self.name),
             TransitionTargetKind::Label => format!("all devices with label {}", self.name),
             kind => format!("{kind} {}", self.name),
+        };
+        if is_in_any_tenant || self.kind == TransitionTargetKind::Tenant {
+            return target;
         }
+        format!("{target} in tenant {}", browser.tenant(&self.tenant))
     }
 
     /// Requests the change, or a dry run if there is no `decision`.
@@ -185,6 +202,8 @@ pub(super) async fn page(
     headers: HeaderMap,
     ConsoleQueryExtractor(change): ConsoleQueryExtractor<ChangeQuery>,
 ) -> HtmlResult {
+    let browser =
+        if change.kind == TransitionTargetKind::Tenant { browser.selecting(&change.name) } else { browser };
     let preview = change.request(&browser, None).await;
     let needs_count = preview.as_ref().is_ok_and(|preview| {
         preview.warnings.iter().any(|warning| warning.contains(REVOCATION_THRESHOLD.key))
@@ -194,7 +213,12 @@ pub(super) async fn page(
         // An unresponsive broker node must not block the change.
         Err(problem) => problem.status == StatusCode::SERVICE_UNAVAILABLE,
     };
-    let (verb, subject) = (change.transition.verb(), change.subject());
+    let title = format!("{} {}?", change.transition.verb(), change.subject(&browser));
+    let place = match change.kind {
+        TransitionTargetKind::Authority => MenuItem::Authorities,
+        TransitionTargetKind::Tenant => MenuItem::Tenants,
+        _ => MenuItem::Devices,
+    };
     let cuts = change.transition != CredentialTransitionKind::Reactivate;
     let suspension = change.kind.preview_url(CredentialTransitionKind::Suspend, &change.tenant, &change.name);
     let content = html! {
@@ -208,12 +232,12 @@ pub(super) async fn page(
                 p { "For a temporary hold, " a href=(suspension) { "suspend it" } " instead." }
             }
             @if cuts { (render_delay_notice(&browser).await?) }
-            (form(change.transition, needs_count, &back(&headers)))
+            (form(change.transition, needs_count, &link::back(&headers).unwrap_or_else(|| change.home())))
         } @else if needs_count {
             p { "Ask an administrator, or " a href=(suspension) { "suspend it" } " instead." }
         }
     };
-    browser.page(MenuItem::Devices, &format!("{verb} {subject}?"), content)
+    browser.page(place, &title, content)
 }
 
 fn effect(browser: &ConsoleSession, change: &ChangeQuery, preview: v1::TransitionResponse) -> Markup {
@@ -277,20 +301,9 @@ fn form(transition: CredentialTransitionKind, needs_count: bool, back: &str) -> 
                 label { "Number of credentials, to confirm" input name="expected_count" type="number" min="0" required; }
             }
             label { "Comment for the audit log" input name="comment" maxlength="200"; }
-            div .actions {
-                button .danger[transition != CredentialTransitionKind::Reactivate] autofocus { (transition.verb()) }
-                a .button href=(back) { "Cancel" }
-            }
+            (parts::submit(transition.verb(), transition != CredentialTransitionKind::Reactivate, back))
         }
     }
-}
-
-/// Returns the path of the referring page.
-fn back(headers: &HeaderMap) -> String {
-    let from = headers.get(header::REFERER).and_then(|from| from.to_str().ok()?.parse::<Uri>().ok());
-    let path = from.as_ref().map_or("/", Uri::path);
-    // A leading `//` would link to another host.
-    if path.starts_with("//") { "/".to_owned() } else { path.to_owned() }
 }
 
 /// Makes the change and shows its fence.
@@ -301,7 +314,7 @@ pub(super) async fn apply(
 ) -> Result<Response, Problem> {
     let done = change.request(&browser, Some(decision)).await?;
     if done.warnings.is_empty() {
-        return Ok(Redirect::to(&format!("/fences/{}", done.revision)).into_response());
+        return Ok(Redirect::to(&fence::url(&browser, done.revision)).into_response());
     }
     // A redirect would lose the warnings.
     let notice = remedy::warnings(&browser, &change.tenant, &done.warnings);

@@ -180,12 +180,11 @@ pub(super) fn device(tenant: &str, name: &str) -> Markup {
     html! { @if name.is_empty() { span .hint { "anonymous" } } @else { (parts::device(tenant, name)) } }
 }
 
-/// Renders a link to a client's diagnosis, with its tenant unless that is the viewer's default.
+/// Renders a link to a client's diagnosis, with its tenant if the viewer can see several.
 pub(super) fn name(browser: &ConsoleSession, client: &v1::ClientName) -> Markup {
     let v1::ClientName { tenant, device, client_id } = client;
-    let is_foreign = browser.caller().default_tenant().as_str() != tenant.as_str();
     html! {
-        @if is_foreign { (tenant) "/" }
+        @if browser.is_cluster_wide() { span .tenant { (tenant) "/" } }
         @if device.is_empty() { a href=(link::diagnosis(tenant, client_id)) { (client_id) } " " span .hint { "anonymous" } }
         @else { (parts::device(tenant, device)) }
     }

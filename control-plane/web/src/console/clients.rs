@@ -12,7 +12,7 @@ use super::client::{self, ClientBacklog};
 use super::layout::MenuItem;
 use super::response::{ConsoleQueryExtractor, HtmlResult};
 use super::signed_in::ConsoleSession;
-use super::{Problem, link, parts};
+use super::{Problem, link, parts, tenant_switcher};
 
 /// The maximum number of subscriptions in a table cell.
 const SUBSCRIPTIONS_SHOWN: usize = 2;
@@ -38,14 +38,14 @@ pub(super) async fn page(
     browser: ConsoleSession,
     ConsoleQueryExtractor(query): ConsoleQueryExtractor<ClientsQuery>,
 ) -> HtmlResult {
-    let tenants = browser.tenants(&query.tenant).await?;
-    let (caller, text) = (browser.caller_in(&tenants.current)?, query.text.trim());
+    let tenant = browser.tenant(&query.tenant);
+    let (caller, text) = (browser.caller_in(&tenant)?, query.text.trim());
     let sort = if query.sort.is_empty() { ORDERS[0].0 } else { query.sort.as_str() };
     let order = SessionOrder::named(sort)
         .ok_or_else(|| ApiError::invalid("sort", sort, "select an order from the list"))?;
     let (found, queues) = tokio::join!(
         browser.api().search_clients(&caller, text, order, &query.cursor),
-        queues(&browser, &tenants.current)
+        queues(&browser, &tenant)
     );
     let mut found = found?;
     if order == SessionOrder::Queue {
@@ -55,11 +55,11 @@ pub(super) async fn page(
             )
         });
     }
-    let filters: [(&str, &str); 3] = [("tenant", &tenants.current), ("text", text), ("sort", sort)];
+    let filters: [(&str, &str); 3] = [("tenant", &tenant), ("text", text), ("sort", sort)];
     let absence = if text.is_empty() { "No clients are connected." } else { "No connected client matches." };
     let content = html! {
         form .filter .search {
-            (tenants.render_field())
+            (tenant_switcher::field(&tenant))
             label { "Client, device or address" input name="text" value=(text) maxlength="256"; }
             label { "Sort by" select name="sort" { (parts::options(ORDERS, sort)) } }
             button { "Show" }
@@ -71,7 +71,7 @@ pub(super) async fn page(
         @if found.total == 0 { (parts::empty(absence, "")) } @else { (connected(&browser, &found)) }
         (parts::more("/clients", &filters, &found.next_page_token))
         @if !text.is_empty() {
-            p { a href=(link::client(&tenants.current, text)) { "Look for an offline session with this identifier" } }
+            p { a href=(link::client(&tenant, text)) { "Look for an offline session with this identifier" } }
         }
         section #queues {
             h2 { "Largest queues of persistent sessions, webhooks and bridges" }
@@ -111,7 +111,7 @@ fn connected(browser: &ConsoleSession, found: &InspectedClients) -> Markup {
         "Change",
     ];
     html! {
-        p {
+        p .total {
             (parts::counted(found.total, "client")) " connected."
             @if found.total > found.clients.len() as u64 {
                 " Showing " (found.clients.len()) ". " a href="#queues" { "Skip to the queues" }
@@ -152,6 +152,6 @@ async fn queues(browser: &ConsoleSession, tenant: &str) -> Result<Markup, Proble
     Ok(if queues.is_empty() {
         parts::empty("No messages are queued.", "")
     } else {
-        parts::table("Queues", heads, rows)
+        html! { p .total { "The largest " (parts::counted(queues.len() as u64, "queue")) } (parts::table("Queues", heads, rows)) }
     })
 }

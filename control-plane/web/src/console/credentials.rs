@@ -15,7 +15,7 @@ use super::change::TransitionTargetKind;
 use super::layout::MenuItem;
 use super::response::{ConsolePathExtractor, ConsoleQueryExtractor, HtmlResult};
 use super::signed_in::ConsoleSession;
-use super::{Problem, badge, link, parts};
+use super::{Problem, badge, link, parts, selection, tenant_switcher};
 
 const ROWS: u32 = 50;
 
@@ -32,8 +32,8 @@ pub(super) async fn page(
     ConsoleQueryExtractor(wanted): ConsoleQueryExtractor<CredentialsPageQuery>,
 ) -> HtmlResult {
     let filter = state_filter(&wanted.state)?;
-    let tenants = browser.tenants(&wanted.tenant).await?;
-    let in_tenant = |path| link::with(path, &[("tenant", &tenants.current)]);
+    let tenant = browser.tenant(&wanted.tenant);
+    let in_tenant = |path| link::with(path, &[("tenant", &tenant)]);
     let required = browser.settings().await?.into_iter().find(|one| one.key == "client_certificate");
     let content = html! {
         section {
@@ -42,18 +42,19 @@ pub(super) async fn page(
             p .actions {
                 a .button href="/root/-/-/ca.pem" download="ca.pem" { "Download root certificate" }
                 @if browser.may(AdminAction::IssueCertificate) { a .button href=(in_tenant("/issue")) { "Issue a certificate" } }
+                @if browser.may(AdminAction::ImportCertificates) { a .button href=(in_tenant("/import")) { "Import certificates" } }
             }
         }
         @if let Some(setting) = &required { (render_certificate_requirement(&browser, setting)) }
         section {
             h2 { "Certificates" }
             form .filter {
-                (tenants.render_field())
+                (tenant_switcher::field(&tenant))
                 (state_field(&STATES, filter))
                 button { "Show" }
                 a .button href=(in_tenant("/expiring")) { "Expiring certificates" }
             }
-            (certificates(&browser, &tenants.current, &wanted).await?)
+            (certificates(&browser, &tenant, &wanted).await?)
         }
     };
     browser.page(MenuItem::Credentials, "Credentials", content)
@@ -98,20 +99,27 @@ async fn certificates(
     let found = browser.api().list_certificates(browser.caller(), message).await?;
     let more =
         parts::more("/credentials", &[("tenant", tenant), ("state", &wanted.state)], &found.next_page_token);
-    Ok(html! { (render_certificates(browser, found, "No certificates found.")) (more) })
+    let name = tenant.parse().map_err(ApiError::from)?;
+    let total =
+        browser.api().count_certificates(&browser.caller(), &name, state_filter(&wanted.state)?).await?;
+    Ok(
+        html! { (parts::total(total, "certificate")) (render_certificates(browser, found, "No certificates found.").await) (more) },
+    )
 }
 
 /// Renders a page of certificates, or the text `absence`.
-pub(super) fn render_certificates(
+pub(super) async fn render_certificates(
     browser: &ConsoleSession,
     found: v1::ListCertificatesResponse,
     absence: &str,
 ) -> Markup {
+    let pending = selection::awaiting_approval(browser, &found.certificates).await.unwrap_or_default();
     let all: Vec<_> = found.certificates.into_iter().map(Certificate::from).collect();
     let rows = all.iter().map(|one| {
         let change =
             TransitionTargetKind::Certificate.suspension_link(browser, &one.state, &one.tenant, &one.id);
         let state = badge::credential(&one.state, one.effective_state.as_ref(), one.denied_by.as_deref());
+        let state = if pending.contains(&one.id) { badge::awaiting_approval() } else { state };
         let device = parts::device(&one.tenant, &one.device);
         let authority = parts::cell(one.authority.as_deref().unwrap_or("none"));
         let used = html! { @if one.last_used.0.is_some() { (parts::time(one.last_used)) } @else { "never" } };

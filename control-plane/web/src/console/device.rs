@@ -11,7 +11,7 @@ use revoq_proto::v1;
 use revoq_proto::v1::selector::Selector;
 
 use super::badge::Tone;
-use super::change::CredentialTransitionKind::{Reactivate, Revoke, Suspend};
+use super::change::CredentialTransitionKind::{Delete, Reactivate, Revoke, Suspend};
 use super::change::TransitionTargetKind::{self, Certificate, Password, Token};
 use super::credentials::last_used_hint;
 use super::layout::MenuItem;
@@ -66,9 +66,9 @@ async fn device(
     Ok(html! {
         (summary)
         (actions(browser, &device.device, !pending.is_empty()))
-        (about(&device.device))
+        (about(&device.device, !pending.is_empty()))
         (details)
-        (credentials(browser, &device, &verdicts))
+        (credentials(browser, &device, &verdicts, &pending))
         (checks(browser, &device).await?)
     })
 }
@@ -78,20 +78,23 @@ fn actions(browser: &ConsoleSession, device: &Device, awaits_approval: bool) -> 
     let change = |transition| TransitionTargetKind::Device.preview_url(transition, tenant, name);
     let may_change = TransitionTargetKind::Device.is_changeable_by(browser);
     html! {
-        p .actions {
+        p #device-actions .actions {
             @if may_change && awaits_approval { a .button .primary href=(selection::approval_url(tenant, name)) { "Approve this device" } }
             @if browser.may(AdminAction::Follow) { a .button href=(link::about_device("values", tenant, name)) { "Live data" } }
             (super::messages::device_links(browser, tenant, name))
             @if browser.may(AdminAction::Trace) { a .button href=(link::trace(tenant, "device", name)) { "Live trace" } }
             @if browser.may(AdminAction::SetLabels) { a .button href=(link::about_device("labels", tenant, name)) { "Edit labels" } }
             @if browser.may(AdminAction::ApplyPolicy) { a .button href=(limit_url(tenant, name)) { "Limit this device" } }
+        }
+        p #device-changes .actions {
             @if may_change && *state == State::Active {
                 a .button .danger #stop href=(change(Suspend)) { "Suspend this device" }
-                a .button href=(change(Revoke)) { "Revoke permanently" }
+                a .button #revoke href=(change(Revoke)) { "Revoke permanently" }
             } @else if may_change && *state == State::Suspended {
                 a .button #start href=(change(Reactivate)) { "Reactivate this device" }
-                a .button href=(change(Revoke)) { "Revoke permanently" }
+                a .button #revoke href=(change(Revoke)) { "Revoke permanently" }
             }
+            @if may_change { a .button #delete href=(change(Delete)) { "Delete this device" } }
         }
     }
 }
@@ -111,6 +114,7 @@ fn credential_actions(browser: &ConsoleSession, Device { tenant, name, .. }: &De
     let issue = link::with("/issue", &[("tenant", tenant), ("device", name)]);
     let all = [
         (AdminAction::CreateToken, link::about_device("token", tenant, name), "Add an access token"),
+        (AdminAction::SetPassword, link::about_device("password", tenant, name), "Set a password"),
         (AdminAction::IssueCertificate, issue, "Issue a certificate"),
         (
             AdminAction::RegisterCertificate,
@@ -121,8 +125,10 @@ fn credential_actions(browser: &ConsoleSession, Device { tenant, name, .. }: &De
     html! { p .actions { @for (action, url, text) in all { @if browser.may(action) { a .button href=(url) { (text) } } } } }
 }
 
-fn about(device: &Device) -> Markup {
-    let mut facts = vec![("State", badge::state(&device.state)), ("Tenant", html! { (device.tenant) })];
+fn about(device: &Device, awaits_approval: bool) -> Markup {
+    let is_pending = awaits_approval && device.state == State::Active;
+    let state = if is_pending { badge::awaiting_approval() } else { badge::state(&device.state) };
+    let mut facts = vec![("State", state), ("Tenant", html! { (device.tenant) })];
     if !device.labels.is_empty() {
         facts.push(("Labels", labels::links(device)));
     }
@@ -138,6 +144,7 @@ fn credentials(
     browser: &ConsoleSession,
     device: &DeviceDetails,
     verdicts: &[(DeviceCredential, AdmissionVerdict)],
+    pending: &[String],
 ) -> Markup {
     let tenant = &device.device.tenant;
     let row = |kind: TransitionTargetKind, name: &str, own: &Reported<State>, state: Markup, times| {
@@ -152,6 +159,7 @@ fn credentials(
     };
     let certificates = device.all_certificates.iter().map(|one| {
         let state = badge::credential(&one.state, one.effective_state.as_ref(), one.denied_by.as_deref());
+        let state = if pending.contains(&one.id) { badge::awaiting_approval() } else { state };
         row(Certificate, &one.id, &one.state, state, [one.last_used, one.not_after])
     });
     let passwords = device.passwords.iter().map(|one| {

@@ -34,8 +34,19 @@ pub(super) fn result(
     title: &str,
     content: Markup,
 ) -> HtmlResult {
+    result_in(browser, headers, MenuItem::Devices, title, content)
+}
+
+/// Like [`result`], for a form in another part of the menu.
+pub(super) fn result_in(
+    browser: &ConsoleSession,
+    headers: &HeaderMap,
+    place: MenuItem,
+    title: &str,
+    content: Markup,
+) -> HtmlResult {
     if headers.contains_key("x-part") {
         return html_response(content);
     }
-    browser.page(MenuItem::Devices, title, content)
+    browser.page(place, title, content)
 }

@@ -1,28 +1,28 @@
 //! The devices of a tenant.
 
 use std::collections::BTreeSet;
-use std::time::{Duration, Instant};
 
 use axum::extract::Query;
-use axum::http::StatusCode;
 use maud::{Markup, html};
 use revoq_api::view::Device;
-use revoq_api::{AdminAction, ApiError};
-use revoq_credentials::State;
+use revoq_api::{AdminAction, ApiError, DeviceCriteria};
+use revoq_credentials::{DeviceName, State};
 use revoq_proto::current as v1;
 use serde::Deserialize;
 
 use super::badge::Tone;
+use super::device_search::{self, DeviceSearch};
 use super::layout::MenuItem;
 use super::response::{ConsoleQueryExtractor, HtmlResult};
 use super::signed_in::ConsoleSession;
-use super::{Problem, badge, credentials, diagnosis, labels, link, parts, selection};
+use super::{
+    Problem, badge, credentials, diagnosis, findings, labels, link, parts, selection, tenant_switcher,
+};
 
-const ROWS: u32 = 100;
-/// The number of devices to examine after a page without matches.
-const SPARSE_PAGE_SIZE: u32 = 1_000;
-/// How long a request keeps searching to fill its page. The last step must still end within a second.
-const SEARCH_TIME: Duration = Duration::from_millis(400);
+/// The maximum number of devices in the list of those that await approval. Approving them reveals the next ones.
+const PENDING_MAX: usize = 1_000; // limit: console
+const ATTENTIONS: [(&str, &str); 3] =
+    [("", "any"), ("approval", "awaiting approval"), ("finding", "has a finding")];
 const ORDERS: [(&str, &str); 5] = [
     ("", "name"),
     ("descending", "name, descending"),
@@ -52,6 +52,7 @@ pub(super) struct DevicesPageQuery {
     state: String,
     presence: String,
     offline_minutes: u32,
+    attention: String,
     cursor: String,
 }
 
@@ -59,62 +60,49 @@ pub(super) async fn page(
     browser: ConsoleSession,
     ConsoleQueryExtractor(query): ConsoleQueryExtractor<DevicesPageQuery>,
 ) -> HtmlResult {
-    let DevicesPageQuery { tenant, text, sort, label, state, presence, offline_minutes, cursor } = query;
-    let tenants = browser.tenants(&tenant).await?;
-    let (wanted_state, is_first_page) = (credentials::state_filter(&state)?, cursor.is_empty());
-    let request = v1::ListPresenceRequest {
-        tenant: tenants.current.clone(),
-        label: (!label.trim().is_empty()).then(|| labels::parse_one(&label)),
-        state: wanted_state.map_or(v1::State::Unspecified, v1::State::from).into(),
-        presence: presence.clone(),
-        offline_ms: u64::from(offline_minutes) * 60_000,
-        page_size: ROWS,
-        page_token: cursor,
+    let tenant = browser.tenant(&query.tenant);
+    let search = query.search(&browser, &tenant).await?;
+    let found = search.page(&browser).await?;
+    let is_whole = query.cursor.is_empty() && found.next_page_token.is_empty();
+    let total = search.total(&browser, found.devices.len(), is_whole).await?;
+    let shown = found.devices.iter().filter_map(|one| one.device.as_ref()?.name.parse().ok()).collect();
+    let pending = awaiting_approval(&browser, &tenant, Some(shown)).await?;
+    let absence = match (found.next_page_token.is_empty(), query.cursor.is_empty()) {
+        (false, _) => "No matching devices so far. Select More to continue the search.",
+        (_, false) => "There are no more devices.",
+        _ if query.has_filters() || !query.text.is_empty() => "No device matches.",
+        _ => "No devices yet. A device connects with an access token, a password or a certificate.",
     };
-    let found = list(&browser, request, text.trim(), &sort).await?;
-    let has_filters = !(label.is_empty() && state.is_empty() && presence.is_empty() && offline_minutes == 0);
-    let is_unfiltered = !has_filters && text.is_empty();
-    let absence = match (found.next_page_token.is_empty(), is_first_page, is_unfiltered) {
-        (false, ..) => "No matching devices so far. Select More to continue the search.",
-        (_, false, _) => "There are no more devices.",
-        (.., true) => "No devices yet. A device connects with an access token, a password or a certificate.",
-        (.., false) => "No device matches.",
-    };
-    let minutes = offline_minutes.to_string();
-    let filters: [(&str, &str); 7] = [
-        ("tenant", &tenants.current),
-        ("text", &text),
-        ("sort", &sort),
-        ("label", &label),
-        ("state", &state),
-        ("presence", &presence),
+    let minutes = query.offline_minutes.to_string();
+    let filters: [(&str, &str); 8] = [
+        ("tenant", &tenant),
+        ("text", &query.text),
+        ("sort", &query.sort),
+        ("label", &query.label),
+        ("state", &query.state),
+        ("presence", &query.presence),
         ("offline_minutes", &minutes),
+        ("attention", &query.attention),
     ];
-    let matching = (!is_first_page || !found.next_page_token.is_empty()).then(|| link::with("", &filters));
-    let in_tenant = |path| link::with(path, &[("tenant", &tenants.current)]);
+    let matching = (!is_whole).then(|| link::with("", &filters));
+    let actions = [
+        (AdminAction::CreateDevice, "/new-device", "Create a device"),
+        (AdminAction::IssueCertificate, "/issue", "Issue a certificate"),
+        (AdminAction::ImportCertificates, "/import", "Import certificates"),
+    ];
     let content = html! {
         p .actions {
-            @if browser.may(AdminAction::CreateDevice) { a .button .primary href=(in_tenant("/new-device")) { "Create a device" } }
-            @if browser.may(AdminAction::IssueCertificate) { a .button href=(in_tenant("/issue")) { "Issue a certificate" } }
-        }
-        form .filter .search {
-            (tenants.render_field())
-            label { "Contains" input name="text" value=(text) maxlength="256"; }
-            label { "Sort by" select name="sort" { (parts::options(ORDERS, &sort)) } }
-            button { "Show" }
-            details open[has_filters] {
-                summary { "Filters" }
-                div .filter {
-                    label { "Label" input name="label" value=(label) placeholder="key=value" maxlength="256"; }
-                    (credentials::state_field(&STATES, wanted_state))
-                    label { "Presence" select name="presence" { (parts::options(PRESENCES, &presence)) } }
-                    label { "Offline for at least" select name="offline_minutes" { (parts::options(OFFLINE_MINUTES, &minutes)) } }
-                }
+            @for (action, path, text) in actions {
+                @if browser.may(action) { a .button .primary[action == AdminAction::CreateDevice] href=(link::in_tenant(path, &tenant)) { (text) } }
             }
         }
+        (query.form(&tenant)?)
         (parts::missing_nodes(&found.missing))
         (parts::missing_log(found.is_log_missing, "older disconnects"))
-        @if found.devices.is_empty() { (parts::empty(absence, "")) } @else { (selection::form(&browser, &tenants.current, matching, table(&browser, &found))) }
+        @if !search.is_complete { p .warning { "More devices may need this attention than the list shows." } }
+        (parts::total(total, "device"))
+        @if found.devices.is_empty() { (parts::empty(absence, "")) }
+        @else { (selection::form(&browser, &tenant, matching, table(&browser, &found, &pending))) }
         (parts::more("/devices", &filters, &found.next_page_token))
     };
     browser.page(MenuItem::Devices, "Devices", content)
@@ -125,78 +113,120 @@ impl DevicesPageQuery {
     fn parse(link: &str) -> Result<DevicesPageQuery, Problem> {
         let uri = format!("/{link}").parse().ok();
         let query = uri.and_then(|uri| Query::try_from_uri(&uri).ok()).map(|Query(query)| query);
-        query.ok_or_else(|| {
-            Problem::new(StatusCode::BAD_REQUEST, "The filter is not valid. Select the devices again.")
+        query.ok_or_else(|| Problem::invalid("The filter is not valid. Select the devices again."))
+    }
+
+    fn has_filters(&self) -> bool {
+        self.has_hidden_filters() || !self.attention.is_empty()
+    }
+
+    /// Whether a field in the collapsed part of the form is set.
+    fn has_hidden_filters(&self) -> bool {
+        !(self.label.is_empty()
+            && self.state.is_empty()
+            && self.presence.is_empty()
+            && self.offline_minutes == 0)
+    }
+
+    fn form(&self, tenant: &str) -> Result<Markup, ApiError> {
+        Ok(html! {
+            form .filter .search {
+                (tenant_switcher::field(tenant))
+                label { "Contains" input name="text" value=(self.text) maxlength="256"; }
+                label { "Attention" select name="attention" { (parts::options(ATTENTIONS, &self.attention)) } }
+                label { "Sort by" select name="sort" { (parts::options(ORDERS, &self.sort)) } }
+                button { "Show" }
+                details open[self.has_hidden_filters()] {
+                    summary { "Filters" }
+                    div .filter {
+                        label { "Label" input name="label" value=(self.label) placeholder="key=value" maxlength="256"; }
+                        (credentials::state_field(&STATES, credentials::state_filter(&self.state)?))
+                        label { "Presence" select name="presence" { (parts::options(PRESENCES, &self.presence)) } }
+                        label {
+                            "Offline for at least"
+                            select name="offline_minutes" { (parts::options(OFFLINE_MINUTES, &self.offline_minutes.to_string())) }
+                        }
+                    }
+                }
+            }
         })
     }
+
+    fn request(&self, tenant: &str) -> Result<v1::ListPresenceRequest, ApiError> {
+        Ok(v1::ListPresenceRequest {
+            tenant: tenant.to_owned(),
+            label: (!self.label.trim().is_empty()).then(|| labels::parse_one(&self.label)),
+            state: credentials::state_filter(&self.state)?
+                .map_or(v1::State::Unspecified, v1::State::from)
+                .into(),
+            presence: self.presence.clone(),
+            offline_ms: u64::from(self.offline_minutes) * 60_000,
+            page_size: device_search::ROWS,
+            page_token: self.cursor.clone(),
+        })
+    }
+
+    async fn search(&self, browser: &ConsoleSession, tenant: &str) -> Result<DeviceSearch, ApiError> {
+        let (among, is_complete) = match self.attention.as_str() {
+            "" => (None, true),
+            "approval" => {
+                let names = awaiting_approval(browser, tenant, None).await?;
+                let is_complete = names.len() < PENDING_MAX;
+                (Some(names), is_complete)
+            }
+            "finding" => findings::devices(browser, tenant)
+                .await
+                .map(|(names, is_complete)| (Some(names), is_complete))?,
+            other => return Err(ApiError::invalid("attention", other, "select a value from the list")),
+        };
+        let criteria = DeviceCriteria { text: self.text.trim().to_owned(), order: self.sort.clone(), among };
+        Ok(DeviceSearch { request: self.request(tenant)?, criteria, is_complete })
+    }
+}
+
+/// Whether the list that `link` shows has only devices that need attention, which [`filter`] cannot express.
+pub(super) fn selects_by_attention(link: &str) -> bool {
+    DevicesPageQuery::parse(link).is_ok_and(|query| !query.attention.is_empty())
 }
 
 /// Returns the filter for all pages of the list that `link` shows.
 pub(super) fn filter(link: &str) -> Result<v1::DeviceFilter, Problem> {
-    let DevicesPageQuery { text, label, state, presence, offline_minutes, .. } =
-        DevicesPageQuery::parse(link)?;
-    let conditions = v1::DeviceFilter {
-        label: (!label.trim().is_empty()).then(|| labels::parse_one(&label)),
-        name_contains: text.trim().to_owned(),
-        state: credentials::state_filter(&state)?.map_or(v1::State::Unspecified, v1::State::from).into(),
-        presence,
-        offline_ms: u64::from(offline_minutes) * 60_000,
-        ..Default::default()
-    };
+    let query = DevicesPageQuery::parse(link)?;
+    let v1::ListPresenceRequest { label, state, presence, offline_ms, .. } = query.request("")?;
+    let name_contains = query.text.trim().to_owned();
+    let conditions =
+        v1::DeviceFilter { label, name_contains, state, presence, offline_ms, ..Default::default() };
     Ok(v1::DeviceFilter { all: conditions == v1::DeviceFilter::default(), ..conditions })
 }
 
-/// Returns the names of the devices that match a filter. Stops once there are more than `limit`.
+/// Returns the names on all pages of the list that `link` shows. Stops once there are more than `limit`.
 pub(super) async fn names(
     browser: &ConsoleSession,
     tenant: &str,
-    filter: v1::DeviceFilter,
+    link: &str,
     limit: usize,
-) -> Result<BTreeSet<String>, ApiError> {
-    let v1::DeviceFilter { label, name_contains, state, presence, offline_ms, .. } = filter;
-    let (tenant, page_size, page_token) = (tenant.to_owned(), SPARSE_PAGE_SIZE, String::new());
-    let mut request =
-        v1::ListPresenceRequest { tenant, label, state, presence, offline_ms, page_size, page_token };
-    let mut names = BTreeSet::new();
-    loop {
-        let page =
-            browser.api().search_devices(&browser.caller(), request.clone(), &name_contains, "").await?;
-        names.extend(page.devices.into_iter().filter_map(|one| Some(one.device?.name)));
-        request.page_token = page.next_page_token;
-        if request.page_token.is_empty() || names.len() > limit {
-            return Ok(names);
-        }
-    }
+) -> Result<BTreeSet<String>, Problem> {
+    let query =
+        DevicesPageQuery { sort: String::new(), cursor: String::new(), ..DevicesPageQuery::parse(link)? };
+    Ok(query.search(browser, tenant).await?.names(browser, limit).await?)
 }
 
-/// Joins short pages, which the API returns if few devices match.
-async fn list(
+/// Returns the devices that await approval: of the tenant, or `among` these.
+pub(super) async fn awaiting_approval(
     browser: &ConsoleSession,
-    mut request: v1::ListPresenceRequest,
-    text: &str,
-    order: &str,
-) -> Result<v1::ListPresenceResponse, ApiError> {
-    let (started, mut found) = (Instant::now(), v1::ListPresenceResponse::default());
-    loop {
-        let page = browser.api().search_devices(&browser.caller(), request.clone(), text, order).await?;
-        request.page_size = if page.devices.is_empty() { SPARSE_PAGE_SIZE } else { ROWS };
-        request.page_token = page.next_page_token;
-        found.devices.extend(page.devices);
-        found.missing.extend(page.missing);
-        found.is_log_missing |= page.is_log_missing;
-        if request.page_token.is_empty()
-            || found.devices.len() >= ROWS as usize
-            || started.elapsed() > SEARCH_TIME
-        {
-            found.missing.sort();
-            found.missing.dedup();
-            found.next_page_token = request.page_token;
-            return Ok(found);
-        }
-    }
+    tenant: &str,
+    among: Option<Vec<DeviceName>>,
+) -> Result<Vec<DeviceName>, ApiError> {
+    browser.api().awaiting_approval(&browser.caller(), &tenant.parse()?, among, PENDING_MAX).await
 }
 
-fn table(browser: &ConsoleSession, found: &v1::ListPresenceResponse) -> Markup {
+/// Renders a device's state. `pending` has the devices that await approval.
+pub(super) fn state(device: &Device, pending: &[DeviceName]) -> Markup {
+    let is_pending = pending.iter().any(|name| name.as_str() == device.name);
+    if is_pending { badge::awaiting_approval() } else { badge::state(&device.state) }
+}
+
+fn table(browser: &ConsoleSession, found: &v1::ListPresenceResponse, pending: &[DeviceName]) -> Markup {
     let rows = found.devices.iter().filter_map(|one| {
         let device = Device::from(one.device.clone()?);
         let presence = match one.presence.as_str() {
@@ -210,7 +240,7 @@ fn table(browser: &ConsoleSession, found: &v1::ListPresenceResponse) -> Markup {
             parts::device(&device.tenant, &device.name),
             presence,
             parts::optional(one.last_disconnect.as_ref().map(offline_since)),
-            badge::state(&device.state),
+            state(&device, pending),
             parts::cell(device.certificates),
             labels::links(&device),
             parts::time(device.created),

@@ -30,7 +30,7 @@ pub(super) async fn anonymous_page(
     browser: ConsoleSession,
     ConsoleQueryExtractor(DiagnosisQuery { tenant, id }): ConsoleQueryExtractor<DiagnosisQuery>,
 ) -> HtmlResult {
-    let tenant = browser.tenants(&tenant).await?.current;
+    let tenant = browser.tenant(&tenant);
     let (title, trace) = (format!("Anonymous client {id}"), link::trace(&tenant, "client_id", &id));
     let request = v1::DiagnoseRequest { tenant, client_id: id, ..Default::default() };
     let found = browser.api().diagnose(browser.caller(), request).await?;

@@ -10,7 +10,7 @@ use serde::Deserialize;
 use super::layout::MenuItem;
 use super::response::{ConsoleQueryExtractor, HtmlResult};
 use super::signed_in::ConsoleSession;
-use super::{credentials, parts};
+use super::{credentials, parts, tenant_switcher};
 
 const ROWS: u32 = 100;
 /// How long a request keeps searching to fill its page.
@@ -30,13 +30,11 @@ pub(super) async fn page(
     browser: ConsoleSession,
     ConsoleQueryExtractor(ExpiringQuery { tenant, days, cursor }): ConsoleQueryExtractor<ExpiringQuery>,
 ) -> HtmlResult {
-    let tenants = browser.tenants(&tenant).await?;
-    let found = list(&browser, &tenants.current, days, cursor).await?;
-    let more = parts::more(
-        "/expiring",
-        &[("tenant", &tenants.current), ("days", &days.to_string())],
-        &found.next_page_token,
-    );
+    let tenant = browser.tenant(&tenant);
+    let is_first_page = cursor.is_empty();
+    let found = list(&browser, &tenant, days, cursor).await?;
+    let more =
+        parts::more("/expiring", &[("tenant", &tenant), ("days", &days.to_string())], &found.next_page_token);
     let absence = if days == 0 {
         "No device certificate needs renewal."
     } else {
@@ -44,7 +42,7 @@ pub(super) async fn page(
     };
     let content = html! {
         form .filter {
-            (tenants.render_field())
+            (tenant_switcher::field(&tenant))
             label {
                 "Certificates that"
                 select name="days" {
@@ -62,7 +60,8 @@ pub(super) async fn page(
                 "at most 30 days before it expires."
             }
         }
-        (credentials::render_certificates(&browser, found, absence))
+        (parts::listed(found.certificates.len(), is_first_page && found.next_page_token.is_empty(), "certificate"))
+        (credentials::render_certificates(&browser, found, absence).await)
         (more)
     };
     browser.page(MenuItem::Credentials, "Expiring certificates", content)

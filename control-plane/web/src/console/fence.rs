@@ -16,6 +16,11 @@ use super::{Problem, audit, badge, live, parts, suspensions};
 /// More changes than this are listed below the fence, so that it stays in view.
 const HEADLINES_MAX: usize = 3;
 
+/// Returns the URL of a fence, which keeps the selected tenant.
+pub(super) fn url(browser: &ConsoleSession, revision: u64) -> String {
+    browser.keeping_tenant(&format!("/fences/{revision}"))
+}
+
 pub(super) async fn page(
     browser: ConsoleSession,
     ConsolePathExtractor(revision): ConsolePathExtractor<u64>,

@@ -1,19 +1,21 @@
 //! Findings, each with its evidence and actions.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use maud::{Markup, html};
-use revoq_api::AdminAction;
 use revoq_api::view::{FINDINGS_MAX, findings_by_cause, select_findings};
+use revoq_api::{AdminAction, ApiError};
+use revoq_credentials::DeviceName;
 use revoq_proto::current as v1;
 use revoq_proto::diagnostics::FINDING_KINDS;
 use serde::Deserialize;
 
 use super::change::{CredentialTransitionKind, TransitionTargetKind};
 use super::layout::MenuItem;
-use super::response::{ConsoleQueryExtractor, HtmlResult};
+use super::response::{ConsoleQueryExtractor, HtmlResult, sentence};
 use super::signed_in::ConsoleSession;
-use super::{client, link, live, parts};
+use super::{client, dismissal, link, live, parts, tenant_switcher};
 
 const CAUSES_SHOWN: usize = 100;
 const TILE_TIMEOUT: Duration = Duration::from_secs(1);
@@ -31,18 +33,23 @@ pub(super) async fn page(
 ) -> HtmlResult {
     let request = v1::ListFindingsRequest { tenant: query.tenant.trim().to_owned(), limit: FINDINGS_MAX };
     let found = browser.api().list_findings(browser.caller(), request).await?;
+    let mut kinds = BTreeSet::from(FINDING_KINDS.map(str::to_owned));
+    kinds.extend(found.findings.iter().map(|finding| finding.kind.clone()));
     let found = select_findings(found, &query.kind, FINDINGS_MAX);
     let causes = findings_by_cause(&found.findings);
-    let kinds = [("", "All")].into_iter().chain(FINDING_KINDS.map(|kind| (kind, title(kind))));
     let has_more = found.has_more || causes.len() > CAUSES_SHOWN;
     let content = html! {
         p { "These clients may be cloned or misconfigured. A finding never suspends a device by itself." }
         form .filter {
-            (browser.optional_tenant_field(&query.tenant))
-            label { "Kind" select name="kind" { (parts::options(kinds, &query.kind)) } }
+            (tenant_switcher::field(&query.tenant))
+            label { "Kind" select name="kind" {
+                option value="" { "All" }
+                @for kind in &kinds { option value=(kind) selected[*kind == query.kind] { (title(kind)) } }
+            } }
             button { "Show" }
         }
         (parts::missing_nodes(&found.missing))
+        (parts::listed(causes.len(), !found.has_more, "finding"))
         @if causes.is_empty() { (parts::empty("No findings in the last 24 hours.", "")) }
         @if has_more { p { "There are more findings. The gravest are shown." } }
         @for (first, others) in causes.iter().take(CAUSES_SHOWN) {
@@ -60,30 +67,38 @@ pub(super) async fn page(
 
 /// Renders the overview's count of findings. It leaves the other figures half of their `timeout`.
 pub(super) async fn tile(browser: &ConsoleSession, timeout: Duration) -> Markup {
-    let request = v1::ListFindingsRequest { tenant: String::new(), limit: FINDINGS_MAX };
+    let request = v1::ListFindingsRequest { tenant: browser.selection().to_owned(), limit: FINDINGS_MAX };
+    let list = link::in_tenant("/findings", browser.selection());
     let found = browser.api().list_findings(browser.caller(), request);
     let Ok(Some(found)) = live::with_timeout(TILE_TIMEOUT.min(timeout / 2), found).await else {
-        return html! { li { a href="/findings" { strong { "Unknown" } " findings" } } };
+        return html! { li { a href=(list) { strong { "Unknown" } " findings" } } };
     };
     let count = findings_by_cause(&found.findings).len() as u64;
     let has_clone = found.findings.iter().any(|finding| finding.kind == "cloned_credential");
     let noun = if count == 1 { " finding" } else { " findings" };
     html! {
-        li { a href="/findings" {
+        li { a href=(list) {
             strong .bad[has_clone] { (parts::grouped(count)) @if found.has_more { "+" } }
             (noun) @if has_clone { ", with a cloned credential" }
         } }
     }
 }
 
-fn title(kind: &str) -> &str {
-    match kind {
-        "cloned_credential" => "Cloned credential",
-        "client_id_conflict" => "Client identifier conflict",
-        "policy_denials" => "Policy denials",
-        "flapping" => "Flapping",
-        other => other,
-    }
+fn title(kind: &str) -> String {
+    let words = kind.replace("client_id", "client identifier").replace('_', " ");
+    sentence(&words).trim_end_matches('.').to_owned()
+}
+
+/// Returns the devices of a tenant that have a finding, and whether those are all.
+pub(super) async fn devices(
+    browser: &ConsoleSession,
+    tenant: &str,
+) -> Result<(Vec<DeviceName>, bool), ApiError> {
+    let request = v1::ListFindingsRequest { tenant: tenant.to_owned(), limit: FINDINGS_MAX };
+    let found = browser.api().list_findings(browser.caller(), request).await?;
+    let names: BTreeSet<_> =
+        found.findings.iter().filter_map(|one| one.client.as_ref()?.device.parse().ok()).collect();
+    Ok((Vec::from_iter(names), !found.has_more && found.missing.is_empty()))
 }
 
 pub(super) fn card(browser: &ConsoleSession, finding: &v1::Finding) -> Markup {
@@ -91,10 +106,6 @@ pub(super) fn card(browser: &ConsoleSession, finding: &v1::Finding) -> Markup {
     let (tenant, device, target) = (&name.tenant, &name.device, TransitionTargetKind::Device);
     let may_suspend = !finding.suspend_command.is_empty() && target.is_changeable_by(browser);
     let may_mark = !device.is_empty() && browser.may(AdminAction::SetLabels);
-    let labels = link::about_device("labels", tenant, device);
-    let dismiss =
-        |always: &str| link::with(&labels, &[("dismiss", finding.kind.as_str()), ("always", always)]);
-    let is_clone = finding.kind == "cloned_credential";
     html! {
         div .warning .finding {
             p { strong { (title(&finding.kind)) ": " } (client::name(browser, name)) }
@@ -102,13 +113,9 @@ pub(super) fn card(browser: &ConsoleSession, finding: &v1::Finding) -> Markup {
             (next_step(&finding.next_step))
             p .hint { "First seen " (parts::time(finding.first_ms.into())) ", last seen " (parts::time(finding.last_ms.into())) "." }
             @if may_suspend || may_mark {
-                p .actions {
+                div .actions {
                     @if may_suspend { a .button href=(target.preview_url(CredentialTransitionKind::Suspend, tenant, device)) { "Suspend" } }
-                    @if may_mark {
-                        a .button href=(dismiss("")) { "Dismiss" }
-                        @if is_clone { a .button href={ (labels) "?shared=true" } { "Mark as a shared login" } }
-                        @else { a .button href=(dismiss("true")) { "Always dismiss" } }
-                    }
+                    @if may_mark { (dismissal::buttons(tenant, device, &finding.kind)) }
                 }
             }
         }

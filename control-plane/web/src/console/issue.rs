@@ -50,19 +50,18 @@ pub(super) async fn page(
     ConsoleQueryExtractor(IssueQuery { tenant, device }): ConsoleQueryExtractor<IssueQuery>,
 ) -> HtmlResult {
     browser.require(AdminAction::IssueCertificate)?;
-    let tenants = browser.tenants(&tenant).await?;
-    let Some(authority) = authority_field(&browser, &tenants.current).await? else {
+    let tenant = browser.tenant(&tenant);
+    let Some(authority) = authority_field(&browser, &tenant).await? else {
         let text = "This tenant has no active issuing authority. An administrator can create one:";
-        let content = html! { (tenants.render_form()) (parts::empty(text, &format!("revoqctl authority create NAME --tenant {}", tenants.current))) };
+        let content =
+            html! { (parts::empty(text, &format!("revoqctl authority create NAME --tenant {}", tenant))) };
         return browser.page(MenuItem::Devices, "Issue a certificate", content);
     };
     let content = html! {
         (prerequisites::for_certificates(&browser).await?)
-        // The authorities depend on the tenant, so it is selected first.
-        @if device.is_empty() { (tenants.render_form()) }
-        form .tall method="post" action="/issue" data-part="issued" {
-            input type="hidden" name="tenant" value=(tenants.current);
-            label { "Device in tenant " (tenants.current) input name="device" value=(device) required; }
+        form .tall method="post" action=(link::in_tenant("/issue", &tenant)) data-part="issued" {
+            input type="hidden" name="tenant" value=(tenant);
+            label { "Device in tenant " (tenant) input name="device" value=(device) required; }
             label { "Common name" input name="common_name" placeholder="The device name"; }
             label { "Valid for" input name="valid_for" placeholder="365d"; }
             (authority)

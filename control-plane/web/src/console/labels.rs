@@ -6,24 +6,14 @@ use maud::{Markup, html};
 use revoq_api::AdminAction;
 use revoq_api::view::Device;
 use revoq_credentials::limits::LABELS_PER_DEVICE_MAX;
-use revoq_proto::diagnostics::{DISMISS_ALWAYS, DISMISS_PREFIX, FINDING_KINDS, SHARED_LOGIN};
+use revoq_proto::diagnostics::{DISMISS_PREFIX, SHARED_LOGIN};
 use revoq_proto::v1;
 use serde::Deserialize;
 
 use super::layout::MenuItem;
-use super::response::{ConsoleFormExtractor, ConsolePathExtractor, ConsoleQueryExtractor, HtmlResult};
+use super::response::{ConsoleFormExtractor, ConsolePathExtractor, HtmlResult};
 use super::signed_in::ConsoleSession;
-use super::{Problem, device_form, link};
-
-#[derive(Default, Deserialize)]
-#[serde(default)]
-pub(super) struct LabelsQuery {
-    /// Adds the label of a shared login to the draft.
-    shared: bool,
-    /// Adds the label that dismisses this kind of finding: `always`, or for the evidence so far.
-    dismiss: String,
-    always: bool,
-}
+use super::{Problem, device_form, fence, link, parts};
 
 #[derive(Deserialize)]
 pub(super) struct LabelsForm {
@@ -35,26 +25,10 @@ pub(super) struct LabelsForm {
 pub(super) async fn page(
     browser: ConsoleSession,
     ConsolePathExtractor(path): ConsolePathExtractor<(String, String)>,
-    ConsoleQueryExtractor(query): ConsoleQueryExtractor<LabelsQuery>,
 ) -> HtmlResult {
     let device = device_form::load(&browser, path.clone()).await?;
-    let mut lines: Vec<_> = texts(&device).collect();
-    let before = lines.join("\n");
-    if query.shared {
-        lines.retain(|line| parse_one(line).key != SHARED_LOGIN);
-        lines.push(format!("{SHARED_LOGIN}=yes"));
-    }
-    if FINDING_KINDS.contains(&query.dismiss.as_str()) {
-        let key = format!("{DISMISS_PREFIX}{}", query.dismiss);
-        let until = if query.always {
-            DISMISS_ALWAYS.to_owned()
-        } else {
-            (browser.api().now().0 / 1_000).to_string()
-        };
-        lines.retain(|line| parse_one(line).key != key);
-        lines.push(format!("{key}={until}"));
-    }
-    render(&browser, &path, &LabelsForm { before, labels: lines.join("\n") }, None)
+    let labels = texts(&device).collect::<Vec<_>>().join("\n");
+    render(&browser, &path, &LabelsForm { before: labels.clone(), labels }, None)
 }
 
 pub(super) async fn save(
@@ -85,7 +59,7 @@ async fn apply(
         .api()
         .set_labels(browser.caller(), v1::SetLabelsRequest { tenant, name, set, remove })
         .await?;
-    Ok(format!("/fences/{}", done.revision))
+    Ok(fence::url(browser, done.revision))
 }
 
 fn render(
@@ -98,8 +72,9 @@ fn render(
     let content = html! {
         @if let Some(problem) = problem { (problem.render_fragment()) }
         p { "Policies can be attached to labels, so a change can affect what the connected device may do." }
-        p .hint { code { (SHARED_LOGIN) "=yes" } " suppresses the findings for a cloned credential and for flapping." }
-        p .hint { code { (DISMISS_PREFIX) "KIND" } " dismisses one kind of finding, always or up to a Unix time." }
+        @if form.before.contains(DISMISS_PREFIX) || form.before.contains(SHARED_LOGIN) {
+            p .hint { "To see dismissed findings again, remove " code { (DISMISS_PREFIX) "KIND" } " or " code { (SHARED_LOGIN) } "." }
+        }
         form .tall method="post" {
             input type="hidden" name="before" value=(form.before);
             (field(&form.labels))
@@ -117,8 +92,19 @@ pub(super) fn field(text: &str) -> Markup {
 pub(super) fn links(device: &Device) -> Markup {
     html! {
         @for label in texts(device) {
-            a .label href=(link::with("/devices", &[("tenant", &device.tenant), ("label", &label)])) { (label) } " "
+            a .label href=(link::with("/devices", &[("tenant", &device.tenant), ("label", &label)])) { (readable(&label)) } " "
         }
+    }
+}
+
+/// Renders a label. That of a dismissal has a Unix time, which is shown as a date.
+fn readable(text: &str) -> Markup {
+    let dismissal = text.strip_prefix(DISMISS_PREFIX).and_then(|rest| rest.split_once('='));
+    match dismissal.and_then(|(kind, until)| Some((kind, until.parse::<u32>().ok()?))) {
+        Some((kind, until)) => {
+            html! { (kind.replace('_', " ")) " dismissed " (parts::time((u64::from(until) * 1_000).into())) }
+        }
+        None => parts::cell(text),
     }
 }
 

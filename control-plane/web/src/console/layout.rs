@@ -2,11 +2,10 @@
 
 use maud::{DOCTYPE, Markup, html};
 use revoq_api::AdminAction;
-use revoq_credentials::TenantName;
 
-use super::link;
 use super::response::{HtmlResult, html_response};
 use super::signed_in::ConsoleSession;
+use super::tenant_switcher;
 
 /// The pages in the menu.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -14,6 +13,7 @@ pub(super) enum MenuItem {
     Overview,
     Devices,
     Clients,
+    OfflineSessions,
     TopClients,
     Findings,
     Trace,
@@ -30,6 +30,9 @@ pub(super) enum MenuItem {
     Policies,
     Settings,
     ApiTokens,
+    Tenants,
+    /// Belongs to no group.
+    Error,
 }
 
 /// A page with its path and name.
@@ -43,6 +46,7 @@ const MENU: [(&str, &[MenuEntry]); 5] = [
         &[
             (MenuItem::Devices, "/devices", "Devices"),
             (MenuItem::Clients, "/clients", "Clients"),
+            (MenuItem::OfflineSessions, "/sessions", "Sessions"),
             (MenuItem::TopClients, "/top-clients", "Top clients"),
             (MenuItem::Findings, "/findings", "Findings"),
             (MenuItem::Trace, "/trace", "Trace"),
@@ -71,6 +75,7 @@ const MENU: [(&str, &[MenuEntry]); 5] = [
         "Admin",
         &[
             (MenuItem::Settings, "/settings", "Settings"),
+            (MenuItem::Tenants, "/tenants", "Tenants"),
             (MenuItem::Nodes, "/nodes", "Nodes"),
             (MenuItem::Audit, "/audit", "Audit"),
             (MenuItem::ApiTokens, "/access", "API tokens"),
@@ -84,8 +89,10 @@ impl ConsoleSession {
         let caller = self.caller();
         let top = html! {
             header {
-                a .brand href="/" { "Revoq" }
+                a .brand href=(self.keeping_tenant("/")) { "Revoq" }
+                (self.switcher(place))
                 form role="search" action="/find" {
+                    (tenant_switcher::field(self.selection()))
                     input #search type="search" name="q" required aria-label="Find a device, client or credential"
                         placeholder="Find a device, client or credential" maxlength="256";
                     button { "Find" }
@@ -113,26 +120,27 @@ impl ConsoleSession {
         html! {
             nav aria-label="Sections" {
                 @for (name, pages) in MENU {
-                    a href=(self.menu_link(pages[0].0, pages[0].1)) aria-current=[is_current(pages).then_some("true")] { (name) }
+                    a href=(self.keeping_tenant(pages[0].1)) aria-current=[is_current(pages).then_some("true")] { (name) }
                 }
             }
             @if let Some((_, pages)) = current {
                 nav aria-label="Pages" {
                     @for &(to, address, name) in pages {
-                        @if is_offered(to) { a href=(self.menu_link(to, address)) aria-current=[(to == place).then_some("page")] { (name) } }
+                        @if is_offered(to) { a href=(self.keeping_tenant(address)) aria-current=[(to == place).then_some("page")] { (name) } }
                     }
                 }
             }
         }
     }
 
-    /// Keeps the selected tenant, for callers who can switch tenants.
-    fn menu_link(&self, to: MenuItem, address: &str) -> String {
-        use MenuItem::{ApiTokens, Audit, Nodes, Overview, Settings};
-        let has_selector = !matches!(to, Overview | Nodes | Audit | Settings | ApiTokens);
-        let selected = self.selected_tenant.as_ref().filter(|tenant| **tenant != TenantName::default());
-        let kept = selected.filter(|_| has_selector && self.may(AdminAction::ShowCluster));
-        link::with(address, &[("tenant", kept.map_or("", TenantName::as_str))])
+    /// Renders the tenant switcher, which stays in the same part of the console.
+    fn switcher(&self, place: MenuItem) -> Markup {
+        use MenuItem::{ApiTokens, Audit, Findings, Nodes, Overview, Settings, Tenants, TopClients, Trace};
+        let entry = MENU.iter().flat_map(|(_, pages)| *pages).find(|(to, ..)| *to == place);
+        let is_about_cluster = matches!(place, Nodes | Tenants | ApiTokens);
+        let path = entry.filter(|_| !is_about_cluster).map_or("/", |(_, path, _)| path);
+        let spans_tenants = matches!(place, Overview | TopClients | Findings | Trace | Audit | Settings);
+        self.tenant_switcher(path, spans_tenants || is_about_cluster)
     }
 }
 
@@ -153,6 +161,7 @@ fn document(title: &str, top: Markup, content: Markup, bottom: Markup) -> Markup
                 title { (title) " · Revoq" }
                 link rel="icon" href="data:,";
                 link rel="stylesheet" href="/console.css";
+                script src="/idiomorph.js" defer {}
                 script src="/console.js" defer {}
             }
             body {
@@ -161,6 +170,7 @@ fn document(title: &str, top: Markup, content: Markup, bottom: Markup) -> Markup
                 main #main {
                     h1 { (title) }
                     div #interrupted aria-live="polite" hidden { "Live updates are interrupted, so this page may be out of date." }
+                    div #paused aria-live="polite" hidden { "Live updates are paused while text is selected." }
                     (content)
                 }
                 (bottom)

@@ -1,6 +1,6 @@
 //! Builds page URLs.
 
-use axum::http::Uri;
+use axum::http::{HeaderMap, Uri, header};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use revoq_credentials::TenantName;
 
@@ -26,7 +26,7 @@ pub(super) fn about_device(page: &str, tenant: &str, name: &str) -> String {
 
 /// Returns the tenant that a page's URL names.
 pub(super) fn tenant_of(uri: &Uri) -> Option<TenantName> {
-    if let ["", "devices" | "labels" | "register" | "token" | "values", tenant, _] =
+    if let ["", "devices" | "dismiss" | "labels" | "password" | "register" | "token" | "values", tenant, _] =
         uri.path().split('/').collect::<Vec<_>>()[..]
     {
         return tenant.parse().ok();
@@ -49,6 +49,31 @@ pub(super) fn trace(tenant: &str, by: &str, target: &str) -> String {
     with("/trace", &[("tenant", tenant), ("by", by), ("target", target)])
 }
 
+/// Returns the URL of a page in a tenant.
+pub(super) fn in_tenant(path: &str, tenant: &str) -> String {
+    with(path, &[("tenant", tenant)])
+}
+
+/// Returns the URL of a page about a named object of a tenant, such as a bridge.
+pub(super) fn named(path: &str, tenant: &str, name: &str) -> String {
+    with(path, &[("tenant", tenant), ("name", name)])
+}
+
+/// Accepts only a path of the console, so that a crafted link cannot lead to another site.
+pub(super) fn local_path(address: &str) -> Option<&str> {
+    let rest = address.strip_prefix('/')?;
+    let is_path = rest.is_empty() || rest.starts_with(|c: char| c.is_ascii_lowercase() || c == '?');
+    (is_path && address.bytes().all(|byte| byte.is_ascii_graphic())).then_some(address)
+}
+
+/// Returns the referring page with its query, unless that page is a step of a change.
+pub(super) fn back(headers: &HeaderMap) -> Option<String> {
+    let from: Uri = headers.get(header::REFERER)?.to_str().ok()?.parse().ok()?;
+    let steps = ["/change", "/selection", "/undo", "/sessions/remove", "/policy/preview", "/sign-in"];
+    let is_step = steps.iter().any(|step| from.path().starts_with(step));
+    local_path(from.path_and_query()?.as_str()).filter(|_| !is_step).map(str::to_owned)
+}
+
 /// Appends a query string to `path`, omitting empty values.
 pub(super) fn with(path: &str, values: &[(&str, &str)]) -> String {
     let given = values.iter().filter(|(_, value)| !value.is_empty());
@@ -66,6 +91,15 @@ mod tests {
         assert_eq!(with("/devices", &[("label", "a=b&c"), ("cursor", "")]), "/devices?label=a%3Db%26c");
         assert_eq!(with("/devices", &[]), "/devices");
         assert_eq!(device("default", ".."), "/devices/default/..%20");
+    }
+
+    #[test]
+    fn only_console_paths_are_returned_to() {
+        assert!(["/values/default/a%20b", "/", "/?tenant=acme"].map(local_path).iter().all(Option::is_some));
+        assert_eq!(
+            ["", "//a.example", "/\\a.example", "https://a.example", "/a\nb"].map(local_path),
+            [None; 5]
+        );
     }
 
     #[test]

@@ -1,7 +1,7 @@
 //! The web console.
 //!
-//! It makes no decisions of its own. Pages work without JavaScript, except for sign-in, charts, traces and
-//! live updates. User-supplied text reaches a page only through `maud`, which escapes it.
+//! It makes no decisions of its own. Pages work without JavaScript, except for sign-in, charts, traces, file
+//! uploads and live updates. User-supplied text reaches a page only through `maud`, which escapes it.
 
 mod api_tokens;
 mod audit;
@@ -15,14 +15,19 @@ mod connect;
 mod credentials;
 mod device;
 mod device_form;
+mod device_password;
 mod device_routes;
+mod device_search;
 mod device_token;
 mod devices;
 mod diagnosis;
+mod dismissal;
+mod error_page;
 mod expiring;
 mod fence;
 mod findings;
 mod guard;
+mod import;
 mod integrations;
 mod issue;
 mod labels;
@@ -32,6 +37,7 @@ mod live;
 mod messages;
 mod new_device;
 mod nodes;
+mod offline_sessions;
 mod overview;
 mod parts;
 mod permissions;
@@ -53,10 +59,13 @@ mod sso;
 mod subscribers;
 mod suspensions;
 mod telemetry;
+mod tenant_switcher;
 mod tenants;
+mod times;
 mod top_clients;
 mod trace;
 mod traffic;
+mod upload;
 
 use std::sync::Arc;
 
@@ -70,8 +79,11 @@ use tokio_util::sync::CancellationToken;
 
 use response::Problem;
 
-/// The size limit of a request body. The largest form holds a signing request.
+/// The size limit of a request body. Forms with a file have their own: see [`upload`].
 const BODY_BYTES_MAX: usize = 256 * 1024;
+
+/// The library with which the script updates live fragments in place.
+const IDIOMORPH: &str = include_str!("vendor/idiomorph-0.8.0.min.js");
 
 /// The handlers' shared state.
 #[derive(Clone)]
@@ -112,6 +124,9 @@ pub(crate) fn router(console: WebConsoleState) -> Router {
         .route("/clients", get(clients::page))
         .route("/client", get(client::page))
         .route("/client/disconnect", post(client::disconnect))
+        .route("/sessions", get(offline_sessions::page))
+        .route("/sessions/remove", post(offline_sessions::remove))
+        .route("/tenants", get(tenants::page).post(tenants::create))
         .route("/diagnosis", get(diagnosis::anonymous_page))
         .route("/findings", get(findings::page))
         .route("/top-clients", get(top_clients::page))
@@ -124,11 +139,13 @@ pub(crate) fn router(console: WebConsoleState) -> Router {
         .route("/access/{name}/remove", post(api_tokens::remove))
         .route("/console.css", get(async || asset("text/css", include_str!("style.css"))))
         .route("/console.js", get(async || asset("text/javascript", include_str!("script.js"))))
+        .route("/idiomorph.js", get(async || asset("text/javascript", IDIOMORPH)))
         .merge(device_routes::router())
         .merge(integrations::router())
         .merge(messages::router())
         .fallback(async || Problem::new(StatusCode::NOT_FOUND, "Page not found."))
         .layer(DefaultBodyLimit::max(BODY_BYTES_MAX))
+        .layer(middleware::from_fn(error_page::with_navigation))
         .layer(middleware::from_fn_with_state(console.clone(), guard::guard))
         .with_state(console)
 }

@@ -9,7 +9,7 @@ use serde::Deserialize;
 use super::layout::MenuItem;
 use super::response::{ConsoleFormExtractor, ConsoleQueryExtractor, HtmlResult};
 use super::signed_in::ConsoleSession;
-use super::{Problem, labels, link};
+use super::{Problem, labels, link, tenant_switcher};
 
 #[derive(Default, Deserialize)]
 #[serde(default)]
@@ -44,17 +44,17 @@ async fn create_device(browser: &ConsoleSession, form: &DeviceForm) -> Result<v1
 
 async fn render(browser: &ConsoleSession, form: &DeviceForm, problem: Option<&Problem>) -> HtmlResult {
     browser.require(AdminAction::CreateDevice)?;
-    let tenants = browser.tenants(&form.tenant).await?;
+    let tenant = browser.tenant(&form.tenant);
     let content = html! {
         @if let Some(problem) = problem { (problem.render_fragment()) }
-        p { "In the next step, you give the device an access token or a certificate." }
-        form .tall method="post" action="/new-device" {
-            (tenants.render_field())
+        p { "In the next step, you give the device an access token, a password or a certificate." }
+        form .tall method="post" action=(link::in_tenant("/new-device", &tenant)) {
+            (tenant_switcher::field(&tenant))
             label { "Name" input name="name" value=(form.name) required autofocus autocomplete="off"; }
             (labels::field(&form.labels))
             div .actions {
                 button .primary { "Create device" }
-                a .button href=(link::with("/devices", &[("tenant", &tenants.current)])) { "Cancel" }
+                a .button href=(link::with("/devices", &[("tenant", &tenant)])) { "Cancel" }
             }
         }
     };

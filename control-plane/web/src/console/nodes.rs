@@ -48,11 +48,13 @@ pub(super) async fn page(browser: ConsoleSession) -> HtmlResult {
     let content = html! {
         section {
             h2 { "Broker nodes" }
+            (parts::listed(brokers.len(), true, "broker node"))
             @if brokers.is_empty() { (parts::empty("No broker node has joined yet. To create a join token:", "revoqctl cluster join --kind broker")) }
             @else { (parts::table("Broker nodes", ["Name", "State", "Sessions", "Address", "Joined", "No link to"], serving)) }
         }
         section {
             h2 { "Replicas" }
+            (parts::listed(replicas.len(), true, "replica"))
             (parts::table("Replicas", ["Name", "State", "Revision", "Address", "Joined"], voting))
         }
         section {

@@ -5,14 +5,14 @@ use std::time::Duration;
 use axum::response::Response;
 use maud::{Markup, html};
 use revoq_api::AdminAction;
-use revoq_api::view::{ArchiveStatus, AuditEntry, NodeState, plural, time_span};
+use revoq_api::view::{ArchiveStatus, AuditEntry, NodeState, UsageReport, plural, size, time_span};
 use revoq_credentials::{Event, NodeKind};
 use revoq_proto::current as v1;
 
 use super::layout::MenuItem;
 use super::response::HtmlResult;
 use super::signed_in::ConsoleSession;
-use super::{Problem, audit, findings, live, nodes, parts, refusals, remedy, traffic};
+use super::{Problem, audit, findings, link, live, nodes, parts, refusals, remedy, traffic};
 
 /// The number of refusals fetched per broker node.
 const REFUSALS_FETCHED: u32 = 100;
@@ -21,7 +21,7 @@ const FENCES_MAX: usize = 20;
 
 pub(super) async fn page(browser: ConsoleSession) -> HtmlResult {
     let now = render_overview(&browser, live::INITIAL_RENDER_TIMEOUT).await?;
-    let content = html! { div data-live="/live/now" { (now) } };
+    let content = html! { div data-live=(link::in_tenant("/live/now", browser.selection())) { (now) } };
     browser.page(MenuItem::Overview, "Overview", content)
 }
 
@@ -32,16 +32,16 @@ pub(super) async fn live(browser: ConsoleSession) -> Response {
 }
 
 async fn render_overview(browser: &ConsoleSession, timeout: Duration) -> Result<Markup, Problem> {
-    let caller = browser.caller();
+    let caller = browser.scoped_caller();
     let figures = async {
-        if browser.may(AdminAction::ShowCluster) {
+        if browser.may(AdminAction::ShowCluster) && browser.selected_tenant.is_none() {
             cluster(browser, timeout).await
         } else {
-            own_sessions(browser, timeout).await
+            one_tenant(browser, timeout).await
         }
     };
     let refused = v1::ListRefusalsRequest { limit: REFUSALS_FETCHED };
-    let refused = browser.api().list_refusals(browser.caller(), refused);
+    let refused = browser.api().list_refusals(caller.clone(), refused);
     let (figures, refused, traffic, changes) = tokio::join!(
         live::with_timeout(timeout, figures),
         live::with_timeout(timeout, refused),
@@ -54,14 +54,14 @@ async fn render_overview(browser: &ConsoleSession, timeout: Duration) -> Result<
             Some(figures) => (figures),
             None => p { "Loading the cluster status …" },
         }
-        section {
+        section #traffic {
             h2 { "Traffic" }
             @match traffic? {
-                Some(traffic) => (traffic::charts(&traffic)),
+                Some(traffic) => (traffic::charts(&traffic, browser.selection())),
                 None => p { "Querying the broker nodes …" },
             }
         }
-        section {
+        section #refused {
             h2 { "Refused clients" }
             @match refused? {
                 Some(all) => {
@@ -71,22 +71,31 @@ async fn render_overview(browser: &ConsoleSession, timeout: Duration) -> Result<
                 None => p { "Querying the broker nodes …" },
             }
         }
-        section {
+        section #changes {
             h2 { "Latest changes" }
             @if changes.is_empty() { (parts::empty("No recent changes.", "")) }
             @else { (audit::entries(changes.into_iter().map(AuditEntry::from))) }
-            p { a href="/audit" { "All changes" } }
+            p { a href=(link::in_tenant("/audit", browser.selection())) { "All changes" } }
         }
     })
 }
 
-/// Renders the figures for a caller that is limited to one tenant.
-async fn own_sessions(browser: &ConsoleSession, timeout: Duration) -> Result<Markup, Problem> {
-    let one = v1::ListSessionsRequest { limit: 1, ..Default::default() };
-    let (sessions, tile) =
-        tokio::join!(browser.api().list_sessions(browser.caller(), one), findings::tile(browser, timeout));
-    let sessions = sessions?;
-    Ok(html! { ul .figures { (figure("/clients", sessions.total, "connected client")) (tile) } })
+/// Renders the figures of the selected tenant, or of the caller's own.
+async fn one_tenant(browser: &ConsoleSession, timeout: Duration) -> Result<Markup, Problem> {
+    let request = v1::ListUsageRequest { tenant: browser.tenant(browser.selection()), ..Default::default() };
+    let (usage, tile) =
+        tokio::join!(browser.api().list_usage(browser.caller(), request), findings::tile(browser, timeout));
+    let usage = usage?;
+    let report = UsageReport::from(usage.tenants.into_iter().next().unwrap_or_default());
+    let page = |path| link::in_tenant(path, browser.selection());
+    Ok(html! {
+        ul .figures {
+            (figure(&page("/clients"), report.connections, "connected client"))
+            (figure(&page("/devices"), report.devices, "device"))
+            (tile)
+            li { a href=(page("/tenants")) { strong { (report.queued_bytes.map_or("Unknown".to_owned(), size)) } " of queued messages" } }
+        }
+    })
 }
 
 async fn cluster(browser: &ConsoleSession, timeout: Duration) -> Result<Markup, Problem> {

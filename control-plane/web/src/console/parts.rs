@@ -1,22 +1,19 @@
 //! Fragments that several pages share.
 
 use maud::{Markup, Render, html};
+use revoq_api::Total;
 use revoq_api::view::{Timestamp, plural, time_span};
 
-use super::link;
+use super::{link, remedy, times};
 
 /// The number of digits shown of an abbreviated identifier.
 const ABBREVIATED_DIGITS: usize = 8;
 /// The minimum number of hexadecimal digits that count as an identifier.
 const IDENTIFIER_DIGITS_MIN: usize = 32;
 
-/// Renders one of our messages, with backticked spans as code.
+/// Renders one of our messages, with backticked spans as code. A command becomes the name of its page, if it has one.
 pub(super) fn prose(text: &str) -> Markup {
-    html! {
-        @for (place, part) in text.split('`').enumerate() {
-            @if place % 2 == 1 { code { (part) } } @else { (part) }
-        }
-    }
+    remedy::without_links(text)
 }
 
 /// Renders the warnings of an operation, one paragraph each.
@@ -33,28 +30,21 @@ pub(super) fn short(text: &str) -> Markup {
             @if digits.len() >= IDENTIFIER_DIGITS_MIN && digits.bytes().all(|byte| byte.is_ascii_hexdigit()) {
                 span title=(word) { (digits[..ABBREVIATED_DIGITS]) "…" }
                 @if let Some(end) = word.strip_suffix([',', ';', '.']) { (word[end.len()..]) }
-            } @else if let Some(text) = readable_time(word) { time datetime=(word) { (text) } }
-            @else { (word) }
+            } @else { (times::in_text(word)) }
         }
     }
 }
 
-/// Reformats a time of the form `2027-01-31T12:00:00.000Z`.
-fn readable_time(word: &str) -> Option<String> {
-    let shape = word.chars().map(|c| if c.is_ascii_digit() { '0' } else { c });
-    shape.eq("0000-00-00T00:00:00.000Z".chars()).then(|| format!("{} {} UTC", &word[..10], &word[11..19]))
-}
-
 /// Renders a time to the second, or nothing if it is absent.
 pub(super) fn time(time: Timestamp) -> Markup {
-    let text = time.to_string();
-    html! { @if !text.is_empty() { time datetime=(text) { (text.replace('T', " ").replace('Z', " UTC")) } } }
+    times::in_text(&time.to_string())
 }
 
-/// Formats a time relative to `now`.
-pub(super) fn ago(time: Timestamp, now: revoq_credentials::Millis) -> String {
-    let Some(time) = time.0 else { return String::new() };
-    format!("{} ago", time_span(now.0.saturating_sub(time.0)))
+/// Renders a time relative to `now`, or nothing if it is absent.
+pub(super) fn ago(time: Timestamp, now: revoq_credentials::Millis) -> Markup {
+    html! {
+        @if let Some(then) = time.0 { time datetime=(time) data-relative { (time_span(now.0.saturating_sub(then.0))) " ago" } }
+    }
 }
 
 /// Renders a table that scrolls on narrow screens. On a phone, each row becomes a list of labelled cells. A
@@ -117,6 +107,8 @@ pub(super) fn command(text: &str) -> Markup {
 }
 
 /// Renders a button that posts to `action` after a confirmation. `id` must be unique on the page.
+///
+/// No button that confirms a change ever has the initial focus, so a repeated Enter cannot press it.
 #[expect(clippy::needless_pass_by_value, reason = "callers pass temporaries")]
 pub(super) fn confirm(id: &str, label: &str, subject: &str, question: Markup, action: &str) -> Markup {
     html! {
@@ -125,7 +117,7 @@ pub(super) fn confirm(id: &str, label: &str, subject: &str, question: Markup, ac
             p { (question) }
             form .actions method="post" action=(action) {
                 button .danger { (label) }
-                button formmethod="dialog" { "Cancel" }
+                button formmethod="dialog" autofocus { "Cancel" }
             }
         }
     }
@@ -138,7 +130,37 @@ pub(super) fn options<'a>(all: impl IntoIterator<Item = (&'a str, &'a str)>, sel
 
 /// Formats a count with its noun: 1,234 devices.
 pub(super) fn counted(count: u64, noun: &str) -> String {
-    plural(count, noun).replacen(&count.to_string(), &grouped(count), 1)
+    let text = plural(count, noun).replacen(&count.to_string(), &grouped(count), 1);
+    text.strip_suffix("ys")
+        .filter(|stem| !stem.ends_with('e'))
+        .map(|stem| format!("{stem}ies"))
+        .unwrap_or(text)
+}
+
+/// Renders the length of a list on all its pages. An empty list has its own text.
+pub(super) fn total(total: Total, noun: &str) -> Markup {
+    html! {
+        @match total {
+            Total::Exactly(0) | Total::AtLeast(0) => {},
+            Total::Exactly(count) => p .total { (counted(count, noun)) },
+            Total::AtLeast(count) => p .total { "At least " (counted(count, noun)) },
+        }
+    }
+}
+
+/// Like [`total`], for a list of which only the `count` items at hand are known.
+pub(super) fn listed(count: usize, is_complete: bool, noun: &str) -> Markup {
+    total(if is_complete { Total::Exactly(count as u64) } else { Total::AtLeast(count as u64) }, noun)
+}
+
+/// Renders a form's submit button and its Cancel link.
+pub(super) fn submit(label: &str, is_dangerous: bool, cancel: &str) -> Markup {
+    html! { div .actions { button .primary .danger[is_dangerous] { (label) } a .button href=(cancel) { "Cancel" } } }
+}
+
+/// Renders the element in which the script shows the response to a form with `data-part="result"`.
+pub(super) fn result() -> Markup {
+    html! { div #result aria-live="polite" {} }
 }
 
 /// Warns that data is incomplete because broker nodes did not respond.
@@ -160,6 +182,11 @@ pub(super) fn device(tenant: &str, name: &str) -> Markup {
     html! { a href=(link::device(tenant, name)) { (name) } }
 }
 
+/// Like [`device`], for a list that can span tenants.
+pub(super) fn device_with_tenant(tenant: &str, name: &str) -> Markup {
+    html! { span .tenant { (tenant) "/" } (device(tenant, name)) }
+}
+
 /// Renders a description list of names and values, without those that are empty.
 pub(super) fn facts(facts: &[(&str, Markup)]) -> Markup {
     let known = facts.iter().filter(|(_, value)| !value.0.is_empty());
@@ -169,7 +196,7 @@ pub(super) fn facts(facts: &[(&str, Markup)]) -> Markup {
 /// Renders the link to the next page of a list, if there is one.
 pub(super) fn more(path: &str, values: &[(&str, &str)], next: &str) -> Markup {
     let address = link::with(path, &[values, &[("cursor", next)]].concat());
-    html! { @if !next.is_empty() { p { a href=(address) { "More" } } } }
+    html! { @if !next.is_empty() { p { a .button href=(address) { "More" } } } }
 }
 
 /// Renders a download link. The content is embedded as a data URL and never stored.
@@ -205,6 +232,7 @@ mod tests {
         let expected =
             format!("certificate {} of &lt;b&gt;, serial {}, until 2027", cut(id), cut(&format!("0x{id},")));
         assert_eq!(shown, expected);
+        assert_eq!([counted(2, "authority"), counted(2, "key")], ["2 authorities", "2 keys"]);
         assert_eq!(prose("say `a<b`").into_string(), "say <code>a&lt;b</code>");
     }
 }

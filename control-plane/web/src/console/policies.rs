@@ -29,8 +29,8 @@ pub(super) async fn page(
     browser: ConsoleSession,
     ConsoleQueryExtractor(PoliciesQuery { tenant, cursor, test }): ConsoleQueryExtractor<PoliciesQuery>,
 ) -> HtmlResult {
-    let tenants = browser.tenants(&tenant).await?;
-    let message = v1::ListPoliciesRequest { tenant: tenants.current.clone() };
+    let tenant = browser.tenant(&tenant);
+    let message = v1::ListPoliciesRequest { tenant: tenant.clone() };
     let policies = browser.api().list_policies(browser.caller(), message).await?.policies;
     let policies: Vec<_> = policies.into_iter().map(Policy::from).collect();
     let mut rest = policies.iter().filter(|policy| policy.name.as_str() >= cursor.trim());
@@ -45,26 +45,26 @@ pub(super) async fn page(
     }
     let may_edit = browser.may(AdminAction::ApplyPolicy);
     let content = html! {
-        (tenants.render_form())
         @if !policies.iter().any(Policy::is_in_force) {
             (parts::empty("This tenant has no policy in force, so its clients can publish and subscribe to any topic.", ""))
         }
         @if may_edit {
-            p .actions { a .button .primary href=(link::with("/policy", &[("tenant", &tenants.current)])) { "New policy" } }
+            p .actions { a .button .primary href=(link::with("/policy", &[("tenant", &tenant)])) { "New policy" } }
         }
         @if policies.len() > POLICIES_SHOWN {
             form .filter {
-                input type="hidden" name="tenant" value=(tenants.current);
+                input type="hidden" name="tenant" value=(tenant);
                 label { "Start at name" input name="cursor" value=(cursor); }
                 button { "Show" }
             }
         }
+        (parts::listed(policies.len(), true, "policy"))
         @for policy in &shown { (render_policy(policy, may_edit)) }
-        (parts::more("/policies", &[("tenant", &tenants.current)], next))
+        (parts::more("/policies", &[("tenant", &tenant)], next))
         section #test {
             h2 { "Test a request" }
-            form action="/policies#test" { input type="hidden" name="tenant" value=(tenants.current); (test.render_fields()) }
-            @if let Some(request) = test.request(&tenants.current) {
+            form action="/policies#test" { input type="hidden" name="tenant" value=(tenant); (test.render_fields()) }
+            @if let Some(request) = test.request(&tenant) {
                 (render_verdict(browser.api().test_policies(browser.caller(), request).await))
             }
         }

@@ -87,17 +87,18 @@ pub(super) async fn page(
     ConsoleQueryExtractor(mut form): ConsoleQueryExtractor<PolicyForm>,
 ) -> HtmlResult {
     browser.require(AdminAction::ApplyPolicy)?;
-    form.tenant = browser.tenants(&form.tenant).await?.current;
+    form.tenant = browser.tenant(&form.tenant);
     if !form.removal.is_empty() {
+        let tenant = browser.tenant(&form.tenant);
         let title = match form.change()? {
             PolicyChange::Attach(of) => {
                 format!(
-                    "Detach {} from {}?",
+                    "Detach {} from {} in tenant {tenant}?",
                     form.name,
                     PolicyClientSelector::from(of.clients.unwrap_or_default())
                 )
             }
-            _ => format!("Delete policy {}?", form.name),
+            _ => format!("Delete policy {} in tenant {tenant}?", form.name),
         };
         return browser.page(MenuItem::Policies, &title, render_preview(&browser, &form).await?);
     }
@@ -121,6 +122,7 @@ pub(super) async fn preview(
     ConsoleFormExtractor(form): ConsoleFormExtractor<PolicyForm>,
 ) -> HtmlResult {
     browser.require(AdminAction::ApplyPolicy)?;
+    let browser = browser.selecting(&form.tenant);
     // The preview reports an invalid name.
     let stored = form.stored_policy(&browser).await.ok();
     let preview = html! {
@@ -137,13 +139,15 @@ pub(super) async fn apply(
     browser: ConsoleSession,
     ConsoleFormExtractor(form): ConsoleFormExtractor<PolicyForm>,
 ) -> Result<Redirect, Problem> {
-    let (api, caller) = (browser.api(), browser.caller());
+    let browser = browser.selecting(&form.tenant);
+    let api = browser.api();
+    let caller = browser.caller();
     let done = match form.change()? {
         PolicyChange::Apply(request) => api.apply_policy(caller, request),
         PolicyChange::Attach(request) => api.attach_policy(caller, request),
         PolicyChange::Delete(request) => api.delete_policy(caller, request),
     };
-    Ok(Redirect::to(&format!("/fences/{}", done.await?.revision)))
+    Ok(Redirect::to(&super::fence::url(&browser, done.await?.revision)))
 }
 
 /// Renders the effect of a change, and a form that applies exactly that change.

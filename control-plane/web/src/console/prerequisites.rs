@@ -19,20 +19,25 @@ fn is(settings: &[v1::Setting], key: &str, value: &str) -> bool {
     settings.iter().any(|setting| setting.key == key && setting.value == value)
 }
 
-/// Renders the step that is needed before a client can connect with only a token, if any.
+/// Renders the step that is needed before a client can connect with only a token or password, if any.
 pub(super) async fn for_tokens(browser: &ConsoleSession) -> Result<Markup, Problem> {
     let settings = browser.settings().await?;
     // Leaving `unchecked` can lock out existing clients, so that change gets its own preview.
     if is(&settings, "anonymous", "unchecked") {
-        return Ok(notice(browser, "This cluster does not check tokens.", "anonymous", "refuse"));
+        return Ok(notice(
+            browser,
+            "This cluster does not check tokens or passwords.",
+            "anonymous",
+            "refuse",
+        ));
     }
     Ok(html! {
         @if is(&settings, "client_certificate", "required") {
             div #prerequisite aria-live="polite" {
                 div .warning {
-                    p { strong { "This cluster requires a client certificate, so a token alone is rejected." } }
+                    p { strong { "This cluster requires a client certificate, so a token or password alone is rejected." } }
                     p {
-                        "Tokens need the settings " code { "anonymous = refuse" } " and "
+                        "They need the settings " code { "anonymous = refuse" } " and "
                         code { "client_certificate = optional" } ". Devices of every tenant can then connect with only "
                         "a token or password. Clients without a credential are still rejected."
                     }
@@ -57,16 +62,59 @@ pub(super) async fn for_certificates(browser: &ConsoleSession) -> Result<Markup,
 }
 
 fn notice(browser: &ConsoleSession, cause: &str, key: &str, value: &str) -> Markup {
+    html! { p #prerequisite .warning { (step(browser, cause, key, value, &[])) } }
+}
+
+/// Renders why a setting must change, and a link to its preview with further parameters.
+fn step(browser: &ConsoleSession, cause: &str, key: &str, value: &str, more: &[(&str, &str)]) -> Markup {
+    let preview = link::with(&format!("/settings/{key}"), &[&[("value", value)], more].concat());
     html! {
-        p #prerequisite .warning {
             strong { (cause) } " "
             @if browser.may_set(key) {
-                a href=(link::with(&format!("/settings/{key}"), &[("value", value)])) { "Set " (key) " to " (value) } " first."
+                a href=(preview) { "Set " (key) " to " (value) } " first."
             } @else {
                 "Ask a cluster administrator to set " code { (key) " = " (value) } "."
             }
-        }
     }
+}
+
+/// Renders the steps that are needed before a webhook or bridge of a tenant can work. Each returns to `back`.
+pub(super) async fn for_forwarding(
+    browser: &ConsoleSession,
+    tenant: &str,
+    back: &str,
+) -> Result<Markup, Problem> {
+    let settings =
+        browser.api().list_settings(browser.caller_in(tenant)?, v1::ListSettingsRequest {}).await?.settings;
+    let needs = [
+        ("sessions", "replicated", "Forwarding needs the message log."),
+        ("message_access", "allow", "This tenant's messages may not be read or forwarded."),
+    ];
+    Ok(html! {
+        @for (key, value, cause) in needs {
+            @if !is(&settings, key, value) {
+                p .warning { (step(browser, cause, key, value, &[("tenant", tenant), ("back", back)])) }
+            }
+        }
+        (for_outbound(browser, back).await?)
+    })
+}
+
+/// Renders the step that is needed before replicas can contact any server, if any. It returns to `back`.
+pub(super) async fn for_outbound(browser: &ConsoleSession, back: &str) -> Result<Markup, Problem> {
+    let is_closed = is(&browser.settings().await?, "outbound_allow", "none");
+    Ok(html! {
+        @if is_closed && browser.may_set("outbound_allow") {
+            div .warning {
+                p { strong { "The cluster may not contact any server yet." } " Enter IP addresses, networks, or " code { "public" } " for the internet." }
+                form .filter action="/settings/outbound_allow" {
+                    input type="hidden" name="back" value=(back);
+                    label { "Allowed addresses" input name="value" required placeholder="10.0.0.0/8, public"; }
+                    button { "Allow" }
+                }
+            }
+        }
+    })
 }
 
 /// Makes client certificates optional, in an order that never admits anonymous clients.

@@ -51,7 +51,7 @@ pub(super) fn table(browser: &ConsoleSession, refusals: &[Refusal]) -> Markup {
         let who = match (latest.device.as_str(), latest.client_id.as_str()) {
             ("", "") => parts::cell(&latest.address),
             ("", client_id) => parts::cell(client_id),
-            (device, _) => parts::device(&latest.tenant, device),
+            (device, _) => parts::device_with_tenant(&latest.tenant, device),
         };
         [
             cause(browser, latest),
@@ -88,6 +88,7 @@ fn cause(browser: &ConsoleSession, refusal: &Refusal) -> Markup {
         return html! {
             "awaiting approval"
             @if browser.may(AdminAction::Transition) { " " a .button href=(selection::approval_url(tenant, device)) { "Approve the latest" } }
+            " " a href=(selection::awaiting_url(tenant)) { "List them" }
         };
     }
     let client = ClientName { tenant: tenant.clone(), device: device.clone(), client_id: String::new() };

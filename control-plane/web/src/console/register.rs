@@ -1,25 +1,21 @@
 //! Registers a certificate that a device already has, which may be self-signed.
 
-use axum::http::{HeaderMap, StatusCode};
+use axum::http::HeaderMap;
 use maud::html;
 use revoq_api::AdminAction;
 use revoq_api::view::Certificate;
+use revoq_credentials::pem;
 use revoq_proto::v1;
-use serde::Deserialize;
 
 use super::connect::{self, ClientCredential};
 use super::layout::MenuItem;
-use super::response::{ConsoleFormExtractor, ConsolePathExtractor, HtmlResult};
+use super::response::{ConsolePathExtractor, HtmlResult};
 use super::signed_in::ConsoleSession;
-use super::{Problem, device_form, link, parts, prerequisites};
+use super::upload::{self, Upload, UploadForm};
+use super::{device_form, link, parts, prerequisites};
 
 const SELF_SIGN: &str = "openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -days 365 \
                          -subj /CN=device -keyout client.key -out client.crt";
-
-#[derive(Deserialize)]
-pub(super) struct RegisterForm {
-    certificate: String,
-}
 
 pub(super) async fn page(
     browser: ConsoleSession,
@@ -32,10 +28,7 @@ pub(super) async fn page(
         (prerequisites::for_certificates(&browser).await?)
         details #self-sign { summary { "Create a self-signed certificate" } (parts::command(SELF_SIGN)) }
         form .tall method="post" action=(link::about_device("register", &device.tenant, &device.name)) data-part="issued" {
-            label {
-                "Certificate (PEM)"
-                textarea name="certificate" rows="10" required spellcheck="false" placeholder="-----BEGIN CERTIFICATE-----" {}
-            }
+            (upload::fields("Certificate", pem::CERTIFICATE))
             (device_form::actions("Register", &device.tenant, &device.name))
         }
         div #issued aria-live="polite" {}
@@ -44,14 +37,14 @@ pub(super) async fn page(
 }
 
 pub(super) async fn register(
-    browser: ConsoleSession,
     headers: HeaderMap,
     ConsolePathExtractor((tenant, device)): ConsolePathExtractor<(String, String)>,
-    ConsoleFormExtractor(form): ConsoleFormExtractor<RegisterForm>,
+    upload: UploadForm<Upload>,
 ) -> HtmlResult {
+    let UploadForm { browser, form, .. } = upload;
     let root = connect::root_download(&browser).await?;
     let message =
-        v1::RegisterCertificateRequest { tenant, device, certificate: to_pem(&form.certificate)?.into() };
+        v1::RegisterCertificateRequest { tenant, device, certificate: form.bytes(pem::CERTIFICATE)?.into() };
     let done = browser.api().register_certificate(browser.caller(), message).await?;
     let one = Certificate::from(done.certificate.unwrap_or_default());
     let is_valid = (one.not_before.0..=one.not_after.0).contains(&Some(browser.api().now()));
@@ -73,18 +66,4 @@ pub(super) async fn register(
         (connect::instructions(&browser, (&one.tenant, &one.device), ClientCredential::PemFiles, done.revision).await)
     };
     device_form::result(&browser, &headers, "Certificate registered", content)
-}
-
-/// Accepts PEM, or only its base64 text.
-fn to_pem(text: &str) -> Result<String, Problem> {
-    if text.contains("PRIVATE KEY-----") {
-        let text =
-            "The text contains a private key, which should stay on the device. Paste only the certificate.";
-        return Err(Problem::new(StatusCode::BAD_REQUEST, text));
-    }
-    let text = text.trim_start_matches('\u{feff}').trim();
-    Ok(match text.contains("-----") {
-        true => text.to_owned(),
-        false => format!("-----BEGIN CERTIFICATE-----\n{text}\n-----END CERTIFICATE-----\n"),
-    })
 }

@@ -1,6 +1,6 @@
-//! Replaces the `revoqctl` commands in our advice with links to the pages that do the same.
+//! Replaces the `revoqctl` commands in our advice with the pages that do the same.
 //!
-//! A command stays if the console has no such page, or if the viewer may not use it.
+//! A command stays only if the console has no such page. The page's name is a link if the viewer may use it.
 
 use maud::{Markup, html};
 use revoq_api::AdminAction;
@@ -9,14 +9,39 @@ use revoq_proto::v1;
 use super::change::CredentialTransitionKind::Reactivate;
 use super::change::TransitionTargetKind;
 use super::signed_in::ConsoleSession;
-use super::{link, selection};
+use super::{link, selection, times};
 
-/// The name and the URL of a page.
-type Page = (&'static str, String);
+/// Explains a flag that no page needs.
+const TENANT_FLAG_NOTE: &str = ", with --tenant for this tenant only";
+
+/// A page that replaces a command.
+struct Page {
+    name: &'static str,
+    url: String,
+    action: AdminAction,
+    /// The key of the setting that the page changes, if any.
+    setting: Option<String>,
+}
+
+fn page(name: &'static str, url: String, action: AdminAction) -> Page {
+    Page { name, url, action, setting: None }
+}
 
 /// Renders advice about a client. Its `device` is empty if the advice concerns no single device.
 pub(super) fn advice(browser: &ConsoleSession, client: &v1::ClientName, text: &str) -> Markup {
-    render(text, &|command| page_for(browser, client, command))
+    render(text, client, &|page| {
+        browser.may(page.action) && page.setting.as_ref().is_none_or(|key| browser.may_set(key))
+    })
+}
+
+/// Renders advice that concerns no single device.
+pub(super) fn in_selected_tenant(browser: &ConsoleSession, text: &str) -> Markup {
+    advice(browser, &v1::ClientName { tenant: browser.selection().to_owned(), ..Default::default() }, text)
+}
+
+/// Renders a message for an unknown viewer.
+pub(super) fn without_links(text: &str) -> Markup {
+    render(text, &v1::ClientName::default(), &|_| false)
 }
 
 /// Renders the warnings of an operation in a tenant, one paragraph each.
@@ -25,61 +50,108 @@ pub(super) fn warnings(browser: &ConsoleSession, tenant: &str, warnings: &[Strin
     html! { @for warning in warnings { p .warning { "Warning: " (advice(browser, &client, warning)) "." } } }
 }
 
-fn render(text: &str, page_for: &dyn Fn(&str) -> Option<Page>) -> Markup {
+fn render(text: &str, client: &v1::ClientName, may_open: &dyn Fn(&Page) -> bool) -> Markup {
+    let text = text.replace(TENANT_FLAG_NOTE, "");
     let parts: Vec<_> = text.split('`').collect();
     html! {
         @for pair in parts.chunks(2) {
-            @if let Some(span) = pair.get(1) { (render_span(pair[0], span, page_for(span))) } @else { (pair[0]) }
+            @if let Some(page) = pair.get(1).and_then(|span| page_for(client, span)) {
+                (lead_in(pair[0]))
+                @if may_open(&page) { a href=(page.url) { (page.name) } } @else { (page.name) }
+            } @else {
+                (times::in_text(pair[0]))
+                @if let Some(span) = pair.get(1) { code { (span) } }
+            }
         }
     }
 }
 
-/// Renders a backticked span and the text before it.
-fn render_span(before: &str, span: &str, page: Option<Page>) -> Markup {
-    let Some((name, url)) = page else { return html! { (before) code { (span) } } };
-    let verbs = [("run ", "open "), ("Run ", "Open ")];
+/// Rewords the text before a command, so that the name of a page can follow.
+fn lead_in(before: &str) -> Markup {
+    let verbs = [("run ", "open "), ("Run ", "Open "), (" with ", " on ")];
     let reworded =
         verbs.into_iter().find_map(|(old, new)| Some(format!("{}{new}", before.strip_suffix(old)?)));
     let article = if before.is_empty() || before.ends_with(". ") { "The " } else { "the " };
-    html! { (reworded.as_deref().unwrap_or(before)) (article) a href=(url) { (name) } }
+    html! { (times::in_text(reworded.as_deref().unwrap_or(before))) (article) }
 }
 
-fn page_for(browser: &ConsoleSession, client: &v1::ClientName, command: &str) -> Option<Page> {
-    let (tenant, device) = (client.tenant.as_str(), client.device.as_str());
-    let words: Vec<_> = command.strip_prefix("revoqctl ")?.split(' ').collect();
-    let in_tenant = |path: &str| link::with(path, &[("tenant", tenant)]);
-    let (may_change, is_device) = (browser.may(AdminAction::Transition), !device.is_empty());
-    Some(match words[..] {
-        ["audit", "list"] => ("audit log", "/audit".to_owned()),
-        ["cluster", "status"] if browser.may(AdminAction::ShowCluster) => {
-            ("status of the nodes", "/nodes".to_owned())
+fn page_for(client: &v1::ClientName, command: &str) -> Option<Page> {
+    let command = command.strip_prefix("revoqctl ")?;
+    let (command, named) = command.rsplit_once(" --tenant ").unwrap_or((command, ""));
+    let tenant = if named.is_empty() { &client.tenant } else { named };
+    let words: Vec<_> = command.split(' ').collect();
+    if let ["setting", verb @ ("set" | "add"), key, value] = words[..] {
+        let preview = format!("/settings/{}", link::escaped(key));
+        let (name, url) = match verb {
+            "set" => {
+                ("preview of that setting", link::with(&preview, &[("value", value), ("tenant", named)]))
+            }
+            _ => ("settings page", format!("/settings#{}", link::escaped(key))),
+        };
+        return Some(Page { name, url, action: AdminAction::SetSetting, setting: Some(key.to_owned()) });
+    }
+    device_page(tenant, &client.device, &words).or_else(|| tenant_page(tenant, &words))
+}
+
+fn device_page(tenant: &str, device: &str, words: &[&str]) -> Option<Page> {
+    use AdminAction::{ChangeSuspensions, RegisterCertificate, SetPassword, ShowDevice, Trace, Transition};
+    let about = |path| link::about_device(path, tenant, device);
+    let reactivation = |kind: TransitionTargetKind, name| {
+        page("reactivation page", kind.preview_url(Reactivate, tenant, name), Transition)
+    };
+    Some(match *words {
+        ["certificate", "reactivate", id] => reactivation(TransitionTargetKind::Certificate, id),
+        ["device", "reactivate", "--undo", revision] => {
+            page("page of that change", format!("/fences/{}", link::escaped(revision)), ChangeSuspensions)
         }
-        ["session", "refused"] => ("overview", "/".to_owned()),
-        ["session", "queues", ..] => ("largest queues", in_tenant("/clients") + "#queues"),
-        ["policy", "list" | "explain", ..] => ("policy page", in_tenant("/policies")),
-        ["bridge", "show", name, ..] => {
-            ("bridge's page", link::with("/bridge", &[("tenant", tenant), ("name", name)]))
+        _ if device.is_empty() => return None,
+        ["device", "reactivate", ..] => reactivation(TransitionTargetKind::Device, device),
+        ["device", "show", ..] => page("list of credentials", about("devices") + "#credentials", ShowDevice),
+        ["device", "trace", ..] => page("live trace", link::trace(tenant, "device", device), Trace),
+        ["certificate", "approve", _] => {
+            page("approval page", selection::approval_url(tenant, device), Transition)
         }
-        ["device", "show", ..] if is_device => {
-            ("list of credentials", link::device(tenant, device) + "#credentials")
+        ["certificate", "register", ..] => page("registration page", about("register"), RegisterCertificate),
+        ["password", "set", ..] => page("password page", about("password"), SetPassword),
+        _ => return None,
+    })
+}
+
+fn tenant_page(tenant: &str, words: &[&str]) -> Option<Page> {
+    use AdminAction::{ImportCrl, ListAudit, ListDevices, ShowCluster, Trace, TrustAuthority};
+    let list = |name, path| page(name, link::in_tenant(path, tenant), ListDevices);
+    Some(match *words {
+        ["audit", "list", ..] => page("audit log", "/audit".to_owned(), ListAudit),
+        ["cluster", "status" | "nodes"] => page("status of the nodes", "/nodes".to_owned(), ShowCluster),
+        ["session", "refused"] => page("overview", "/".to_owned(), ListDevices),
+        ["session", "queues", ..] => {
+            page("largest queues", link::in_tenant("/clients", tenant) + "#queues", ListDevices)
         }
-        ["device", "trace", ..] if is_device && browser.may(AdminAction::Trace) => {
-            ("live trace", link::trace(tenant, "device", device))
+        ["policy", "list" | "explain" | "apply" | "detach", ..] => list("policy page", "/policies"),
+        ["bridge", "show", name] => page("bridge's page", link::named("/bridge", tenant, name), ListDevices),
+        ["bridge", "show" | "delete", ..] => list("list of bridges", "/bridges"),
+        ["webhook", "show" | "delete", ..] => list("list of webhooks", "/webhooks"),
+        ["device", "findings"] => list("list of findings", "/findings"),
+        ["device", "trace", ..] => page("live trace", link::in_tenant("/trace", tenant), Trace),
+        ["device", "show" | "create" | "delete" | "label" | "reactivate", ..]
+        | ["certificate", "register", ..]
+        | ["password", "set", ..]
+        | ["token", "list"] => list("device's page", "/devices"),
+        ["certificate", "approve", ..] => {
+            page("list of devices that await approval", selection::awaiting_url(tenant), ListDevices)
         }
-        ["device", "reactivate", ..] if is_device && may_change => {
-            ("reactivation page", TransitionTargetKind::Device.preview_url(Reactivate, tenant, device))
+        ["certificate", "list", "--needs-renewal"] => list("expiring certificates", "/expiring"),
+        ["certificate", "explain", id] if id != "FILE" => list("list of authorities", "/authorities"),
+        ["authority", "list" | "registration", ..] | ["crl", "status"] => {
+            list("list of authorities", "/authorities")
         }
-        ["certificate", "reactivate", id] if may_change => {
-            ("reactivation page", TransitionTargetKind::Certificate.preview_url(Reactivate, tenant, id))
+        ["authority", "trust", ..] => {
+            page("page that trusts a CA", link::in_tenant("/trust", tenant), TrustAuthority)
         }
-        ["certificate", "approve", _] if is_device && may_change => {
-            ("approval page", selection::approval_url(tenant, device))
+        ["crl", "import" | "follow", ..] => {
+            page("page that adds a CRL", link::in_tenant("/crl", tenant), ImportCrl)
         }
-        ["certificate", "explain", _] => ("list of authorities", in_tenant("/authorities")),
-        ["setting", "set", key, value] if browser.may_set(key) => (
-            "preview of that setting",
-            link::with(&format!("/settings/{}", link::escaped(key)), &[("value", value)]),
-        ),
+        ["access" | "api-token", "create"] => list("page of API tokens", "/access"),
         _ => return None,
     })
 }
@@ -89,12 +161,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn commands_with_a_page_become_links_and_other_spans_stay_text() {
-        let shown = render("`a` shows who. Then run `a`, or `<b>`.", &|span| {
-            (span == "a").then(|| ("log", "/audit".to_owned()))
-        });
-        let link = "<a href=\"/audit\">log</a>";
-        let expected = format!("The {link} shows who. Then open the {link}, or <code>&lt;b&gt;</code>.");
+    fn commands_with_a_page_become_its_name_and_other_spans_stay_text() {
+        let text =
+            "`revoqctl audit list` shows who. Run `revoqctl crl status --tenant acme`, or `revoqctl <b>`.";
+        let shown = render(text, &v1::ClientName::default(), &|page| page.action != AdminAction::ListAudit);
+        let link = "<a href=\"/authorities?tenant=acme\">list of authorities</a>";
+        let expected =
+            format!("The audit log shows who. Open the {link}, or <code>revoqctl &lt;b&gt;</code>.");
         assert_eq!(shown.into_string(), expected);
     }
 }

@@ -33,7 +33,7 @@ pub(super) struct ConsoleQueryExtractor<T>(pub(super) T);
 pub(super) struct ConsoleFormExtractor<T>(pub(super) T);
 
 /// An error page with an optional remedy.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(super) struct Problem {
     pub(super) status: StatusCode,
     pub(super) text: String,
@@ -47,6 +47,11 @@ impl Problem {
         Problem { status, text: text.into(), remedy: None, sso_url: None }
     }
 
+    /// The error for a form that is filled in wrongly.
+    pub(super) fn invalid(text: impl Into<String>) -> Problem {
+        Problem::new(StatusCode::BAD_REQUEST, text)
+    }
+
     /// Offers single sign-on, if it is configured.
     pub(super) fn with_sign_in(self, console: &WebConsoleState) -> Problem {
         Problem { sso_url: console.api.sso_console_url(), ..self }
@@ -54,10 +59,15 @@ impl Problem {
 
     /// Renders the error as a page fragment.
     pub(super) fn render_fragment(&self) -> Markup {
+        self.render_with(&parts::prose)
+    }
+
+    /// Like [`Problem::render_fragment`], with a function that renders each sentence.
+    pub(super) fn render_with(&self, prose: &dyn Fn(&str) -> Markup) -> Markup {
         html! {
             div .problem role="alert" {
-                p { (parts::prose(&self.text)) }
-                @if let Some(remedy) = &self.remedy { p { (parts::prose(&sentence(remedy))) } }
+                p { (prose(&self.text)) }
+                @if let Some(remedy) = &self.remedy { p { (prose(&sentence(remedy))) } }
             }
         }
     }
@@ -106,6 +116,7 @@ impl IntoResponse for Problem {
         if self.status == StatusCode::SERVICE_UNAVAILABLE {
             response.headers_mut().insert(header::RETRY_AFTER, HeaderValue::from_static("1"));
         }
+        response.extensions_mut().insert(self);
         response
     }
 }
@@ -113,8 +124,9 @@ impl IntoResponse for Problem {
 /// Capitalizes and punctuates an error message. Messages are lower case so that they can be nested.
 pub(super) fn sentence(text: &str) -> String {
     let mut characters = text.chars();
-    // The name of a setting keeps its case.
-    let starts_with_name = text.split(' ').next().is_some_and(|word| word.contains('_'));
+    // A URL or the name of a setting keeps its case.
+    let starts_with_name =
+        text.split(' ').next().is_some_and(|word| word.contains('_') || word.contains("://"));
     let first = if starts_with_name { None } else { characters.next() };
     let first = first.map(|first| first.to_uppercase().to_string()).unwrap_or_default();
     let end = if text.ends_with(['.', '?', '!', ':']) { "" } else { "." };

@@ -1,5 +1,5 @@
 "use strict";
-// Progressive enhancements. Apart from sign-in, charts, traces and live updates, pages work without this script.
+// Progressive enhancements. Apart from sign-in, charts, traces, uploads and live updates, pages work without this script.
 
 // `/` focuses the search field.
 document.addEventListener("keydown", (event) => {
@@ -25,18 +25,103 @@ if (signIn && location.hash.length > 1) {
   signIn.submit();
 }
 
-// Replaces a live fragment, preserving focus and scroll positions.
-function replace(part, markup) {
-  const at = part.contains(document.activeElement) ? document.activeElement : null;
-  const scrolled = [...part.querySelectorAll(".wide")].map((table) => table.scrollLeft);
-  part.innerHTML = markup;
-  [...part.querySelectorAll(".wide")].forEach((table, index) => (table.scrollLeft = scrolled[index] ?? 0));
-  if (!at) return;
-  const same = (other) =>
-    other.tagName === at.tagName &&
-    other.getAttribute("href") === at.getAttribute("href") &&
-    other.getAttribute("aria-label") === at.getAttribute("aria-label");
-  [...part.querySelectorAll("a, button, [tabindex]")].find(same)?.focus({ preventScroll: true });
+// Holding Enter must not press whatever has the focus next, such as the confirmation of a change.
+document.addEventListener("keydown", (event) => {
+  if (event.key === "Enter" && event.repeat && !event.target.closest("textarea")) event.preventDefault();
+});
+
+// The tenant switcher closes like a menu.
+for (const switcher of document.querySelectorAll("details.switcher")) {
+  document.addEventListener("click", (event) => switcher.contains(event.target) || (switcher.open = false));
+  switcher.addEventListener("keydown", (event) => {
+    if (event.key !== "Escape") return;
+    switcher.open = false;
+    switcher.querySelector("summary").focus();
+  });
+}
+
+const ZONE = new Intl.DateTimeFormat(undefined, { timeZoneName: "short" });
+
+// Formats a time as `2027-01-31T12:00:00.000`, in the viewer's zone.
+const localIso = (time) => new Date(new Date(time) - new Date(time).getTimezoneOffset() * 60_000).toISOString().slice(0, -1);
+const zoneName = (time) => ZONE.formatToParts(new Date(time)).find((part) => part.type === "timeZoneName").value;
+const utc = (time) => `${new Date(time).toISOString().slice(0, 19).replace("T", " ")} UTC`;
+const clock = (time) => `${localIso(time).slice(11, 19)} ${zoneName(time)}`;
+
+// Shows each time in the viewer's zone, with UTC on hover.
+function localizeTimes(root) {
+  for (const element of root.querySelectorAll("time[datetime]")) {
+    const time = Date.parse(element.dateTime);
+    // The last day of the year 9999 means "never", and may not exist in the viewer's zone.
+    if (!(time < Date.UTC(9999, 11, 31))) continue;
+    element.title = utc(time);
+    if (!("relative" in element.dataset)) element.textContent = `${localIso(time).slice(0, 10)} ${clock(time)}`;
+  }
+}
+localizeTimes(document);
+
+// An update must keep what the viewer is doing. It changes elements in place, which keeps focus, scrolling and input.
+// It waits while a pointer is down or text is selected, because it could move what is under them.
+const deferred = new Map();
+let isPressed = false;
+
+function hasSelection(node) {
+  const selection = getSelection();
+  return !selection.isCollapsed && selection.getRangeAt(0).intersectsNode(node);
+}
+
+function morph(part, markup) {
+  const template = Object.assign(document.createElement("template"), { innerHTML: markup });
+  localizeTimes(template.content);
+  const identity = (element) => [element.getAttribute("href"), element.form?.getAttribute("action"), element.value].join();
+  const focused = part.contains(document.activeElement) ? document.activeElement : null;
+  const before = focused && identity(focused);
+  const isViewers = (name, node) => name === "open" || (["value", "checked"].includes(name) && node.matches("input:not([type=hidden]), textarea"));
+  const callbacks = { beforeAttributeUpdated: (name, node) => !isViewers(name, node) };
+  Idiomorph.morph(part, [...template.content.childNodes], { morphStyle: "innerHTML", callbacks });
+  // The focused element may have been reused for another action. The focus follows the action.
+  if (focused && (!focused.isConnected || identity(focused) !== before)) {
+    focused.blur();
+    [...part.querySelectorAll(focused.localName)].find((other) => identity(other) === before)?.focus({ preventScroll: true });
+  }
+}
+
+function applyDeferred() {
+  if (isPressed) return;
+  for (const [part, markup] of deferred) {
+    if (hasSelection(part)) continue;
+    deferred.delete(part);
+    morph(part, markup);
+  }
+  document.getElementById("paused").hidden = deferred.size === 0;
+}
+
+function updatePart(part, markup) {
+  deferred.set(part, markup);
+  applyDeferred();
+}
+
+// The click of a touch comes shortly after its release.
+const RELEASE_MS = 100;
+let releaseTimer;
+addEventListener("pointerdown", () => {
+  clearTimeout(releaseTimer);
+  isPressed = true;
+});
+for (const name of ["pointerup", "pointercancel", "contextmenu", "blur"]) {
+  addEventListener(name, () => {
+    clearTimeout(releaseTimer);
+    releaseTimer = setTimeout(() => {
+      isPressed = false;
+      applyDeferred();
+    }, RELEASE_MS);
+  });
+}
+document.addEventListener("selectionchange", applyDeferred);
+
+// Sets a text that changes live, unless the viewer has selected it.
+function setLiveText(element, text) {
+  if (element.textContent !== text && !hasSelection(element)) element.textContent = text;
 }
 
 const RETRY_MS = 5_000;
@@ -64,7 +149,7 @@ function warnWhenStale(source, names) {
 }
 
 // Streams only while the page is visible: all tabs share a small per-server connection limit. Each handler receives
-// the parsed data of its event.
+// the parsed data of its event. Returns a function that ends the stream.
 function stream(address, handlers) {
   let source;
   let retry;
@@ -73,6 +158,10 @@ function stream(address, handlers) {
     clearTimeout(retry);
     source?.close();
   };
+  const end = () => {
+    isOver = true;
+    release();
+  };
   const open = () => {
     release();
     if (document.hidden || isOver) return;
@@ -80,12 +169,7 @@ function stream(address, handlers) {
     for (const [name, handle] of Object.entries(handlers)) {
       source.addEventListener(name, (event) => handle(JSON.parse(event.data)));
     }
-    for (const name of ["last", "signed-out"]) {
-      source.addEventListener(name, () => {
-        isOver = true;
-        release();
-      });
-    }
+    for (const name of ["last", "signed-out"]) source.addEventListener(name, end);
     source.addEventListener("signed-out", () => location.reload());
     warnWhenStale(source, Object.keys(handlers));
     onSilence(source, Object.keys(handlers), REOPEN_MS, open);
@@ -99,12 +183,24 @@ function stream(address, handlers) {
   addEventListener("pagehide", release);
   addEventListener("pageshow", (event) => event.persisted && open());
   open();
+  return end;
 }
 
-for (const part of document.querySelectorAll("[data-live]")) {
-  const update = (markup) => replace(part, markup);
-  stream(part.dataset.live, { part: update, last: update });
+// The functions that end the streams of live fragments.
+const streams = new Map();
+
+function startLiveParts() {
+  for (const [part, end] of streams) {
+    if (part.isConnected) continue;
+    end();
+    streams.delete(part);
+  }
+  for (const part of document.querySelectorAll("[data-live]")) {
+    const update = (markup) => updatePart(part, markup);
+    if (!streams.has(part)) streams.set(part, stream(part.dataset.live, { part: update, last: update }));
+  }
 }
+startLiveParts();
 
 // Copies a command. Without access to the clipboard, selects it instead.
 document.addEventListener("click", async (event) => {
@@ -126,9 +222,39 @@ for (const form of document.querySelectorAll("form[data-invalidates]")) {
   form.addEventListener("input", () => document.getElementById(form.dataset.invalidates).replaceChildren());
 }
 
-// Selects or clears all devices of a list.
+// Copies a chosen file into its form, in base64. A file and pasted text replace each other.
+for (const upload of document.querySelectorAll(".upload")) {
+  const [pasted, chooser, encoded] = upload.querySelectorAll("textarea, input");
+  const store = (content, problem = "") => {
+    encoded.value = content;
+    chooser.setCustomValidity(problem);
+  };
+  const read = () => {
+    const [file] = chooser.files;
+    if (!file) return store("");
+    pasted.value = "";
+    const limit = Number(chooser.dataset.bytesMax);
+    if (file.size > limit) {
+      store("", `The file is larger than the limit of ${limit / 2 ** 20} MiB.`);
+      return chooser.reportValidity();
+    }
+    store("", "The file is still being read.");
+    const reader = new FileReader();
+    reader.onload = () => file === chooser.files[0] && store(reader.result.split("base64,")[1] ?? "");
+    reader.onerror = () => store("", `The file cannot be read: ${reader.error.message}`);
+    reader.readAsDataURL(file);
+  };
+  chooser.addEventListener("change", read);
+  addEventListener("pageshow", read);
+  pasted.addEventListener("input", () => {
+    chooser.value = "";
+    store("");
+  });
+}
+
+// Selects or clears all rows of a list.
 for (const all of document.querySelectorAll("[data-select-all]")) {
-  const boxes = [...all.form.querySelectorAll("input[name=device]")];
+  const boxes = [...all.form.querySelectorAll("td [type=checkbox]")];
   all.addEventListener("change", () => boxes.forEach((box) => (box.checked = all.checked)));
   for (const box of boxes) box.addEventListener("change", () => (all.checked = boxes.every((one) => one.checked)));
 }
@@ -143,25 +269,30 @@ for (const unit of document.querySelectorAll(".settings select[name=unit]")) {
   addEventListener("pageshow", update);
 }
 
-// Inserts a one-time response into the page, so that a reload does not resubmit the form.
-for (const form of document.querySelectorAll("form[data-part]")) {
-  form.addEventListener("submit", async (event) => {
-    event.preventDefault();
-    const [part, button] = [document.getElementById(form.dataset.part), form.querySelector("button")];
-    button.disabled = true;
-    try {
-      const body = new URLSearchParams(new FormData(form));
-      const answer = await fetch(form.action, { method: "POST", body, headers: { "x-part": "1" } });
-      const page = new DOMParser().parseFromString(await answer.text(), "text/html");
-      part.replaceChildren(...(page.querySelector("main .problem") ?? page.body).cloneNode(true).childNodes);
-      part.classList.toggle("problem", !answer.ok);
-    } catch {
-      part.textContent = "No response from the server. The request may have succeeded, so check before you retry.";
-    }
+// Inserts a form's response into the page, so that an error keeps what was entered, and a reload does not resubmit it.
+document.addEventListener("submit", async (event) => {
+  const form = event.target;
+  if (!form.dataset.part) return;
+  event.preventDefault();
+  const part = document.getElementById(form.dataset.part);
+  const button = form.querySelector("button");
+  button.disabled = true;
+  try {
+    const body = new URLSearchParams(new FormData(form));
+    const answer = await fetch(form.action, { method: "POST", body, headers: { "x-part": "1" } });
+    if (answer.redirected) return location.assign(answer.url);
+    const page = new DOMParser().parseFromString(await answer.text(), "text/html");
+    localizeTimes(page);
+    part.replaceChildren(...(page.querySelector("main .problem") ?? page.body).cloneNode(true).childNodes);
+    part.classList.toggle("problem", !answer.ok);
+  } catch {
+    part.textContent = "No response from the server. The request may have succeeded, so check before you retry.";
+  } finally {
     button.disabled = false;
-    part.scrollIntoView({ block: "nearest" });
-  });
-}
+  }
+  startLiveParts();
+  part.scrollIntoView({ block: "nearest" });
+});
 
 // Charts a device's messages, with a row for each numeric field.
 const WINDOW_MS = 5 * 60_000;
@@ -170,8 +301,6 @@ const POINTS_MAX = 3_000;
 const CHART = `<div class="chart" aria-hidden="true"><div class="y-axis"><span></span><span></span></div>
 <svg viewBox="0 0 300 100" preserveAspectRatio="none"><polyline/><path class="latest"/></svg>
 <div class="x-axis"><span></span><span></span></div></div>`;
-
-const clock = (time) => `${new Date(time).toISOString().slice(11, 19)} UTC`;
 
 function addRow(part, name) {
   const row = part.querySelector("tbody").insertRow();
@@ -189,10 +318,10 @@ function draw({ row, points }, now) {
   while (points.length > POINTS_MAX || (points.length > 1 && points[0].time < now - WINDOW_MS)) points.shift();
   const low = points.reduce((a, b) => (b.exact < a.exact ? b : a));
   const high = points.reduce((a, b) => (b.exact > a.exact ? b : a));
-  [points.at(-1), low, high].forEach((point, place) => (row.cells[place + 1].textContent = point.text));
+  [points.at(-1), low, high].forEach((point, place) => setLiveText(row.cells[place + 1], point.text));
   const [span, range] = [Math.max(now - points[0].time, 10_000), high.value - low.value];
   const labels = [range ? high.text : "", low.text, clock(now - span), clock(now)];
-  row.querySelectorAll(".chart span").forEach((label, place) => (label.textContent = labels[place]));
+  row.querySelectorAll(".chart span").forEach((label, place) => setLiveText(label, labels[place]));
   const x = (time) => 300 * (1 - (now - time) / span);
   const y = (value) => 100 - (100 * (value - low.value)) / (range || 1);
   const line = points.map((point) => `${x(point.time).toFixed(1)},${y(point.value).toFixed(1)}`);
@@ -210,7 +339,8 @@ for (const part of document.querySelectorAll("[data-values]")) {
       if (rows.has(name)) rows.get(name).points.push(pointOf(time, text));
       else note = ` (only ${ROWS_MAX} fields are shown)`;
     }
-    status.textContent = `Last message: ${clock(time)}, on topic ${topic}${note}`;
+    setLiveText(status, `Last message: ${clock(time)}, on topic ${topic}${note}`);
+    status.title = utc(time);
     cancelAnimationFrame(frame);
     frame = requestAnimationFrame(() => rows.forEach((row) => draw(row, time)));
   };
@@ -237,10 +367,11 @@ for (const part of document.querySelectorAll("[data-trace]")) {
     const update = JSON.parse(event.data);
     if (!status.classList.contains("on")) status.textContent = `Tracing until ${clock(update.ends_ms)}.`;
     status.classList.add("on");
-    notes.innerHTML = update.notes;
+    updatePart(notes, update.notes);
     for (const cells of update.rows) {
       const row = body.insertRow(0);
       cells.forEach((textContent, n) => (Object.assign(row.insertCell(), { textContent }).dataset.head = heads[n].textContent));
+      if (cells[0]) Object.assign(row.cells[0], { textContent: localIso(cells[0]).slice(11), title: utc(cells[0]) });
     }
     while (body.rows.length > TRACE_ROWS_MAX) body.deleteRow(-1);
     part.hidden = body.rows.length === 0;

@@ -3,8 +3,8 @@
 use axum::response::{IntoResponse, Redirect, Response};
 use maud::{Markup, html};
 use revoq_api::view::{AuditEntry, Device, SessionList};
-use revoq_credentials::DeviceCredential;
 use revoq_credentials::ids::IdentifierQuery;
+use revoq_credentials::{DeviceCredential, DeviceName};
 use revoq_proto::session_search::SessionOrder;
 use revoq_proto::v1;
 use serde::Deserialize;
@@ -12,7 +12,7 @@ use serde::Deserialize;
 use super::layout::MenuItem;
 use super::response::ConsoleQueryExtractor;
 use super::signed_in::ConsoleSession;
-use super::{Problem, audit, badge, link, parts};
+use super::{Problem, audit, link, parts};
 
 const DEVICES_SHOWN: usize = 50;
 const CREDENTIALS_SHOWN: usize = 50;
@@ -32,6 +32,14 @@ struct CredentialOwner {
     device: String,
 }
 
+struct Matches {
+    devices: Vec<Device>,
+    /// Those of the devices that await approval.
+    pending: Vec<DeviceName>,
+    owners: Vec<CredentialOwner>,
+    sessions: SessionList,
+}
+
 pub(super) async fn page(
     browser: ConsoleSession,
     ConsoleQueryExtractor(SearchQuery { q }): ConsoleQueryExtractor<SearchQuery>,
@@ -39,7 +47,7 @@ pub(super) async fn page(
     let query = q.trim();
     let (tenant, name) = query.split_once('/').unwrap_or(("", query));
     let scope = tenant;
-    let tenant = browser.tenants(tenant).await?.current;
+    let tenant = browser.tenant(if scope.is_empty() { browser.selection() } else { scope });
     let devices = devices(&browser, &tenant, name).await?;
     let open =
         |device: &Device| Ok(Redirect::to(&link::device(&device.tenant, &device.name)).into_response());
@@ -61,7 +69,12 @@ pub(super) async fn page(
         return open(device);
     }
     let history = history(&browser, identifier.as_ref()).await?;
-    let content = results(query, &tenant, (&devices, &owners, &sessions), history.as_ref());
+    let names: Vec<_> = devices.iter().filter_map(|device| device.name.parse().ok()).collect();
+    let pending = match names.is_empty() {
+        true => names,
+        false => super::devices::awaiting_approval(&browser, &tenant, Some(names)).await?,
+    };
+    let content = results(query, &tenant, &Matches { devices, pending, owners, sessions }, history.as_ref());
     Ok(browser.page(MenuItem::Devices, &format!("Results for “{query}”"), content).into_response())
 }
 
@@ -141,7 +154,7 @@ async fn sessions(browser: &ConsoleSession, text: &str) -> Result<SessionList, P
 fn results(
     query: &str,
     tenant: &str,
-    (devices, owners, sessions): (&[Device], &[CredentialOwner], &SessionList),
+    Matches { devices, pending, owners, sessions }: &Matches,
     history: Option<&Markup>,
 ) -> Markup {
     let is_empty = devices.is_empty() && owners.is_empty() && sessions.items.is_empty();
@@ -161,7 +174,7 @@ fn results(
             p { a href=(link::with("/devices", &[("tenant", tenant), ("label", query)])) { "Devices with the label " (query) } }
         }
         (parts::missing_nodes(&sessions.missing))
-        (render_matches(devices, owners, &list("/devices", name)))
+        (render_matches(devices, pending, owners, &list("/devices", name)))
         @if !sessions.items.is_empty() {
             section {
                 h2 { "Connected clients" }
@@ -171,7 +184,7 @@ fn results(
                             a href=(link::client(&session.tenant, &session.client_id)) { (session.client_id) }
                             " from " (session.address) " on " (session.node_name) ", "
                             @match &session.device {
-                                Some(device) => (parts::device(&session.tenant, device)),
+                                Some(device) => (parts::device_with_tenant(&session.tenant, device)),
                                 None => "anonymous",
                             }
                         }
@@ -184,19 +197,24 @@ fn results(
     }
 }
 
-fn render_matches(devices: &[Device], owners: &[CredentialOwner], all_devices: &str) -> Markup {
+fn render_matches(
+    devices: &[Device],
+    pending: &[DeviceName],
+    owners: &[CredentialOwner],
+    all_devices: &str,
+) -> Markup {
     html! {
         @if !owners.is_empty() {
             section {
                 h2 { "Credentials" }
-                ul { @for owner in owners { li { (owner.tenant) "/" (parts::device(&owner.tenant, &owner.device)) ": " (owner.what) } } }
+                ul { @for owner in owners { li { (parts::device_with_tenant(&owner.tenant, &owner.device)) ": " (owner.what) } } }
                 @if owners.len() >= CREDENTIALS_SHOWN { p .hint { "Showing the first matches. A fingerprint identifies a single certificate." } }
             }
         }
         @if !devices.is_empty() {
             section {
                 h2 { "Devices" }
-                ul { @for device in devices { li { (parts::device(&device.tenant, &device.name)) " " (badge::state(&device.state)) } } }
+                ul { @for device in devices { li { (parts::device_with_tenant(&device.tenant, &device.name)) " " (super::devices::state(device, pending)) } } }
                 p { a href=(all_devices) { "All matching devices" } }
             }
         }

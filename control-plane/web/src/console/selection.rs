@@ -116,8 +116,7 @@ impl Selection {
     /// Replaces the filter with its devices, for an action that changes them one by one.
     async fn list_matching(&mut self, browser: &ConsoleSession) -> Result<(), Problem> {
         if let Some(link) = self.matching.take() {
-            self.devices =
-                devices::names(browser, &self.tenant, devices::filter(&link)?, DEVICES_MAX).await?;
+            self.devices = devices::names(browser, &self.tenant, &link, DEVICES_MAX).await?;
         }
         self.check_count()
     }
@@ -200,10 +199,7 @@ impl Selection {
                 @for name in &self.devices { input type="hidden" name="device" value=(name); }
                 @for id in &self.certificates { input type="hidden" name="certificate" value=(id); }
                 @if self.action != Action::Label { label { "Comment for the audit log" input name="comment" maxlength="200"; } }
-                div .actions {
-                    button .primary .danger[self.action == Action::Suspend] { (self.action.verb()) }
-                    a .button href=(link::with("/devices", &[("tenant", &self.tenant)])) { "Cancel" }
-                }
+                (parts::submit(self.action.verb(), self.action == Action::Suspend, &link::in_tenant("/devices", &self.tenant)))
             }
         }
     }
@@ -233,13 +229,37 @@ pub(super) fn approval_url(tenant: &str, name: &str) -> String {
     link::with("/selection", &[("tenant", tenant), ("verb", Action::Approve.verb()), ("device", name)])
 }
 
+/// Returns the URL of the list of devices that await approval.
+pub(super) fn awaiting_url(tenant: &str) -> String {
+    link::with("/devices", &[("tenant", tenant), ("attention", "approval")])
+}
+
 /// Renders the checkbox of a row in a [`form`], if the viewer may use it.
 pub(super) fn checkbox(browser: &ConsoleSession, name: &str) -> Markup {
     html! {
         @if browser.may(AdminAction::Transition) {
-            input type="checkbox" name="device" value=(name) aria-label={ "Select " (name) };
+            (row_checkbox("device", name, name))
         }
     }
+}
+
+/// Renders the checkbox of a row in any list.
+pub(super) fn row_checkbox(field: &str, value: &str, name: &str) -> Markup {
+    html! { input type="checkbox" name=(field) value=(value) aria-label={ "Select " (name) }; (skip_link()) }
+}
+
+pub(super) fn select_all() -> Markup {
+    html! { label .check { input type="checkbox" data-select-all; "Select all on this page" (skip_link()) } }
+}
+
+/// Renders the link that is the next Tab stop after a checked box, and is hidden otherwise.
+fn skip_link() -> Markup {
+    html! { a .to-actions href="#selected" { "Go to the actions" } }
+}
+
+/// Renders the controls that act on the selected rows.
+pub(super) fn action_bar(controls: &Markup) -> Markup {
+    html! { div #selected .actions tabindex="-1" role="group" aria-label="Actions for the selection" { (controls) } }
 }
 
 /// Surrounds a table of devices with the controls for a selection, if the viewer may use them. `matching` is the query
@@ -257,16 +277,16 @@ pub(super) fn form(
     html! {
         form .selection method="post" action="/selection" {
             input type="hidden" name="tenant" value=(tenant);
-            label .check { input type="checkbox" data-select-all; "Select all on this page" }
+            (select_all())
             @if let Some(link) = matching {
-                label .check { input type="checkbox" name="matching" value=(link); "Select every match, on all pages" }
+                label .check { input type="checkbox" name="matching" value=(link); "Select every match, on all pages" (skip_link()) }
             }
             (table)
-            div .actions {
+            (action_bar(&html! {
                 // Enter in the field presses the first button.
                 input name="label" placeholder="key=value" aria-label="Label to set" maxlength="256";
                 (button(Action::Label)) (button(Action::Suspend)) (button(Action::Reactivate)) (button(Action::Approve))
-            }
+            }))
         }
     }
 }
@@ -277,7 +297,12 @@ pub(super) async fn preview(
     ConsoleFormExtractor(fields): ConsoleFormExtractor<Fields>,
 ) -> HtmlResult {
     let mut selection = Selection::parse(&fields)?;
+    let browser = browser.selecting(&selection.tenant);
     selection.authorize(&browser)?;
+    // No operation takes this filter, so the confirmation names the devices.
+    if selection.matching.as_deref().is_some_and(devices::selects_by_attention) {
+        selection.list_matching(&browser).await?;
+    }
     if let Some(change) = selection.as_one_change()? {
         let names = selection.devices.iter().map(|name| [parts::device(&selection.tenant, name)]);
         let selected =
@@ -313,7 +338,11 @@ pub(super) async fn preview(
         (selection.confirmation())
     };
     let devices = parts::counted(selection.devices.len() as u64, "device");
-    browser.page(MenuItem::Devices, &format!("{} {devices}?", selection.action.verb()), content)
+    browser.page(
+        MenuItem::Devices,
+        &format!("{} {devices} in tenant {}?", selection.action.verb(), browser.selection()),
+        content,
+    )
 }
 
 /// Makes the changes, and shows their fence and the devices that failed.
@@ -322,7 +351,12 @@ pub(super) async fn apply(
     ConsoleFormExtractor(fields): ConsoleFormExtractor<Fields>,
 ) -> HtmlResult {
     let mut selection = Selection::parse(&fields)?;
+    let browser = browser.selecting(&selection.tenant);
     selection.authorize(&browser)?;
+    // No operation takes this filter, so the confirmation names the devices.
+    if selection.matching.as_deref().is_some_and(devices::selects_by_attention) {
+        selection.list_matching(&browser).await?;
+    }
     if let Some(change) = selection.as_one_change()? {
         return change.apply(&browser).await;
     }

@@ -2,7 +2,9 @@
 
 use axum::response::Redirect;
 use maud::{Markup, html};
+use revoq_api::AuthenticatedCaller;
 use revoq_api::view::{Session, SessionList};
+use revoq_credentials::settings::{Setting, table};
 use revoq_credentials::{AnonymousClientPolicy, Settings};
 use revoq_proto::v1;
 use serde::Deserialize;
@@ -10,17 +12,21 @@ use serde::Deserialize;
 use super::layout::MenuItem;
 use super::response::{ConsoleFormExtractor, ConsolePathExtractor, ConsoleQueryExtractor, HtmlResult};
 use super::signed_in::ConsoleSession;
-use super::{Problem, link, parts, setting_controls};
+use super::{Problem, fence, link, parts, remedy, setting_controls, tenant_switcher};
 
 /// The maximum number of clients listed in a preview.
 const CLIENTS_SHOWN: u32 = 100;
 
 pub(super) async fn page(browser: ConsoleSession) -> HtmlResult {
-    let settings = browser.settings().await?;
+    let tenant = Some(browser.selection()).filter(|_| browser.is_cluster_wide()).unwrap_or_default();
+    let mut settings =
+        browser.api().list_settings(browser.caller_in(tenant)?, v1::ListSettingsRequest {}).await?.settings;
+    settings.retain(|setting| tenant.is_empty() || is_per_tenant(&setting.key));
     let rows = settings.iter().map(|setting| {
         let value = html! {
             @if browser.may_set(&setting.key) {
                 form .inline action={ "/settings/" (link::escaped(&setting.key)) } {
+                    (tenant_switcher::field(tenant))
                     (setting_controls::render(&setting.key, &setting.value))
                     button aria-label={ "Change " (setting.key) } { "Change" }
                 }
@@ -28,14 +34,27 @@ pub(super) async fn page(browser: ConsoleSession) -> HtmlResult {
             @if setting.value != setting.default { p .hint { "Default: " (setting.default) } }
         };
         [
-            html! { code { (setting.key) } },
+            html! { code id=(setting.key) { (setting.key) } },
             value,
             html! { span .hint { (parts::prose(&setting.description)) } },
         ]
     });
-    let content =
-        html! { div .settings { (parts::table("Settings", ["Setting", "Value", "Description"], rows)) } };
-    browser.page(MenuItem::Settings, "Settings", content)
+    let content = html! {
+        @if !tenant.is_empty() { p { "A value here overrides the " a href="/settings" { "cluster's setting" } " for this tenant only." } }
+        div .settings { (parts::table("Settings", ["Setting", "Value", "Description"], rows)) }
+    };
+    let title =
+        if tenant.is_empty() { "Settings".to_owned() } else { format!("Settings of tenant {tenant}") };
+    browser.page(MenuItem::Settings, &title, content)
+}
+
+fn is_per_tenant(key: &str) -> bool {
+    table::find(key).is_some_and(Setting::is_per_tenant)
+}
+
+/// Returns the caller that changes a setting: for the selected tenant, if it can have a value of its own.
+fn caller_for(browser: &ConsoleSession, key: &str) -> AuthenticatedCaller {
+    if is_per_tenant(key) { browser.scoped_caller() } else { browser.caller() }
 }
 
 #[derive(Default, Deserialize)]
@@ -54,11 +73,14 @@ pub(super) async fn preview(
 ) -> HtmlResult {
     let value = setting_controls::submitted(&key, &query.value, &query.unit);
     let message = v1::RehearseSettingRequest { key: key.clone(), value: value.clone(), limit: CLIENTS_SHOWN };
-    let (cut, cut_off) = crate::rehearsal::rehearse(browser.api(), browser.caller(), message).await?;
+    let caller = caller_for(&browser, &key);
+    let tenant = caller.scope().map(ToString::to_string).unwrap_or_default();
+    let (cut, cut_off) = crate::rehearsal::rehearse(browser.api(), caller.clone(), message).await?;
     let SessionList { total, missing, items: sessions } = cut;
     let warning = anonymous_warning(&browser.broker_settings().await?, &key, &value);
     let has_warning = warning.is_some() || !cut_off.is_empty();
-    let settings = browser.settings().await?;
+    let settings = browser.api().list_settings(caller, v1::ListSettingsRequest {}).await?.settings;
+    let list = link::in_tenant("/settings", &tenant);
     let content = html! {
         @if let Some(setting) = settings.iter().find(|setting| setting.key == key) {
             p { (parts::prose(&setting.description)) " The current value is " code { (setting.value) } "." }
@@ -66,21 +88,19 @@ pub(super) async fn preview(
         @if let Some(warning) = &warning { p #anonymous .problem role="alert" { (warning) } }
         p #effect .lead { @if total == 0 { "No sessions" } @else { (parts::counted(total, "session")) } " will be cut." }
         (parts::missing_nodes(&missing))
-        (parts::warnings(&cut_off))
+        (remedy::warnings(&browser, &tenant, &cut_off))
         @if browser.may_set(&key) {
-            form .decide method="post" action="/settings" {
+            form .decide method="post" action=(list) {
                 input type="hidden" name="key" value=(key);
                 input type="hidden" name="value" value=(value);
                 input type="hidden" name="back" value=(query.back);
-                div .actions {
-                    button .primary .danger[total > 0 || has_warning] autofocus[!has_warning] { "Apply" }
-                    a .button href=(local_path(&query.back).unwrap_or("/settings")) { "Cancel" }
-                }
+                (parts::submit("Apply", total > 0 || has_warning, link::local_path(&query.back).unwrap_or(&list)))
             }
         }
         @if total > 0 { (render_sessions(&sessions, total)) }
     };
-    let title = format!("Set {key} to {}?", if value.is_empty() { "its default" } else { &value });
+    let scope = if tenant.is_empty() { String::new() } else { format!(" in tenant {tenant}") };
+    let title = format!("Set {key} to {}{scope}?", if value.is_empty() { "its default" } else { &value });
     browser.page(MenuItem::Settings, &title, content)
 }
 
@@ -100,16 +120,11 @@ fn anonymous_warning(current: &Settings, key: &str, value: &str) -> Option<Marku
     })
 }
 
-/// Accepts only a path of the console, so that a crafted link cannot redirect to another site.
-fn local_path(address: &str) -> Option<&str> {
-    let is_path = address.strip_prefix('/')?.starts_with(|c: char| c.is_ascii_lowercase());
-    (is_path && address.bytes().all(|byte| byte.is_ascii_graphic())).then_some(address)
-}
-
 fn render_sessions(sessions: &[Session], total: u64) -> Markup {
     let rows = sessions.iter().map(|session| {
         let device = session.device.as_ref();
-        let device = html! { @if let Some(name) = device { (parts::device(&session.tenant, name)) } };
+        let device =
+            html! { @if let Some(name) = device { (parts::device_with_tenant(&session.tenant, name)) } };
         [
             parts::cell(&session.client_id),
             device,
@@ -137,9 +152,10 @@ pub(super) async fn set(
     browser: ConsoleSession,
     ConsoleFormExtractor(SettingForm { key, value, back }): ConsoleFormExtractor<SettingForm>,
 ) -> Result<Redirect, Problem> {
+    let caller = caller_for(&browser, &key);
     let message = v1::SetSettingRequest { key, value: value.trim().to_owned(), before: None };
-    let done = browser.api().set_setting(browser.caller(), message).await?;
-    Ok(Redirect::to(local_path(&back).unwrap_or(&format!("/fences/{}", done.revision))))
+    let done = browser.api().set_setting(caller, message).await?;
+    Ok(Redirect::to(link::local_path(&back).unwrap_or(&fence::url(&browser, done.revision))))
 }
 
 #[cfg(test)]
@@ -167,14 +183,5 @@ mod tests {
                 "{current:?}: {key}={value}"
             );
         }
-    }
-
-    #[test]
-    fn only_console_paths_are_returned_to() {
-        assert!(local_path("/values/default/a%20b").is_some());
-        assert_eq!(
-            ["", "//a.example", "/\\a.example", "https://a.example", "/a\nb"].map(local_path),
-            [None; 5]
-        );
     }
 }

@@ -13,6 +13,7 @@ use revoq_proto::convert::parse_optional;
 use revoq_proto::v1;
 use serde::Deserialize;
 
+use super::error_page::Viewer;
 use super::response::{ConsoleFormExtractor, HtmlResult, html_response};
 use super::{Problem, WebConsoleState, guard, layout, link, sso};
 use crate::ConnectionAdmission;
@@ -28,6 +29,8 @@ pub(super) struct ConsoleSession {
     secret: String,
     /// The tenant in the URL of the request.
     pub(super) selected_tenant: Option<TenantName>,
+    /// The tenants that the switcher offers.
+    pub(super) switchable_tenants: Arc<[String]>,
 }
 
 impl ConsoleSession {
@@ -42,6 +45,11 @@ impl ConsoleSession {
     /// The caller, limited to the tenant that a page names, if any.
     pub(super) fn caller_in(&self, tenant: &str) -> Result<AuthenticatedCaller, ApiError> {
         Ok(self.caller().limited_to(parse_optional("tenant", tenant.trim())?))
+    }
+
+    /// The caller, limited to the selected tenant, if any.
+    pub(super) fn scoped_caller(&self) -> AuthenticatedCaller {
+        self.caller().limited_to(self.selected_tenant.clone())
     }
 
     pub(super) async fn settings(&self) -> Result<Vec<v1::Setting>, ApiError> {
@@ -88,12 +96,20 @@ impl FromRequestParts<WebConsoleState> for ConsoleSession {
             console.api.record_activity(&browser);
         }
         console.api.count_call(&format!("console/{} {path}", parts.method));
-        Ok(ConsoleSession {
+        let mut session = ConsoleSession {
             console: console.clone(),
             browser: Arc::new(browser),
             secret: secret.to_owned(),
             selected_tenant: link::tenant_of(&parts.uri),
-        })
+            switchable_tenants: Arc::default(),
+        };
+        if !path.starts_with("/live/") {
+            session.load_switchable_tenants().await;
+        }
+        if let Some(Viewer(viewer)) = parts.extensions.get() {
+            viewer.get_or_init(|| session.clone());
+        }
+        Ok(session)
     }
 }
 

@@ -7,7 +7,7 @@ use serde::Deserialize;
 use super::layout::MenuItem;
 use super::response::{ConsoleQueryExtractor, HtmlResult};
 use super::signed_in::ConsoleSession;
-use super::{Problem, client, link, parts};
+use super::{Problem, client, link, parts, tenant_switcher};
 
 const ROWS: u32 = 100;
 
@@ -22,11 +22,11 @@ pub(super) async fn page(
     browser: ConsoleSession,
     ConsoleQueryExtractor(query): ConsoleQueryExtractor<SubscribersQuery>,
 ) -> HtmlResult {
-    let tenants = browser.tenants(&query.tenant).await?;
-    let found = list(&browser, &tenants.current, &query.topic).await;
+    let tenant = browser.tenant(&query.tenant);
+    let found = list(&browser, &tenant, &query.topic).await;
     let content = html! {
         form .filter {
-            (tenants.render_field())
+            (tenant_switcher::field(&tenant))
             label { "Topic, without wildcards" input name="topic" value=(query.topic) required; }
             button { "Show" }
         }
@@ -53,6 +53,7 @@ async fn list(browser: &ConsoleSession, tenant: &str, topic: &str) -> Result<Mar
     Ok(html! {
         (parts::missing_nodes(&found.missing))
         (parts::missing_log(found.is_log_missing, "offline clients"))
+        (parts::listed(found.subscribers.len(), !found.has_more, "subscriber"))
         @if found.has_more { p { "The list is incomplete, because it reached a limit." } }
         @if found.subscribers.is_empty() { (parts::empty("No subscribers found.", "")) }
         @else { (parts::table("Subscribers", ["Client", "Device", "Broker node", "Subscriptions"], rows)) }

@@ -70,7 +70,11 @@ impl SuspensionsChange<'_> {
             (confirmation)
         };
         let total = parts::counted(done.changed + done.unchanged, self.noun());
-        browser.page(MenuItem::Devices, &format!("{} {total}?", self.verb()), content)
+        browser.page(
+            MenuItem::Devices,
+            &format!("{} {total} in tenant {}?", self.verb(), browser.tenant(self.tenant)),
+            content,
+        )
     }
 
     /// Makes the change, and shows its fence.
@@ -115,6 +119,7 @@ pub(super) async fn undo(
     browser: ConsoleSession,
     ConsoleFormExtractor(UndoForm { tenant, revision, comment }): ConsoleFormExtractor<UndoForm>,
 ) -> HtmlResult {
+    let browser = browser.selecting(&tenant);
     let action = Action::Undo(revision);
     let change =
         SuspensionsChange { tenant: &tenant, action, comment: comment.as_deref().unwrap_or_default() };
@@ -125,7 +130,7 @@ pub(super) async fn undo(
         form .decide method="post" action="/undo" {
             (undo_fields(&tenant, revision))
             label { "Comment for the audit log" input name="comment" maxlength="200"; }
-            div .actions { button .primary { "Undo" } a .button href={ "/fences/" (revision) } { "Cancel" } }
+            (parts::submit("Undo", false, &fence::url(&browser, revision)))
         }
     };
     change.preview(&browser, confirmation).await

@@ -1,55 +1,116 @@
-//! The tenant selector.
+//! Tenants, with their usage and quotas.
 
+use axum::response::Redirect;
 use maud::{Markup, html};
+use revoq_api::AdminAction;
+use revoq_api::view::{Reported, Tenant, UsageReport, size};
+use revoq_credentials::State;
 use revoq_proto::v1;
+use serde::Deserialize;
 
-use super::Problem;
+use super::change::TransitionTargetKind;
+use super::layout::MenuItem;
+use super::response::{ConsoleFormExtractor, ConsoleQueryExtractor, HtmlResult};
 use super::signed_in::ConsoleSession;
+use super::{Problem, badge, link, parts};
 
-/// The maximum number of tenants in a drop-down list. With more, the name is typed.
-const DROP_DOWN_MAX: usize = 50;
-
-/// The tenants that the caller may see, and the selected one.
-pub(super) struct TenantSelector {
-    pub(super) current: String,
-    all: Vec<String>,
+#[derive(Default, Deserialize)]
+#[serde(default)]
+pub(super) struct TenantsQuery {
+    cursor: String,
 }
 
-impl ConsoleSession {
-    /// Selects the tenant `given`. If that is empty, selects the caller's own tenant or `default`.
-    pub(super) async fn tenants(&self, given: &str) -> Result<TenantSelector, Problem> {
-        let caller = self.caller();
-        let own = caller.default_tenant();
-        let current = if given.is_empty() { own.to_string() } else { given.trim().to_owned() };
-        let all = self.api().list_tenants(caller, v1::ListTenantsRequest {}).await?.tenants;
-        Ok(TenantSelector { current, all: all.into_iter().map(|tenant| tenant.name).collect() })
-    }
-
-    /// Renders the tenant field of a page that shows all visible tenants by default.
-    pub(super) fn optional_tenant_field(&self, given: &str) -> Markup {
-        html! { @if self.is_cluster_wide() { label { "Tenant" input name="tenant" value=(given) placeholder="all" maxlength="64"; } } }
-    }
+#[derive(Deserialize)]
+pub(super) struct TenantForm {
+    name: String,
 }
 
-impl TenantSelector {
-    /// Renders a form for switching tenants, if there is more than one.
-    pub(super) fn render_form(&self) -> Markup {
-        html! { @if self.all.len() > 1 { form .filter { (self.render_field()) button { "Show" } } } }
-    }
-
-    /// Renders the tenant field of a form.
-    pub(super) fn render_field(&self) -> Markup {
-        html! {
-            @match self.all.len() {
-                0 | 1 => input type="hidden" name="tenant" value=(self.current);,
-                2..=DROP_DOWN_MAX => label {
-                    "Tenant"
-                    select name="tenant" {
-                        @for name in &self.all { option selected[*name == self.current] { (name) } }
-                    }
-                },
-                _ => label { "Tenant" input name="tenant" value=(self.current) maxlength="64"; },
+pub(super) async fn page(
+    browser: ConsoleSession,
+    ConsoleQueryExtractor(TenantsQuery { cursor }): ConsoleQueryExtractor<TenantsQuery>,
+) -> HtmlResult {
+    let request = v1::ListUsageRequest { page_token: cursor, ..Default::default() };
+    let (usage, all) = tokio::try_join!(
+        browser.api().list_usage(browser.caller(), request),
+        browser.api().list_tenants(browser.caller(), v1::ListTenantsRequest {}),
+    )?;
+    let all: Vec<_> = all.tenants.into_iter().map(Tenant::from).collect();
+    let rows = usage.tenants.into_iter().map(UsageReport::from).filter_map(|report| {
+        Some(row(&browser, &all.iter().find(|tenant| tenant.name == report.tenant)?.state, &report))
+    });
+    let heads = [
+        "Tenant",
+        "State",
+        "Devices",
+        "Connected",
+        "Sessions",
+        "Queued",
+        "Retained",
+        "Rate limits",
+        "Change",
+    ];
+    let content = html! {
+        @if browser.is_cluster_wide() && browser.may(AdminAction::CreateTenant) {
+            form .filter method="post" action="/tenants" data-part="result" {
+                label { "Name of a new tenant" input name="name" required maxlength="64" autocomplete="off"; }
+                button .primary { "Create tenant" }
             }
+            (parts::result())
+        }
+        (parts::missing_nodes(&usage.missing))
+        (parts::listed(all.len(), true, "tenant"))
+        (parts::table("Tenants", heads, rows))
+        (parts::more("/tenants", &[], &usage.next_page_token))
+    };
+    browser.page(MenuItem::Tenants, "Tenants", content)
+}
+
+fn row(browser: &ConsoleSession, state: &Reported<State>, report: &UsageReport) -> [Markup; 9] {
+    let name = &report.tenant;
+    let quota = |key: &str| report.quotas.get(key).copied();
+    let rates = [
+        quota("quota_message_rate").map(|rate| format!("{} messages/s", parts::grouped(rate))),
+        quota("quota_byte_rate").map(|rate| format!("{}/s", size(rate))),
+        quota("quota_change_rate").map(|rate| format!("{} changes/min", parts::grouped(rate))),
+    ];
+    [
+        html! { a href=(link::in_tenant("/", name)) { (name) } },
+        badge::state(state),
+        usage(Some(report.devices), quota("quota_devices"), parts::grouped),
+        parts::number(report.connections),
+        usage(report.sessions, quota("quota_sessions"), parts::grouped),
+        usage(report.queued_bytes, quota("quota_queue_bytes"), size),
+        usage(report.retained_bytes, quota("quota_retained_bytes"), size),
+        html! {
+            @for rate in rates.iter().flatten() { div { (rate) } }
+            @if rates.iter().all(Option::is_none) { span .hint { "none" } }
+        },
+        html! {
+            @if browser.may_set("quota_devices") {
+                a href=(link::in_tenant("/settings", name) + "#quota_byte_rate") { "Quotas" } " "
+                (TransitionTargetKind::Tenant.suspension_link(browser, state, "", name))
+            }
+        },
+    ]
+}
+
+/// Renders a figure against its quota. It is absent while the message log is unavailable.
+fn usage(used: Option<u64>, quota: Option<u64>, format: fn(u64) -> String) -> Markup {
+    let Some(used) = used else { return html! { span .hint { "unknown" } } };
+    html! {
+        (format(used))
+        @if let Some(quota) = quota {
+            span .hint { " of " (format(quota)) }
+            meter value=(used) max=(quota) high=(quota.saturating_sub(quota / 5)) optimum="0" aria-hidden="true" {}
         }
     }
+}
+
+pub(super) async fn create(
+    browser: ConsoleSession,
+    ConsoleFormExtractor(TenantForm { name }): ConsoleFormExtractor<TenantForm>,
+) -> Result<Redirect, Problem> {
+    let name = name.trim();
+    browser.api().create_tenant(browser.caller(), v1::CreateTenantRequest { name: name.to_owned() }).await?;
+    Ok(Redirect::to(&link::in_tenant("/tenants", name)))
 }

@@ -7,7 +7,7 @@ use serde::Deserialize;
 use super::layout::MenuItem;
 use super::response::{ConsoleQueryExtractor, HtmlResult};
 use super::signed_in::ConsoleSession;
-use super::{client, diagnosis, parts};
+use super::{client, diagnosis, parts, tenant_switcher};
 
 const ROWS: u32 = 20;
 const ORDERS: [(&str, &str); 5] = [
@@ -42,14 +42,14 @@ pub(super) async fn page(
     });
     let content = html! {
         form .filter {
-            (browser.optional_tenant_field(&tenant))
+            (tenant_switcher::field(&tenant))
             label { "Rank by" select name="by" { (parts::options(ORDERS, &by)) } }
             label { "Period" select name="total" { (parts::options(PERIODS, &total.to_string())) } }
             button { "Show" }
         }
         (parts::missing_nodes(&found.missing))
         @if found.clients.is_empty() { (parts::empty("No client has such activity in this period.", "")) }
-        @else { (diagnosis::traffic("Client", rows)) }
+        @else { p .total { "The top " (parts::counted(found.clients.len() as u64, "client")) } (diagnosis::traffic("Client", rows)) }
     };
     browser.page(MenuItem::TopClients, "Top clients", content)
 }

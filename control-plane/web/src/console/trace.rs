@@ -14,12 +14,12 @@ use serde_json::{Value, json};
 use super::layout::MenuItem;
 use super::response::{ConsoleQueryExtractor, HtmlResult};
 use super::signed_in::ConsoleSession;
-use super::{Problem, link, live, parts};
+use super::{Problem, link, live, parts, tenant_switcher};
 
 const TARGETS: [(&str, &str); 3] =
     [("device", "Device"), ("client_id", "Client identifier"), ("address", "IP address or range")];
 const MINUTES: [(&str, &str); 3] = [("5", "5 minutes"), ("15", "15 minutes"), ("60", "1 hour")];
-const HEADS: [&str; 6] = ["Time (UTC)", "Client", "Connection", "Kind", "Event", "Payload"];
+const HEADS: [&str; 6] = ["Time", "Client", "Connection", "Kind", "Event", "Payload"];
 
 #[derive(Default, Deserialize)]
 #[serde(default)]
@@ -40,7 +40,7 @@ pub(super) async fn page(
     let content = html! {
         p { "A trace shows handshakes, packets and decisions on all broker nodes. Starting one is audited." }
         form .filter {
-            (browser.optional_tenant_field(&tenant))
+            (tenant_switcher::field(&tenant))
             label { "Trace by" select name="by" { (parts::options(TARGETS, &by)) } }
             label { "Name or address" input name="target" value=(target) required; }
             label { "Duration" select name="minutes" { (parts::options(MINUTES, &minutes.to_string())) } }
@@ -104,7 +104,7 @@ async fn next_event(updates: Option<Updates>) -> Option<(Event, Option<Updates>)
     Some((Event::default().event(name).json_data(data).ok()?, rest))
 }
 
-/// Only `notes` is HTML. The script inserts the cells as text.
+/// Only `notes` is HTML. The script inserts the cells as text, and formats the time in the first.
 fn render_update(update: &v1::TraceUpdate) -> Value {
     let notes = html! {
         (parts::missing_nodes(&update.missing))
@@ -125,7 +125,7 @@ fn cells(event: &v1::TraceEvent) -> [String; 6] {
         if device.is_empty() { client_id.clone() } else { format!("{client_id} ({tenant}/{device})") };
     let is_binary = std::str::from_utf8(payload).is_err_and(|error| error.error_len().is_some());
     [
-        time.split(['T', 'Z']).nth(1).unwrap_or_default().to_owned(),
+        time,
         printable(&client),
         format!("{} on {}", event.address, event.node_name),
         event.kind.clone(),

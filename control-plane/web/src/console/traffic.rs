@@ -13,7 +13,7 @@ const SPAN_STEP_S: u64 = 180;
 /// A line's name, and its values, newest first.
 type Series = (&'static str, Vec<u64>);
 
-pub(super) fn charts(Traffic { samples, quota_drops, missing }: &Traffic) -> Markup {
+pub(super) fn charts(Traffic { samples, quota_drops, missing }: &Traffic, tenant: &str) -> Markup {
     let length = samples.len().max(quota_drops.len()).min(TRAFFIC_SAMPLES);
     let line = |value: fn(&TrafficSample) -> u64| samples.iter().take(length).map(value).collect::<Vec<_>>();
     let mut quota_drops = quota_drops.clone();
@@ -27,7 +27,7 @@ pub(super) fn charts(Traffic { samples, quota_drops, missing }: &Traffic) -> Mar
             (chart("Message rate", rate, &[("Received", line(|of| of.received)), ("Sent", line(|of| of.sent))], span_s))
             (chart("Drops", rate, &[("Slow clients", line(|of| of.dropped)), ("Quotas", quota_drops)], span_s))
         }
-        p .hint { "The Clients page shows " a href="/clients#queues" { "which queues" } " exceed a quota." }
+        p .hint { "The Clients page shows " a href=(super::link::in_tenant("/clients", tenant) + "#queues") { "which queues" } " exceed a quota." }
     }
 }
 
@@ -85,7 +85,7 @@ mod tests {
     fn rates_are_per_second_on_a_round_axis() {
         assert_eq!([0, 2, 3, 11, 100_001].map(axis_top), [2, 2, 4, 20, 200_000]);
         let samples = [5_001, 10_000].map(|received| TrafficSample { received, ..Default::default() }).into();
-        let page = charts(&Traffic { samples, quota_drops: vec![35], missing: Vec::new() }).into_string();
+        let page = charts(&Traffic { samples, quota_drops: vec![35], missing: Vec::new() }, "").into_string();
         for expected in ["Received: 1,000.2", "Quotas: 7", "<span>2,000</span>", "180,50.0 175,0.0", "−3 min"]
         {
             assert!(page.contains(expected), "{expected} in {page}");

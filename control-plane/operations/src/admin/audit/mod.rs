@@ -89,6 +89,17 @@ impl AdminOperations {
         Ok(page(&entries, reader.applied(), last, until, permit.tenant()))
     }
 
+    /// Returns the number of entries, unless the caller is limited to a tenant.
+    pub(crate) async fn count_audit(&self, caller: &AuthenticatedCaller) -> Result<Option<u64>, Error> {
+        let permit = self.access.permit(caller, AdminAction::ListAudit)?;
+        if permit.tenant().is_some() {
+            return Ok(None);
+        }
+        let reader = self.read(permit).await?;
+        let last = query::audit_head(&reader)?.map_or(0, |head| head.number);
+        Ok(Some(last.saturating_sub(query::audit_pruned(&reader)?.number)))
+    }
+
     /// Verifies the hash chain of at most `limit` of the newest entries.
     pub(crate) async fn verify_audit(
         &self,

@@ -1,6 +1,6 @@
 //! Lists devices by state and by how long they have been offline.
 
-use revoq_api::{AdminAction, AuthenticatedCaller};
+use revoq_api::{AdminAction, AuthenticatedCaller, DeviceCriteria};
 use revoq_credentials::{Device, DeviceCredential, Selector, TenantName};
 use revoq_message_log::query as log;
 use revoq_proto::convert::parse;
@@ -25,12 +25,12 @@ impl AdminOperations {
         self.search_presence(caller, request, None).await
     }
 
-    /// With a `search`, examines only the devices in the requested state whose names contain its text, in its order.
+    /// With a `search`, examines only the devices in the requested state that meet its criteria, in its order.
     pub(crate) async fn search_presence(
         &self,
         caller: &AuthenticatedCaller,
         request: v1::ListPresenceRequest,
-        search: Option<(String, DeviceOrder)>,
+        search: Option<(DeviceCriteria, DeviceOrder)>,
     ) -> Result<v1::ListPresenceResponse, Error> {
         let tenant: TenantName = parse("tenant", &request.tenant)?;
         let label = request.label.as_ref().map(label).transpose()?;
@@ -40,17 +40,19 @@ impl AdminOperations {
         let (permit, _, reader) =
             self.read_visible(caller, AdminAction::ListPresence, &request.tenant).await?;
         let owner = tenant.clone();
-        let (mut page, reader) = run_blocking(move || {
-            let (label, token) = (label.as_ref().map(|(key, value)| (key, value)), paging.token.as_ref());
-            let search =
-                search.as_ref().map(|(text, order)| DeviceSearch { text, label, state, order: *order });
-            let page = pages::read_page(paging.rows, |rows| match search {
-                Some(search) => query::search_devices(&reader, &owner, search, rows, token),
-                None => query::list_devices(&reader, &owner, label, rows, token),
-            })?;
-            Ok((page, reader))
-        })
-        .await?;
+        let (mut page, reader) =
+            run_blocking(move || {
+                let (label, token) = (label.as_ref().map(|(key, value)| (key, value)), paging.token.as_ref());
+                let search = search.as_ref().map(|(DeviceCriteria { text, among, .. }, order)| {
+                    DeviceSearch { text, label, state, among: among.as_deref(), order: *order }
+                });
+                let page = pages::read_page(paging.rows, |rows| match search {
+                    Some(search) => query::search_devices(&reader, &owner, search, rows, token),
+                    None => query::list_devices(&reader, &owner, label, rows, token),
+                })?;
+                Ok((page, reader))
+            })
+            .await?;
         page.items.retain(|device| state.is_none_or(|state| device.status.state == state));
         let (keys, names): (Vec<_>, Vec<_>) =
             page.items.iter().map(|device| (key_of(device), device.name.clone())).unzip();

@@ -1,5 +1,6 @@
 //! Live sessions of all broker nodes.
 
+mod offline;
 pub(super) mod persistent;
 
 use std::cmp::Reverse;

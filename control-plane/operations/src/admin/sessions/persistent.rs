@@ -24,11 +24,11 @@ use crate::admin::{AdminOperations, pages};
 /// The maximum number of sessions per page of a search.
 const SESSIONS_MAX: usize = 20;
 /// The maximum number of sessions scanned per page.
-const SESSIONS_SCANNED_MAX: usize = 200_000;
+pub(super) const SESSIONS_SCANNED_MAX: usize = 200_000;
 /// The maximum number of queued messages counted per page.
-const MESSAGES_COUNTED_MAX: usize = 100_000;
+pub(super) const MESSAGES_COUNTED_MAX: usize = 100_000;
 /// The maximum number of queued bytes counted per page.
-const BYTES_COUNTED_MAX: u64 = 256 * 1024 * 1024;
+pub(super) const BYTES_COUNTED_MAX: u64 = 256 * 1024 * 1024;
 /// The maximum number of subscriptions listed per session.
 const SUBSCRIPTIONS_LISTED_MAX: usize = 100;
 /// The maximum total size of the listed filters.

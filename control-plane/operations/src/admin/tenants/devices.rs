@@ -88,7 +88,8 @@ impl AdminOperations {
         }
         let (tenant, text) = (tenant.clone(), text.to_owned());
         run_blocking(move || {
-            let search = DeviceSearch { text: &text, label: None, state: None, order: DeviceOrder::Name };
+            let search =
+                DeviceSearch { text: &text, label: None, state: None, among: None, order: DeviceOrder::Name };
             let others = query::search_devices(&reader, &tenant, search, limit, None)?.items;
             found
                 .extend(others.into_iter().filter(|device| !device.name.as_str().starts_with(text.as_str())));

@@ -1,7 +1,9 @@
 //! The services that only REST and the console use.
 
+mod approvals;
 mod device_queries;
 mod operator_queries;
+mod totals;
 
 use async_trait::async_trait;
 use revoq_api::{

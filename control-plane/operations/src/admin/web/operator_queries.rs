@@ -2,9 +2,10 @@
 
 use async_trait::async_trait;
 use revoq_api::{
-    AdminAction, ApiError, AuthenticatedCaller, InspectedClients, OperatorQueries, PolicyChange,
-    PolicyPreview, Traffic,
+    AdminAction, ApiError, AuthenticatedCaller, InspectedClients, OfflineSessions, OperatorQueries,
+    PolicyChange, PolicyPreview, Traffic,
 };
+use revoq_credentials::TenantName;
 use revoq_proto::session_search::SessionOrder;
 use revoq_proto::v1;
 
@@ -28,6 +29,19 @@ impl OperatorQueries for AdminOperations {
         page_token: &str,
     ) -> Result<InspectedClients, ApiError> {
         Ok(self.search_clients(caller, text, order, page_token).await?)
+    }
+
+    async fn offline_sessions(
+        &self,
+        caller: &AuthenticatedCaller,
+        tenant: &TenantName,
+        page_token: &str,
+    ) -> Result<OfflineSessions, ApiError> {
+        Ok(self.offline_sessions(caller, tenant.clone(), page_token.to_owned()).await?)
+    }
+
+    async fn count_audit(&self, caller: &AuthenticatedCaller) -> Result<Option<u64>, ApiError> {
+        Ok(self.count_audit(caller).await?)
     }
 
     async fn traffic(&self, caller: &AuthenticatedCaller) -> Result<Traffic, ApiError> {

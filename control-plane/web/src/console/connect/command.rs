@@ -11,6 +11,10 @@ const PAYLOAD: &str = r#"{"temperature":21.5}"#;
 #[derive(Clone, Copy)]
 pub(in crate::console) enum ClientCredential<'a> {
     Token(&'a str),
+    Password {
+        username: &'a str,
+        password: &'a str,
+    },
     /// `client.crt` and `client.key`.
     PemFiles,
     /// `client.p12`, which mosquitto cannot read directly.
@@ -28,11 +32,11 @@ pub(super) fn select<'a>(
     listeners: impl Iterator<Item = &'a v1::MqttListener>,
     credential: ClientCredential<'_>,
 ) -> Option<&'a v1::MqttListener> {
-    let is_token = matches!(credential, ClientCredential::Token(_));
+    let is_login = matches!(credential, ClientCredential::Token(_) | ClientCredential::Password { .. });
     let usable = listeners
-        .filter(|one| if is_token { !one.rejects_token } else { one.tls && !one.rejects_certificate });
+        .filter(|one| if is_login { !one.rejects_token } else { one.tls && !one.rejects_certificate });
     usable.min_by_key(|one| {
-        (!one.tls, !is_token && !one.requests_certificate, one.proxy_protocol, !one.topic_token.is_empty())
+        (!one.tls, !is_login && !one.requests_certificate, one.proxy_protocol, !one.topic_token.is_empty())
     })
 }
 
@@ -53,6 +57,9 @@ pub(super) fn publish(
     let mut preparation = "";
     match credential {
         Some(ClientCredential::Token(token)) => words.extend(["-u", token]),
+        Some(ClientCredential::Password { username, password }) => {
+            words.extend(["-u", username, "-P", password]);
+        }
         Some(ClientCredential::PemFiles) => words.extend(["--cert", "client.crt", "--key", "client.key"]),
         Some(ClientCredential::Pkcs12) => {
             preparation = "openssl pkcs12 -in client.p12 -nodes -out client.pem && ";

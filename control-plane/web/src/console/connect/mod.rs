@@ -5,8 +5,8 @@ mod message;
 
 use maud::{Markup, html};
 use revoq_api::ApiError;
-use revoq_credentials::pem;
 use revoq_credentials::settings::table::TOPIC_TOKEN;
+use revoq_credentials::{TenantName, pem};
 use revoq_proto::v1;
 
 use super::signed_in::ConsoleSession;
@@ -60,6 +60,17 @@ async fn commands(
     let default = v1::MqttListener { port: 8883, tls: true, issued_by_cluster: true, ..Default::default() };
     let reported = command::select(listeners.iter(), credential);
     let listener = reported.unwrap_or(&default);
+    // A listener for several tenants needs the tenant in the username.
+    let qualified;
+    let credential = match credential {
+        ClientCredential::Password { username, password }
+            if listener.tenant.is_empty() && tenant != TenantName::default().as_str() =>
+        {
+            qualified = format!("{tenant}/{username}");
+            ClientCredential::Password { username: &qualified, password }
+        }
+        other => other,
+    };
     let setting = browser.broker_settings().await?.topic_token.map(|pattern| pattern.to_string());
     Ok(html! {
         div #connect { (parts::command(&command::publish(listener, Some(credential), &message))) }

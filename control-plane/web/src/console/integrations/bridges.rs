@@ -1,24 +1,26 @@
 //! Bridges, with their backlogs and last errors.
 
+use axum::response::{Redirect, Response};
 use maud::{Markup, html};
 use revoq_api::AdminAction;
 use revoq_api::view::Bridge;
 use revoq_proto::v1;
 
-use super::{IntegrationQuery, backlog, last_error, name_cell, queues, secret, state, suggestion};
+use super::{IntegrationQuery, backlog, last_error, name_cell, queues, secret, state};
 use crate::console::layout::MenuItem;
-use crate::console::parts;
 use crate::console::response::{ConsoleQueryExtractor, HtmlResult};
 use crate::console::signed_in::ConsoleSession;
+use crate::console::{Problem, link, live, parts};
 
 pub(super) async fn list(
     browser: ConsoleSession,
     ConsoleQueryExtractor(query): ConsoleQueryExtractor<IntegrationQuery>,
 ) -> HtmlResult {
-    let (tenants, now) = (browser.tenants(&query.tenant).await?, browser.api().now());
-    let request = v1::ListBridgesRequest { tenant: tenants.current.clone() };
+    let tenant = browser.tenant(&query.tenant);
+    let now = browser.api().now();
+    let request = v1::ListBridgesRequest { tenant: tenant.clone() };
     let all = browser.api().list_bridges(browser.caller(), request).await?.bridges;
-    let details = queues::details(&browser, &tenants.current).await?;
+    let details = queues::details(&browser, &tenant).await?;
     let rows = all.into_iter().map(|wire| {
         let Bridge { tenant, name, url, received, inbound_skipped, queue: one, .. } =
             Bridge::new(wire, &details);
@@ -33,23 +35,65 @@ pub(super) async fn list(
         ]
     });
     let heads = ["Bridge", "State", "Backlog", "Delivered", "Received", "Missed", "Last error"];
-    let create = "bridge create NAME --url mqtts://HOST --out 'sensors/#'";
     let content = html! {
-        (tenants.render_form())
-        @if rows.len() == 0 { (parts::empty("No bridges.", "")) }
+        @if browser.may(AdminAction::CreateBridge) {
+            p .actions { a .button .primary href=(link::in_tenant("/new-bridge", &tenant)) { "Create a bridge" } }
+        }
+        (parts::listed(rows.len(), true, "bridge"))
+        @if rows.len() == 0 { (parts::empty("No bridges. A bridge exchanges messages with another MQTT broker.", "")) }
         @else { (parts::table("Bridges", heads, rows)) }
-        (suggestion(&browser, AdminAction::CreateBridge, "To forward messages to another MQTT broker:", create, &tenants.current))
     };
     browser.page(MenuItem::Bridges, "Bridges", content)
 }
 
+async fn load(
+    browser: &ConsoleSession,
+    IntegrationQuery { tenant, name }: IntegrationQuery,
+) -> Result<Bridge, Problem> {
+    let found = browser.api().show_bridge(browser.caller(), v1::BridgeName { tenant, name }).await?;
+    let details = queues::details(browser, &found.tenant).await?;
+    Ok(Bridge::new(found, &details))
+}
+
 pub(super) async fn show(
     browser: ConsoleSession,
-    ConsoleQueryExtractor(IntegrationQuery { tenant, name }): ConsoleQueryExtractor<IntegrationQuery>,
+    ConsoleQueryExtractor(query): ConsoleQueryExtractor<IntegrationQuery>,
 ) -> HtmlResult {
-    let found = browser.api().show_bridge(browser.caller(), v1::BridgeName { tenant, name }).await?;
-    let details = queues::details(&browser, &found.tenant).await?;
-    let one = Bridge::new(found, &details);
+    let one = load(&browser, query).await?;
+    let content = html! {
+        div data-live=(link::named("/live/bridge", &one.tenant, &one.name)) { (status(&browser, &one)) }
+        h2 { "Configuration" }
+        (configuration(&one))
+        @if browser.may(AdminAction::DeleteBridge) { (queues::delete_button("bridge", &one.tenant, &one.name)) }
+    };
+    browser.page(MenuItem::Bridges, &format!("Bridge {}", one.name), content)
+}
+
+pub(super) async fn live(
+    browser: ConsoleSession,
+    ConsoleQueryExtractor(query): ConsoleQueryExtractor<IntegrationQuery>,
+) -> Response {
+    live::stream_fragment(browser, move |browser| {
+        let query = query.clone();
+        async move { Ok((status(&browser, &load(&browser, query).await?), true)) }
+    })
+}
+
+/// Deletes a bridge with its backlog, as the confirmation has said.
+pub(super) async fn delete(
+    browser: ConsoleSession,
+    ConsoleQueryExtractor(IntegrationQuery { tenant, name }): ConsoleQueryExtractor<IntegrationQuery>,
+) -> Result<Redirect, Problem> {
+    let list = link::in_tenant("/bridges", &tenant);
+    browser
+        .api()
+        .delete_bridge(browser.caller(), v1::DeleteBridgeRequest { tenant, name, force: true })
+        .await?;
+    Ok(Redirect::to(&list))
+}
+
+fn status(browser: &ConsoleSession, one: &Bridge) -> Markup {
+    let success = one.connected_since.0.map(|_| html! { "Connected to " (one.url) "." });
     let losses = one.possible_losses.iter().map(|loss| {
         [
             parts::cell(&loss.direction),
@@ -58,10 +102,11 @@ pub(super) async fn show(
             parts::time(loss.last),
         ]
     });
-    let content = html! {
-        (queues::health(&browser, &one.queue, Some(one.connected_since)))
+    html! {
+        (queues::verdict(browser, &one.queue, success, "Connecting …"))
+        (queues::health(browser, &one.queue, Some(one.connected_since)))
         h2 { "Outbound messages" }
-        (queues::messages(&browser, &one.queue, "bridge", (&one.tenant, &one.name)))
+        (queues::messages(browser, &one.queue, "bridge", (&one.tenant, &one.name)))
         @if let Some(device) = &one.device {
             h2 { "Inbound messages" }
             (parts::facts(&[
@@ -75,10 +120,7 @@ pub(super) async fn show(
             h2 { "Possible losses" }
             (parts::table("Possible losses", ["Direction", "Count", "Cause", "Last"], losses))
         }
-        h2 { "Configuration" }
-        (configuration(&one))
-    };
-    browser.page(MenuItem::Bridges, &format!("Bridge {}", one.name), content)
+    }
 }
 
 fn configuration(one: &Bridge) -> Markup {

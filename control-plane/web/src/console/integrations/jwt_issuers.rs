@@ -17,8 +17,9 @@ pub(super) async fn list(
     browser: ConsoleSession,
     ConsoleQueryExtractor(query): ConsoleQueryExtractor<IntegrationQuery>,
 ) -> HtmlResult {
-    let (tenants, now) = (browser.tenants(&query.tenant).await?, browser.api().now());
-    let rows = issuers(&browser, tenants.current.clone()).await?.into_iter().map(|one| {
+    let tenant = browser.tenant(&query.tenant);
+    let now = browser.api().now();
+    let rows = issuers(&browser, tenant.clone()).await?.into_iter().map(|one| {
         [
             name_cell("/jwt-issuer", &one.tenant, &one.name, &one.issuer),
             badge::state(&one.state),
@@ -31,10 +32,10 @@ pub(super) async fn list(
     let heads = ["Issuer", "State", "Audiences", "Keys", "Key status", "Last error"];
     let create = "jwt trust NAME --issuer ISS --audience AUD --jwks-url URL";
     let content = html! {
-        (tenants.render_form())
+        (parts::listed(rows.len(), true, "issuer"))
         @if rows.len() == 0 { (parts::empty("No JWT issuers.", "")) }
         @else { (parts::table("JWT issuers", heads, rows)) }
-        (suggestion(&browser, AdminAction::SetJwtIssuer, "To accept the JWTs of an identity provider:", create, &tenants.current))
+        (suggestion(&browser, AdminAction::SetJwtIssuer, "To accept the JWTs of an identity provider:", create, &tenant))
     };
     browser.page(MenuItem::JwtIssuers, "JWT issuers", content)
 }

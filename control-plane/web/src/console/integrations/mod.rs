@@ -1,12 +1,14 @@
-//! The status of a tenant's webhooks, bridges and JWT issuers. They are changed with `revoqctl` or the APIs.
+//! A tenant's webhooks, bridges and JWT issuers.
 
 mod bridges;
 mod jwt_issuers;
+mod new_bridge;
+mod new_webhook;
 mod queues;
 mod webhooks;
 
 use axum::Router;
-use axum::routing::get;
+use axum::routing::{get, post};
 use maud::{Markup, html};
 use revoq_api::AdminAction;
 use revoq_api::view::Timestamp;
@@ -22,13 +24,20 @@ pub(super) fn router() -> Router<WebConsoleState> {
     Router::new()
         .route("/webhooks", get(webhooks::list))
         .route("/webhook", get(webhooks::show))
+        .route("/live/webhook", get(webhooks::live))
+        .route("/new-webhook", get(new_webhook::page).post(new_webhook::create))
+        .route("/webhook/test", post(webhooks::send_test))
+        .route("/webhook/delete", post(webhooks::delete))
         .route("/bridges", get(bridges::list))
         .route("/bridge", get(bridges::show))
+        .route("/live/bridge", get(bridges::live))
+        .route("/new-bridge", get(new_bridge::page).post(new_bridge::create))
+        .route("/bridge/delete", post(bridges::delete))
         .route("/jwt-issuers", get(jwt_issuers::list))
         .route("/jwt-issuer", get(jwt_issuers::show))
 }
 
-#[derive(Default, Deserialize)]
+#[derive(Clone, Default, Deserialize)]
 #[serde(default)]
 struct IntegrationQuery {
     tenant: String,
@@ -37,7 +46,7 @@ struct IntegrationQuery {
 
 /// Renders the first cell of a list: a link to the page at `path`, above a short description.
 fn name_cell(path: &str, tenant: &str, name: &str, description: &str) -> Markup {
-    html! { a href=(link::with(path, &[("tenant", tenant), ("name", name)])) { (name) } div .hint { (description) } }
+    html! { a href=(link::named(path, tenant, name)) { (name) } div .hint { (description) } }
 }
 
 /// Renders the state of a webhook or bridge, and why it is not active.
@@ -52,12 +61,17 @@ fn state(name: &str, reason: Option<&str>) -> Markup {
 }
 
 fn backlog(messages: u64, oldest: Timestamp, now: Millis) -> Markup {
-    html! { (parts::grouped(messages)) @if oldest.0.is_some() { div .hint { "oldest " time { (parts::ago(oldest, now)) } } } }
+    html! { (parts::grouped(messages)) @if oldest.0.is_some() { div .hint { "oldest " (parts::ago(oldest, now)) } } }
 }
 
 fn last_error(error: Option<&str>, time: Timestamp, now: Millis) -> Markup {
     let Some(error) = error else { return html! { span .hint { "none" } } };
     html! { (parts::prose(error)) @if time.0.is_some() { div .hint { (parts::ago(time, now)) } } }
+}
+
+/// Returns a trimmed form field, unless it is empty.
+fn given(text: &str) -> Option<String> {
+    Some(text.trim_start_matches('\u{feff}').trim().to_owned()).filter(|text| !text.is_empty())
 }
 
 fn secret(is_stored: bool) -> Markup {

@@ -6,8 +6,9 @@ use revoq_api::{AdminAction, ApiError};
 use revoq_proto::v1;
 
 use super::{last_error, state, suggestion};
-use crate::console::parts;
+use crate::console::response::sentence;
 use crate::console::signed_in::ConsoleSession;
+use crate::console::{link, parts, remedy};
 
 pub(super) async fn details(
     browser: &ConsoleSession,
@@ -25,8 +26,42 @@ pub(super) fn missed(queue: &QueueStatus, inbound: u64) -> Markup {
     }
 }
 
+/// Says whether messages get through. `success` describes the latest proof of that, and `idle` its absence.
+pub(super) fn verdict(
+    browser: &ConsoleSession,
+    queue: &QueueStatus,
+    success: Option<Markup>,
+    idle: &str,
+) -> Markup {
+    let is_active = queue.state == "active";
+    let cause = match queue.state.as_str() {
+        "failing" => queue.last_error.as_ref(),
+        _ if is_active => queue.last_error.as_ref().filter(|_| success.is_none()),
+        _ => queue.reason.as_ref(),
+    };
+    html! {
+        p #verdict .why .on[is_active && success.is_some()] role="status" {
+            @match (cause, success) {
+                (Some(cause), _) => { "Not working. " (remedy::in_selected_tenant(browser, &sentence(cause))) },
+                (None, Some(success)) => (success),
+                (None, None) => (idle),
+            }
+        }
+    }
+}
+
+/// Renders the button that deletes a `bridge` or `webhook`.
+pub(super) fn delete_button(kind: &str, tenant: &str, name: &str) -> Markup {
+    let question = html! {
+        "The " (kind) " " strong { (name) } " of tenant " (tenant) " will be deleted, and the messages that it has not "
+        "delivered will be discarded. This cannot be undone."
+    };
+    let action = link::named(&format!("/{kind}/delete"), tenant, name);
+    html! { div .actions { (parts::confirm("delete", "Delete", name, question, &action)) } }
+}
+
 pub(super) fn health(browser: &ConsoleSession, queue: &QueueStatus, connected: Option<Timestamp>) -> Markup {
-    let mut facts = vec![("State", state(&queue.state, queue.reason.as_deref()))];
+    let mut facts = vec![("State", state(&queue.state, None))];
     facts.extend(connected.map(|since| ("Connected since", parts::time(since))));
     facts.extend([
         ("Failing since", parts::time(queue.failing_since)),

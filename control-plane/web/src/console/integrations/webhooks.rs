@@ -1,24 +1,30 @@
 //! Webhooks, with their backlogs and last errors.
 
-use maud::html;
+use axum::http::HeaderMap;
+use axum::response::{Redirect, Response};
+use maud::{Markup, html};
 use revoq_api::AdminAction;
 use revoq_api::view::Webhook;
 use revoq_proto::v1;
+use serde::Deserialize;
 
-use super::{IntegrationQuery, backlog, last_error, name_cell, queues, secret, state, suggestion};
+use super::{IntegrationQuery, backlog, last_error, name_cell, queues, secret, state};
 use crate::console::layout::MenuItem;
-use crate::console::parts;
-use crate::console::response::{ConsoleQueryExtractor, HtmlResult};
+use crate::console::response::{ConsoleFormExtractor, ConsoleQueryExtractor, HtmlResult};
 use crate::console::signed_in::ConsoleSession;
+use crate::console::{Problem, device_form, link, live, parts};
+
+const TEST_PAYLOAD: &str = r#"{"test": true}"#;
 
 pub(super) async fn list(
     browser: ConsoleSession,
     ConsoleQueryExtractor(query): ConsoleQueryExtractor<IntegrationQuery>,
 ) -> HtmlResult {
-    let (tenants, now) = (browser.tenants(&query.tenant).await?, browser.api().now());
-    let request = v1::ListWebhooksRequest { tenant: tenants.current.clone() };
+    let tenant = browser.tenant(&query.tenant);
+    let now = browser.api().now();
+    let request = v1::ListWebhooksRequest { tenant: tenant.clone() };
     let all = browser.api().list_webhooks(browser.caller(), request).await?.webhooks;
-    let details = queues::details(&browser, &tenants.current).await?;
+    let details = queues::details(&browser, &tenant).await?;
     let rows = all.into_iter().map(|wire| {
         let Webhook { tenant, name, filter, queue: one, .. } = Webhook::new(wire, &[], &details);
         [
@@ -31,29 +37,36 @@ pub(super) async fn list(
         ]
     });
     let heads = ["Webhook", "State", "Backlog", "Delivered", "Missed", "Last error"];
-    let create = "webhook create NAME --filter 'sensors/#' --url URL";
     let content = html! {
-        (tenants.render_form())
-        @if rows.len() == 0 { (parts::empty("No webhooks.", "")) }
+        @if browser.may(AdminAction::CreateWebhook) {
+            p .actions { a .button .primary href=(link::in_tenant("/new-webhook", &tenant)) { "Create a webhook" } }
+        }
+        (parts::listed(rows.len(), true, "webhook"))
+        @if rows.len() == 0 { (parts::empty("No webhooks. A webhook sends messages to an HTTP endpoint.", "")) }
         @else { (parts::table("Webhooks", heads, rows)) }
-        (suggestion(&browser, AdminAction::CreateWebhook, "To send messages to an HTTP endpoint:", create, &tenants.current))
     };
     browser.page(MenuItem::Webhooks, "Webhooks", content)
 }
 
-pub(super) async fn show(
-    browser: ConsoleSession,
-    ConsoleQueryExtractor(IntegrationQuery { tenant, name }): ConsoleQueryExtractor<IntegrationQuery>,
-) -> HtmlResult {
+async fn load(
+    browser: &ConsoleSession,
+    IntegrationQuery { tenant, name }: IntegrationQuery,
+) -> Result<Webhook, Problem> {
     let found = browser.api().show_webhook(browser.caller(), v1::WebhookName { tenant, name }).await?;
     let request = v1::ListWebhooksRequest { tenant: found.tenant.clone() };
     let authorized = browser.api().list_authorized_webhooks(browser.caller(), request).await?;
-    let details = queues::details(&browser, &found.tenant).await?;
-    let one = Webhook::new(found, &authorized.names, &details);
+    let details = queues::details(browser, &found.tenant).await?;
+    Ok(Webhook::new(found, &authorized.names, &details))
+}
+
+pub(super) async fn show(
+    browser: ConsoleSession,
+    ConsoleQueryExtractor(query): ConsoleQueryExtractor<IntegrationQuery>,
+) -> HtmlResult {
+    let one = load(&browser, query).await?;
     let content = html! {
-        (queues::health(&browser, &one.queue, None))
-        h2 { "Messages" }
-        (queues::messages(&browser, &one.queue, "webhook", (&one.tenant, &one.name)))
+        div data-live=(link::named("/live/webhook", &one.tenant, &one.name)) { (status(&browser, &one)) }
+        (test_form(&browser, &one.tenant, &one.filter))
         h2 { "Configuration" }
         (parts::facts(&[
             ("Tenant", parts::cell(&one.tenant)),
@@ -62,6 +75,92 @@ pub(super) async fn show(
             ("Authorization header", secret(one.has_authorization)),
             ("Batch size", parts::number(one.batch_size.into())),
         ]))
+        @if browser.may(AdminAction::DeleteWebhook) { (queues::delete_button("webhook", &one.tenant, &one.name)) }
     };
     browser.page(MenuItem::Webhooks, &format!("Webhook {}", one.name), content)
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default)]
+pub(super) struct StatusQuery {
+    #[serde(flatten)]
+    webhook: IntegrationQuery,
+    /// Only the verdict is wanted.
+    brief: bool,
+}
+
+pub(super) async fn live(
+    browser: ConsoleSession,
+    ConsoleQueryExtractor(StatusQuery { webhook, brief }): ConsoleQueryExtractor<StatusQuery>,
+) -> Response {
+    live::stream_fragment(browser, move |browser| {
+        let webhook = webhook.clone();
+        async move {
+            let one = load(&browser, webhook).await?;
+            Ok((if brief { verdict(&browser, &one) } else { status(&browser, &one) }, true))
+        }
+    })
+}
+
+fn verdict(browser: &ConsoleSession, one: &Webhook) -> Markup {
+    let last = one.queue.last_delivery;
+    let success =
+        last.0.map(|_| html! { "Working. The endpoint last accepted a message at " (parts::time(last)) "." });
+    queues::verdict(
+        browser,
+        &one.queue,
+        success,
+        "Ready. The endpoint is contacted when the first message matches.",
+    )
+}
+
+fn status(browser: &ConsoleSession, one: &Webhook) -> Markup {
+    html! {
+        (verdict(browser, one))
+        (queues::health(browser, &one.queue, None))
+        h2 { "Messages" }
+        (queues::messages(browser, &one.queue, "webhook", (&one.tenant, &one.name)))
+    }
+}
+
+/// Renders a form that publishes to a topic that matches `filter`. Topics that start with `$` are the cluster's own.
+pub(super) fn test_form(browser: &ConsoleSession, tenant: &str, filter: &str) -> Markup {
+    html! {
+        @if browser.may(AdminAction::Publish) && !filter.starts_with('$') {
+            h2 { "Test" }
+            p { "This publishes " code { (TEST_PAYLOAD) } ". Every subscriber of the topic receives it, not only the webhook." }
+            form .filter method="post" action=(link::in_tenant("/webhook/test", tenant)) data-part="tested" {
+                label { "Topic of the test" input name="topic" value=(filter.replace(['+', '#'], "test")) required; }
+                button { "Send a test message" }
+            }
+            div #tested aria-live="polite" {}
+        }
+    }
+}
+
+#[derive(Deserialize)]
+pub(super) struct TestForm {
+    topic: String,
+}
+
+pub(super) async fn send_test(
+    browser: ConsoleSession,
+    headers: HeaderMap,
+    ConsoleFormExtractor(TestForm { topic }): ConsoleFormExtractor<TestForm>,
+) -> HtmlResult {
+    let tenant = browser.tenant(browser.selection());
+    let request =
+        v1::PublishRequest { tenant, topic, payload: TEST_PAYLOAD.into(), qos: 1, ..Default::default() };
+    browser.api().publish(browser.caller(), request).await?;
+    let content = html! { p { "Published. The status of the webhook shows whether its endpoint accepts the message." } };
+    device_form::result_in(&browser, &headers, MenuItem::Webhooks, "Test message", content)
+}
+
+pub(super) async fn delete(
+    browser: ConsoleSession,
+    ConsoleQueryExtractor(IntegrationQuery { tenant, name }): ConsoleQueryExtractor<IntegrationQuery>,
+) -> Result<Redirect, Problem> {
+    let list = link::in_tenant("/webhooks", &tenant);
+    browser.api().delete_webhook(browser.caller(), v1::WebhookName { tenant, name }).await?;
+    Ok(Redirect::to(&list))
 }

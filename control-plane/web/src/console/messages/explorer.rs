@@ -4,7 +4,7 @@ use maud::{Markup, html};
 use revoq_api::AdminAction;
 
 use crate::console::signed_in::ConsoleSession;
-use crate::console::tenants::TenantSelector;
+use crate::console::tenant_switcher;
 
 /// A topic tree and the sources of its messages.
 pub(super) struct Explorer<'a> {
@@ -84,11 +84,11 @@ fn chart_template() -> Markup {
     }
 }
 
-/// Renders the form that selects the tenant and the topic filter.
-pub(super) fn filter_form(tenants: &TenantSelector, filter: &str, submit: &str) -> Markup {
+/// Renders the form that selects the topic filter.
+pub(super) fn filter_form(tenant: &str, filter: &str, submit: &str) -> Markup {
     html! {
         form #topic-filter .filter {
-            (tenants.render_field())
+            (tenant_switcher::field(tenant))
             label { "Topic filter" input name="filter" value=(filter) size="32" autocapitalize="off" spellcheck="false"; }
             button { (submit) }
         }

@@ -23,16 +23,14 @@ pub(super) async fn page(
     browser: ConsoleSession,
     ConsoleQueryExtractor(mut query): ConsoleQueryExtractor<MessageQuery>,
 ) -> HtmlResult {
-    let tenants = browser.tenants(&query.tenant).await?;
-    query.tenant.clone_from(&tenants.current);
+    query.tenant = browser.tenant(&query.tenant);
     let content = match Obstacle::find(&browser, AdminAction::Follow, &query.tenant).await? {
         Some(obstacle) => html! {
-            (tenants.render_form())
             (obstacle.render(&browser, &query.address("/messages")))
             p { "You can still browse the " a href=(link::with("/retained", &[("tenant", &query.tenant)])) { "retained messages" } "." }
         },
         None => html! {
-            @if query.device.is_empty() { (explorer::filter_form(&tenants, query.filter(), "Follow")) }
+            @if query.device.is_empty() { (explorer::filter_form(&query.tenant, query.filter(), "Follow")) }
             @else { p { "The messages that " (parts::device(&query.tenant, &query.device)) " publishes." } }
             (tree_and_form(&browser, &query).await?)
         },

@@ -31,7 +31,7 @@ pub(super) async fn page(
     if query.device.is_empty() {
         return Err(Problem::new(StatusCode::BAD_REQUEST, "Open this page from a device's page."));
     }
-    query.tenant = browser.tenants(&query.tenant).await?.current;
+    query.tenant = browser.tenant(&query.tenant);
     let obstacle = Obstacle::find(&browser, AdminAction::PublishMessage, &query.tenant).await?;
     let content = html! {
         (super::assets())

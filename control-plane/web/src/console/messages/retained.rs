@@ -55,8 +55,7 @@ pub(super) async fn page(
         let text = "Retained messages are stored on the broker nodes, which cannot list them.";
         return browser.page(MenuItem::Retained, TITLE, parts::empty(text, ""));
     }
-    let tenants = browser.tenants(&query.tenant).await?;
-    query.tenant.clone_from(&tenants.current);
+    query.tenant = browser.tenant(&query.tenant);
     let tree = match query.retained(&browser, ROWS, PAYLOAD_BYTES_SHOWN).await {
         // The form stays on the page, so that a mistyped filter can be corrected.
         Err(problem) if problem.status != StatusCode::FORBIDDEN && problem.status.is_client_error() => {
@@ -65,7 +64,7 @@ pub(super) async fn page(
         found => tree(&browser, &query, &found?),
     };
     let content =
-        html! { (deletion.render()) (explorer::filter_form(&tenants, query.filter(), "Show")) (tree) };
+        html! { (deletion.render()) (explorer::filter_form(&query.tenant, query.filter(), "Show")) (tree) };
     browser.page(MenuItem::Retained, TITLE, content)
 }
 

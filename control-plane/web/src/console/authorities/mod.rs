@@ -1,6 +1,11 @@
 //! A tenant's authorities, and the status of their certificate revocation lists.
 
+pub(super) mod crl;
+pub(super) mod registration;
+pub(super) mod trust;
+
 use maud::{Markup, html};
+use revoq_api::AdminAction;
 use revoq_api::view::{Authority, CrlSource, CrlSourceList};
 use revoq_credentials::x509;
 use revoq_proto::v1;
@@ -17,31 +22,38 @@ use super::{badge, credentials, link, parts};
 #[serde(default)]
 pub(super) struct AuthoritiesQuery {
     tenant: String,
+    name: String,
 }
 
 pub(super) async fn page(
     browser: ConsoleSession,
     ConsoleQueryExtractor(query): ConsoleQueryExtractor<AuthoritiesQuery>,
 ) -> HtmlResult {
-    let tenants = browser.tenants(&query.tenant).await?;
-    let (api, tenant) = (browser.api(), || tenants.current.clone());
+    let tenant = browser.tenant(&query.tenant);
+    let api = browser.api();
     let all = api
-        .list_authorities(browser.caller(), v1::ListAuthoritiesRequest { tenant: tenant() })
+        .list_authorities(browser.caller(), v1::ListAuthoritiesRequest { tenant: tenant.clone() })
         .await?
         .authorities;
     let crls = CrlSourceList::from(
-        api.list_crl_sources(browser.caller(), v1::ListCrlSourcesRequest { tenant: tenant() }).await?,
+        api.list_crl_sources(browser.caller(), v1::ListCrlSourcesRequest { tenant: tenant.clone() }).await?,
     );
     let heads = ["Name", "State", "Kind", "CRL", "Valid until", "Certificate", "Change"];
     let content = html! {
-        (tenants.render_form())
+        @if browser.may(AdminAction::TrustAuthority) {
+            p .actions {
+                a .button .primary href=(link::in_tenant("/trust", &tenant)) { "Trust a CA" }
+                a .button href=(link::in_tenant("/crl", &tenant)) { "Add a CRL" }
+            }
+        }
+        (parts::listed(all.len(), true, "authority"))
         @if all.is_empty() {
-            (parts::empty("No authorities yet. Issuing the first certificate creates one, or run:", "revoqctl authority create NAME"))
+            (parts::empty("No authorities yet. Trust the CA of your devices, or issue a first certificate, which creates one.", ""))
         } @else {
             @let rows = all.into_iter().map(|one| row(&browser, one, &crls));
             (parts::table("Authorities", heads, rows))
         }
-        p { a href=(link::with("/expiring", &[("tenant", &tenants.current)])) { "Expiring certificates" } }
+        p { a href=(link::with("/expiring", &[("tenant", &tenant)])) { "Expiring certificates" } }
         (sources(&crls))
     };
     browser.page(MenuItem::Authorities, "Authorities", content)
@@ -49,6 +61,7 @@ pub(super) async fn page(
 
 fn row(browser: &ConsoleSession, wire: v1::Authority, crls: &CrlSourceList) -> [Markup; 7] {
     let crl = crl_status(&wire, crls);
+    let is_external = !wire.signs;
     let one = Authority::from(wire);
     let file = format!("/root/{}/{}/ca.pem", link::escaped(&one.tenant), link::escaped(&one.name));
     [
@@ -58,7 +71,13 @@ fn row(browser: &ConsoleSession, wire: v1::Authority, crls: &CrlSourceList) -> [
         crl,
         credentials::valid_until(one.not_before, one.not_after, browser.api().now()),
         html! { a href=(file) download={ (one.name) ".pem" } { "Download" } },
-        TransitionTargetKind::Authority.suspension_link(browser, &one.state, &one.tenant, &one.name),
+        html! {
+            @if is_external && browser.may(AdminAction::SetFirstUse) {
+                a href=(link::named("/registration", &one.tenant, &one.name)) { "Registration" } " "
+                a href=(link::named("/crl", &one.tenant, &one.name)) { "Add CRL" } " "
+            }
+            (TransitionTargetKind::Authority.suspension_link(browser, &one.state, &one.tenant, &one.name))
+        },
     ]
 }
 
@@ -89,7 +108,7 @@ fn sources(crls: &CrlSourceList) -> Markup {
         [
             html! { (source.name) @if let Some(url) = &source.url { p .hint { (url) } } },
             parts::cell(&source.issuer),
-            html! { (status(source)) @if let Some(error) = &source.error { p .hint { (error) } } },
+            html! { (status(source)) @if let Some(error) = &source.error { p .hint { (parts::prose(error)) } } },
             parts::cell(parts::grouped(source.entries)),
             parts::time(source.imported),
             parts::time(source.next_update),
@@ -104,7 +123,8 @@ fn sources(crls: &CrlSourceList) -> Markup {
                     ul { @for issuer in &crls.uncovered_issuers { li { (issuer) } } }
                 }
             }
-            @if crls.items.is_empty() { (parts::empty("No CRL sources. To follow a CA's revocation list:", "revoqctl crl follow NAME URL")) }
+            (parts::listed(crls.items.len(), true, "source"))
+            @if crls.items.is_empty() { (parts::empty("No CRL sources.", "")) }
             @else { (parts::table("CRL sources", ["Source", "Issuer", "Status", "Entries", "Imported", "Next update"], rows)) }
         }
     }
