@@ -161,7 +161,7 @@ const scenarios = {
     assert.equal(await page.getByLabel("Topic filter").inputValue(), "site/south/#");
     await open("/messages?filter=a/%23/b");
     await shows("#omissions", /not valid/);
-    assert.equal(await text("#tree-state"), "Not following");
+    await shows("#tree-state", /^Not following$/);
     // The request for the retained messages fails too.
     await until(() => errors.length > 0);
     assert.match(errors.pop(), /status of 400/);
