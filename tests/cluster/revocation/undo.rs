@@ -232,8 +232,8 @@ async fn rest_and_the_console_suspend_every_match_and_undo_it() -> Result<()> {
     };
     let list = page("GET", "/devices?label=site%3Dnorth", "", "on all pages").await?;
     let selection = format!("tenant=default&matching={}", field(&list, "matching")?);
-    page("POST", "/selection", &format!("{selection}&verb=Label&label=a%3Db"), "Label 350 devices?").await?;
-    page("POST", "/selection", &format!("{selection}&verb=Suspend"), "Suspend 350 devices?").await?;
+    page("POST", "/selection", &format!("{selection}&verb=Label&label=a%3Db"), "Label 350 devices ").await?;
+    page("POST", "/selection", &format!("{selection}&verb=Suspend"), "Suspend 350 devices ").await?;
     let done = page("POST", "/selection/apply", &format!("{selection}&verb=Suspend"), "349 of 350").await?;
     let revision = field(&done, "revision")?;
     site.json(&format!("cluster fence {revision}")).await?;

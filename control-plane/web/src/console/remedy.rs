@@ -86,7 +86,10 @@ fn page_for(client: &v1::ClientName, command: &str) -> Option<Page> {
             "set" => {
                 ("preview of that setting", link::with(&preview, &[("value", value), ("tenant", named)]))
             }
-            _ => ("settings page", format!("/settings#{}", link::escaped(key))),
+            _ if key == "outbound_allow" => {
+                ("settings page, under outbound_allow", format!("/settings#{key}"))
+            }
+            _ => return None,
         };
         return Some(Page { name, url, action: AdminAction::SetSetting, setting: Some(key.to_owned()) });
     }
