@@ -419,7 +419,7 @@ const scenarios = {
     assert.doesNotMatch(await text(), /`|was denied 12 times/);
     await inspect("diagnosis");
     await open("/top-clients?by=reconnects");
-    assert.match(await text("tbody"), /^valve.*pump/s);
+    assert.match(await text("tbody"), /^default\/valve.*default\/pump/s);
     await inspect("top-clients");
     await open("/subscribers?topic=orders/7");
     assert.equal(await cell(MARKUP, "Subscriptions"), "orders/+, QoS 1");
@@ -438,18 +438,24 @@ const scenarios = {
     await reloadUntil(async () => /UTC\s+client disconnect/.test(await row("valve").innerText()));
 
     await follow("Findings");
-    await reloadUntil(async () => /Flapping: valve/.test(await text()));
+    await reloadUntil(async () => /Flapping: default\/valve/.test(await text()));
     await inspect("findings");
-    const dismiss = page.locator(".finding", { hasText: "Flapping: valve" }).getByRole("link", { name: "Always dismiss" });
+    const dismiss = page.locator(".finding", { hasText: "Flapping: default/valve" }).getByRole("button", { name: "Always dismiss" });
     await Promise.all([page.waitForEvent("load"), dismiss.click()]);
-    await follow("Save labels");
     await expectDevices("label=dismiss-flapping%3Dalways", "valve");
     await open("/");
     await page.locator(".figures a[href='/findings']", { hasText: "1 finding" }).click();
-    await page.locator(".finding", { hasText: "Policy denials: pump" }).getByRole("link", { name: "Suspend" }).click();
+    await page.locator(".finding", { hasText: "Policy denials: default/pump" }).getByRole("link", { name: "Suspend" }).click();
     await page.getByRole("button", { name: "Suspend" }).click();
     await page.getByText("Effective everywhere").waitFor();
     await expectDevices("state=suspended", "pump");
+    await expectDevices("attention=finding", "pump");
+    await follow("pump");
+    await page.locator(".finding", { hasText: "The device is already suspended." }).waitFor();
+    assert.doesNotMatch(await text(".finding"), /suspend it|Suspend/);
+    await follow("Dismiss");
+    await page.getByText(/^policy denials dismissed \d{4}-/).waitFor();
+    await expectDevices("attention=finding", "");
     for (const node of [0, 1, 2]) await assert.rejects(connect(`retry-${node}`, pump, node));
     await open("/");
     assert.equal(await text("[data-head=Clients]"), "1");
@@ -510,40 +516,6 @@ const scenarios = {
     await menu("Security", "Policies");
     await follow("More");
     assert.deepEqual(await page.locator("h2").allInnerTexts(), ["p30", "Test a request"]);
-  },
-
-  async retained() {
-    const client = await connect("pump", issue("pump"));
-    const many = Array.from({ length: 51 }, (_, n) => [`many/${100 + n}`, "1"]);
-    const all = [[`a/${MARKUP}`, `secret ${MARKUP}`], ["a/binary", Buffer.from([0, 255])], ["a/large", "€".repeat(30_000)], ...many];
-    await Promise.all(all.map(([topic, payload]) => client.publishAsync(topic, payload, { qos: 1, retain: true })));
-    const show = async (filter) => {
-      await follow("Messages");
-      await field("filter").fill(filter);
-      await follow("Show");
-    };
-    await show("many/#");
-    await follow("More");
-    assert.deepEqual(await page.locator("[data-head=Topic]").allInnerTexts(), ["many/150"]);
-    await show("a/#/b");
-    assert.match(await text(".problem"), /not valid/);
-    for (const [topic, expected] of [["a/large", /€\s+Showing the first 65,536 bytes/], ["a/binary", /00 ff/]]) {
-      await show(topic);
-      await follow(topic);
-      assert.match(await text(), expected);
-    }
-    await confirm("Delete", "a/binary");
-    await show("a/+");
-    assert.equal(await page.locator("tbody tr").count(), 2);
-    await inspect("retained");
-    await follow(all[0][0]);
-    assert.equal(await text("#payload"), all[0][1]);
-    await inspect("retained-message");
-    revoqctl("setting set message_access withhold");
-    for (const address of [page.url(), "/retained"]) {
-      assert.doesNotMatch(await (await open(address)).text(), /secret/);
-      assert.match(await text(".warning"), /Payloads are hidden/);
-    }
   },
 
   async policies() {
@@ -631,7 +603,7 @@ const scenarios = {
     await signInAs("audrey", "--role auditor");
     assert.deepEqual(await crawl("auditor"), []);
     await signInAs("otto", "--role operator --tenant default");
-    assert.deepEqual(await crawl("operator"), ["change", "client", "issue", "labels", "new-device", "register", "retained", "selection", "token"]);
+    assert.deepEqual(await crawl("operator"), ["change", "client", "import", "issue", "labels", "new-device", "password", "register", "retained", "selection", "token"]);
     await follow("Admin");
     assert.equal(await page.locator("main button").count(), 0);
     await signInAs("ada", "--role administrator --tenant default");
@@ -682,6 +654,10 @@ const scenarios = {
   async pages() {
     const devices = await text(".figures a[href='/devices'] strong");
     await crawl(devices);
+    await open("/devices");
+    assert.deepEqual(await page.locator(".total").allInnerTexts(), devices === "0" ? [] : [`${devices} devices`]);
+    await open("/devices?text=meter");
+    if (devices !== "0") assert.equal(await text(".total"), "At least 10,000 devices");
     await open("/policy");
     await field("name").fill("draft");
     await field("clients").selectOption("all");

@@ -41,6 +41,13 @@ fn pages(&RequestTarget { tenant, of, .. }: &RequestTarget<'_>) -> Vec<PageCase>
         get("GET /sso/callback", Refused, "/sso/callback"),
         get("GET /console.css", Harmless, "/console.css"),
         get("GET /console.js", Harmless, "/console.js"),
+        get("GET /idiomorph.js", Harmless, "/idiomorph.js"),
+        get("GET /", OwnOnly, &format!("/?tenant={tenant}")),
+        get("GET /audit", OwnOnly, &format!("/audit?tenant={tenant}")),
+        get("GET /tenants", Harmless, &format!("/tenants?tenant={tenant}")),
+        get("GET /sessions", OwnOnly, &format!("/sessions?tenant={tenant}")),
+        get("GET /devices", OwnOnly, &format!("/devices?tenant={tenant}&attention=approval")),
+        get("GET /devices", OwnOnly, &format!("/devices?tenant={tenant}&attention=finding")),
         get("GET /find", OwnOnly, &format!("/find?q={in_path}/p")),
         get("GET /find", OwnOnly, "/find?q=online"),
         get("GET /find", Harmless, &format!("/find?q={}", of.registered.id)),
@@ -81,9 +88,8 @@ fn diagnostics(&RequestTarget { tenant, .. }: &RequestTarget<'_>) -> Vec<PageCas
     ]
 }
 
-/// Clients, retained messages and the policy editor.
+/// Clients and the policy editor.
 fn operations(&RequestTarget { tenant, .. }: &RequestTarget<'_>) -> Vec<PageCase> {
-    let mark = if tenant == RIVAL { "covert" } else { "own" };
     let draft = format!("tenant={tenant}&name=draft&text=allow+connect");
     let tested = format!("{draft}&clients=all&test=1&request=connect&device=pump");
     vec![
@@ -93,19 +99,6 @@ fn operations(&RequestTarget { tenant, .. }: &RequestTarget<'_>) -> Vec<PageCase
             "POST /client/disconnect",
             OwnOnly,
             &format!("/client/disconnect?tenant={tenant}&id=online"),
-            "",
-        ),
-        page("GET /retained", OwnOnly, &format!("/retained?tenant={tenant}"), ""),
-        page(
-            "GET /retained/message",
-            OwnOnly,
-            &format!("/retained/message?tenant={tenant}&topic=state/{mark}"),
-            "",
-        ),
-        page(
-            "POST /retained/delete",
-            OwnOnly,
-            &format!("/retained/delete?tenant={tenant}&topic=state/{mark}"),
             "",
         ),
         // The preview shows an error as part of the page.
@@ -144,6 +137,26 @@ fn forms(&RequestTarget { tenant, of, fresh, .. }: &RequestTarget<'_>) -> Vec<Pa
         page("POST /access", OwnOnly, "/access", &format!("name=r-ci&role=auditor&tenant={tenant}")),
         page("POST /access/{name}/remove", OwnOnly, &remove(&of.api_token), ""),
         page("POST /access/{name}/remove", OwnOnly, &remove("ci"), ""),
+        page(
+            "POST /settings",
+            Harmless,
+            &format!("/settings?tenant={tenant}"),
+            "key=presence_address&value=off",
+        ),
+        page("POST /tenants", Refused, "/tenants", &format!("name={fresh}")),
+        // The page lists the sessions that it could not remove.
+        page(
+            "POST /sessions/remove",
+            Harmless,
+            &format!("/sessions/remove?tenant={tenant}"),
+            "session=0/pump/offline",
+        ),
+        page(
+            "POST /sessions/remove",
+            Harmless,
+            &format!("/sessions/remove?tenant={tenant}"),
+            "session=0/pump/offline&confirmed=true",
+        ),
         page("POST /sign-in", Refused, "/sign-in", "link=unknown.1"),
         page("POST /sign-out", OwnOnly, "/sign-out", ""),
     ]

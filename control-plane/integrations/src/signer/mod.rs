@@ -39,6 +39,8 @@ pub struct SignerError {
     pub summary: &'static str,
     /// For cluster administrators. It may quote the signer.
     detail: String,
+    /// Whether the signer works, but has reached its rate limit.
+    pub is_busy: bool,
 }
 
 impl SignerError {
@@ -48,7 +50,11 @@ impl SignerError {
         let words = text.split(|c: char| c.is_whitespace() || c.is_control()).filter(|word| !word.is_empty());
         let line = words.collect::<Vec<_>>().join(" ");
         let ellipsis = line.chars().nth(DETAIL_CHARACTERS_MAX).map(|_| '…');
-        SignerError { summary, detail: line.chars().take(DETAIL_CHARACTERS_MAX).chain(ellipsis).collect() }
+        SignerError {
+            summary,
+            is_busy: false,
+            detail: line.chars().take(DETAIL_CHARACTERS_MAX).chain(ellipsis).collect(),
+        }
     }
 
     pub fn bad_response(detail: impl std::fmt::Display) -> SignerError {

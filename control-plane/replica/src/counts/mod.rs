@@ -94,7 +94,7 @@ pub enum LimitKind {
     RevocationConnections,
     /// CRL and OCSP requests above the rate limit.
     RevocationRequests,
-    /// Requests that failed because too many waited for the external signer.
+    /// Requests that failed because too many waited for the external signer, or it had reached its rate limit.
     Signatures,
     /// Changes that were refused, because the replicas are low on disk space.
     Disk,

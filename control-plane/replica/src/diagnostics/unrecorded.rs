@@ -53,7 +53,7 @@ pub fn finding(found: &UnrecordedCertificate) -> v1::Finding {
              cluster did not issue it."
         ),
         next_step: format!(
-            "Assume that the key is stolen. Suspend the device now, move the other devices to a new authority, and \
+            "Assume that the key is stolen. Move the devices to a new authority, and \
              revoke authority {authority}. See \"After a leak\" in the manual."
         ),
         first_ms: time.0,

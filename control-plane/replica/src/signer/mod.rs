@@ -177,15 +177,18 @@ impl AuthoritySigner {
             let AuthorityKey { tenant, authority, .. } = key;
             Error::Unavailable(format!("authority {tenant}/{authority} cannot sign, because {why}"))
         };
+        let busy = || {
+            self.state.counts.limit(LimitKind::Signatures, 1);
+            unavailable("the signer is at its limit; try again, with fewer requests at once")
+        };
         let failed = |error: SignerError| {
+            if error.is_busy {
+                return busy();
+            }
             unavailable(&format!(
                 "{}; `revoqctl cluster status` shows a cluster administrator why",
                 error.summary
             ))
-        };
-        let busy = || {
-            self.state.counts.limit(LimitKind::Signatures, 1);
-            unavailable("too many requests are waiting for the signer; try again, with fewer at once")
         };
         self.problem(&external).map_err(failed)?;
         let waiting = self.waiting.try_take(Some(&key.tenant), 1).ok_or_else(busy)?;
@@ -252,6 +255,8 @@ impl AuthoritySigner {
         let mut problems = self.problems.lock();
         match result {
             Ok(()) if problems.remove(&key.spki).is_some() => info!(key = key.name, "the signer works again"),
+            // A burst of requests must not stop the ones that the signer still has room for.
+            Err(error) if error.is_busy => {}
             Err(error) if problems.insert(key.spki.clone(), error.clone()).is_none() => {
                 warn!(key = key.name, %error, "cannot sign with an external key, so its authority issues nothing");
                 self.failed.notify_one();

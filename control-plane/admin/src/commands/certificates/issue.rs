@@ -40,7 +40,7 @@ pub struct SignCertificateArgs {
 pub struct NewCertificateArgs {
     /// The device; created if it does not exist
     pub device: DeviceName,
-    /// The issuing authority [default: the tenant's only authority, which is created if there is none]
+    /// The issuing authority [default: the tenant's only one, which is created if there is none, or else the one that renews]
     #[arg(long)]
     pub authority: Option<AuthorityName>,
     /// The subject's common name [default: the one in the signing request, or else the device's name]

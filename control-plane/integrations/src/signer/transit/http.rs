@@ -154,7 +154,8 @@ impl From<VaultError> for SignerError {
             _ => "see Vault's log",
         };
         let errors = if errors.is_empty() { errors } else { format!(" ({})", errors.trim()) };
-        SignerError::refused(format!("Vault responded to {path} with {status}{errors}; {advice}"))
+        let detail = format!("Vault responded to {path} with {status}{errors}; {advice}");
+        SignerError { is_busy: status == StatusCode::TOO_MANY_REQUESTS, ..SignerError::refused(detail) }
     }
 }
 

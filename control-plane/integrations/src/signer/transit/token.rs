@@ -17,10 +17,12 @@ use super::TransitConfig;
 use super::http::VaultClient;
 use crate::signer::SignerError;
 
-/// The longest time between renewals. The file may get a token with a shorter lifetime at any time.
+/// The longest time between renewals.
 const RENEWAL_INTERVAL: Duration = Duration::from_secs(60);
-/// The shortest time between renewals, because the lifetime of a token shrinks near its maximum.
-const RENEWAL_INTERVAL_MIN: Duration = Duration::from_secs(1);
+/// The time between attempts, until one has shown the token's lifetime.
+const RETRY_INTERVAL: Duration = Duration::from_secs(5);
+/// How often the file is checked for a new token.
+const FILE_INTERVAL: Duration = Duration::from_secs(1);
 const RENEWAL_TIMEOUT: Duration = Duration::from_secs(10);
 
 pub(super) struct TokenSource {
@@ -94,21 +96,24 @@ impl TokenSource {
 
     /// Renews the token in the file, forever. The token of a login is replaced instead.
     pub(super) async fn keep_alive(&self, client: &VaultClient) {
-        let mut pause = RENEWAL_INTERVAL_MIN * 5;
+        let mut renewed = None;
+        let mut pause = RETRY_INTERVAL;
+        let mut due = Instant::now();
         while self.login.is_none() {
-            match timeout(RENEWAL_TIMEOUT, self.renew(client)).await {
-                Ok(Ok(lifetime)) => pause = (lifetime / 3).clamp(RENEWAL_INTERVAL_MIN, RENEWAL_INTERVAL),
-                // Not every token is renewable. If one expires, the requests that need it say so.
-                failure => debug!(?failure, "the Vault token was not renewed"),
+            // A new token may have a shorter lifetime than the one before.
+            if let Ok(token) = self.current(client).await
+                && (renewed.as_ref() != Some(&token) || due <= Instant::now())
+            {
+                match timeout(RENEWAL_TIMEOUT, renew(client, &token)).await {
+                    Ok(Ok(lifetime)) => pause = (lifetime / 3).min(RENEWAL_INTERVAL),
+                    // Not every token is renewable. If one expires, the requests that need it say so.
+                    failure => debug!(?failure, "the Vault token was not renewed"),
+                }
+                renewed = Some(token);
+                due = Instant::now() + pause;
             }
-            sleep(pause).await;
+            sleep(FILE_INTERVAL).await;
         }
-    }
-
-    async fn renew(&self, client: &VaultClient) -> Result<Duration, SignerError> {
-        let token = self.current(client).await?;
-        let response = client.send("auth/token/renew-self", Some(&token), Some(&json!({}))).await?;
-        Ok(Duration::from_secs(parse_auth(&response)?.lease_duration.into()))
     }
 
     async fn read_file(&self) -> Result<Zeroizing<String>, SignerError> {
@@ -121,6 +126,12 @@ impl TokenSource {
             token => Ok(Zeroizing::new(token.to_owned())),
         }
     }
+}
+
+/// Returns the token's new lifetime.
+async fn renew(client: &VaultClient, token: &HeaderValue) -> Result<Duration, SignerError> {
+    let response = client.send("auth/token/renew-self", Some(token), Some(&json!({}))).await?;
+    Ok(Duration::from_secs(parse_auth(&response)?.lease_duration.into()))
 }
 
 fn parse_auth(response: &[u8]) -> Result<Auth, SignerError> {

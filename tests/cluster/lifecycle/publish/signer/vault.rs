@@ -1,6 +1,7 @@
 //! The Transit engine of a real Vault.
 
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
@@ -31,6 +32,14 @@ async fn write_token(vault: &Vault, directory: &std::path::Path) -> Result<Strin
     let token = created["client_token"].as_str().context("a token")?;
     std::fs::write(directory.join("token"), format!("\u{feff}{token}\r\n"))?;
     Ok(token.to_owned())
+}
+
+async fn wait_for_renewal(vault: &Vault, token: &str) -> Result<u64> {
+    // A renewal that is merely due would come later.
+    until("the token is renewed", Duration::from_secs(40), || async {
+        Ok(vault.call("auth/token/lookup", json!({"token": token})).await?["last_renewal_time"].as_u64())
+    })
+    .await
 }
 
 async fn start_with_token(
@@ -96,10 +105,7 @@ async fn a_transit_key_outlasts_rotations_and_new_tokens_with_vault() -> Result<
     .await?;
     fail(&lab, "revoqctl authority create second --key ../sys", "is not valid").await?;
     ensure!(succeed(&lab, "revoqctl cluster keys").await?.contains("devices"));
-    until("the token is renewed", TIMEOUT, || async {
-        Ok(vault.call("auth/token/lookup", json!({"token": token})).await?["last_renewal_time"].as_u64())
-    })
-    .await?;
+    wait_for_renewal(&vault, &token).await?;
 
     vault.call("transit/keys/devices/rotate", json!({})).await?;
     succeed(&lab, "revoqctl cluster rotate-key").await?;
@@ -110,7 +116,7 @@ async fn a_transit_key_outlasts_rotations_and_new_tokens_with_vault() -> Result<
     expect_warning(&lab, Some("403 Forbidden")).await?;
     fail(&lab, "revoqctl certificate issue fan --timeout 2s", "the signer refused the request").await?;
     expect_status(&lab, 2, "valve", Some("keyCompromise")).await?;
-    write_token(&vault, lab.directory()).await?;
+    wait_for_renewal(&vault, &write_token(&vault, lab.directory()).await?).await?;
     expect_warning(&lab, None).await?;
     issue_connect_and_cut(&lab, "fan").await?;
     lab.cluster.shutdown().await;
@@ -126,10 +132,13 @@ async fn a_fleet_moves_to_a_transit_key_behind_a_busy_standby_node_with_vault() 
     // A server in development mode has no standby nodes.
     let active = vault.address.clone();
     let signatures = AtomicUsize::new(0);
+    let is_limited = Arc::new(AtomicBool::new(false));
+    let limit = is_limited.clone();
     let (standby, _server) = serve(move |path| {
         let status = match path.contains("/sign/").then(|| signatures.fetch_add(1, Ordering::Relaxed)) {
             Some(0) => "429 Too Many Requests\r\nRetry-After: 1".to_owned(),
             Some(1) => "412 Precondition Failed".to_owned(),
+            _ if is_limited.load(Ordering::Relaxed) => "429 Too Many Requests\r\nRetry-After: 60".to_owned(),
             _ => format!("307 Temporary Redirect\r\nLocation: {active}{path}"),
         };
         (status, String::new())
@@ -150,6 +159,10 @@ async fn a_fleet_moves_to_a_transit_key_behind_a_busy_standby_node_with_vault() 
     let mut session =
         lab.connect_leaf(0, &renewed, "new").await?.context("the renewed certificate is rejected")?;
     ensure!(lab.revoqctl_json(&["certificate", "issue", "valve"]).await?.to_string().contains("devices-2"));
+    limit.store(true, Ordering::Relaxed);
+    fail(&lab, "revoqctl certificate issue fan --timeout 2s", "the signer is at its limit").await?;
+    ensure!(!lab.status(0).await?.warnings.concat().contains("external key"));
+    limit.store(false, Ordering::Relaxed);
     for step in steps {
         succeed(&lab, &format!("{step}{}", if step.contains(" revoke ") { " --yes" } else { "" })).await?;
     }
