@@ -8,7 +8,7 @@ use tonic_prost_build::Builder;
 const FIRST_LATER_FIELD: i32 = 1_000;
 
 /// The messages that have later fields, and the messages and services through which our processes exchange them.
-const GROWN: [&str; 23] = [
+const GROWN: [&str; 27] = [
     "ClientEvent",
     "ClientProblem",
     "ClientReport",
@@ -21,6 +21,8 @@ const GROWN: [&str; 23] = [
     "InquiryReply",
     "JwtLogin",
     "JwtLoginResponse",
+    "KeyInventory",
+    "Keys",
     "LastDisconnect",
     "ListFindingsResponse",
     "ListPresenceResponse",
@@ -29,9 +31,11 @@ const GROWN: [&str; 23] = [
     "LookupResult",
     "LookupResults",
     "Lookups",
+    "PeerKeys",
     "RecordUsageResponse",
     "Refusal",
     "Sessions",
+    "ShowKeysResponse",
 ];
 
 fn main() -> Result<(), Box<dyn std::error::Error>> {

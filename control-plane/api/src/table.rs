@@ -58,6 +58,8 @@ macro_rules! for_each_operation {
                     [Auditor, Cluster, GET "/keys"];
                 rpc Rotate as RotateKey(RotateKeyRequest) -> ChangeResponse
                     [Administrator, Cluster, POST "/keys/rotate"];
+            }
+            ExternalKeys {
                 // These also need a caller that is not bound to a tenant.
                 rpc CreateAuthority as CreateAuthorityWithKey(CreateAuthorityWithKeyRequest) -> CreateAuthorityResponse
                     [Administrator, Tenant(tenant), POST "/authorities"];

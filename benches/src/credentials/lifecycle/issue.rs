@@ -7,7 +7,7 @@ use anyhow::Result;
 use clap::Args;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use revoq_proto::v1;
-use revoq_proto::v1::keys_client::KeysClient;
+use revoq_proto::v1::external_keys_client::ExternalKeysClient;
 use serde::Serialize;
 use tonic::transport::Channel;
 
@@ -54,7 +54,7 @@ async fn measure(arguments: &IssueArguments) -> Result<Figures> {
             key,
             ..Default::default()
         };
-        KeysClient::new(cluster.channel.clone()).create_authority(request).await?;
+        ExternalKeysClient::new(cluster.channel.clone()).create_authority(request).await?;
         measure_authority(&cluster.channel, "external", arguments.certificates, &mut figures).await?;
     }
     cluster.stop().await?;

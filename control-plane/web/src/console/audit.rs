@@ -46,14 +46,14 @@ pub(super) async fn page(
             (parts::empty("No matching entries so far. Select Older to continue the search.", ""))
         }
         @else if found.entries.is_empty() { (parts::empty("No matching entries.", "")) }
-        @else { (entries(shown)) }
+        @else { (entries(&browser, shown)) }
         @if found.until > 1 { p { a .button href=(link::with("/audit", &[("tenant", browser.selection()), ("text", &text), ("before", &older)])) { "Older" } } }
         @if browser.is_cluster_wide() { p { a .button href="/audit/verify" { "Verify the log" } } }
     };
     browser.page(MenuItem::Audit, "Audit", content)
 }
 
-pub(super) fn entries(entries: impl Iterator<Item = AuditEntry>) -> Markup {
+pub(super) fn entries(browser: &ConsoleSession, entries: impl Iterator<Item = AuditEntry>) -> Markup {
     let rows = entries.map(|entry| {
         let action = html! {
             (entry.action) @if entry.is_refused() { " " (badge::word(Tone::Bad, "refused")) }
@@ -65,7 +65,7 @@ pub(super) fn entries(entries: impl Iterator<Item = AuditEntry>) -> Markup {
             }
             (parts::short(&entry.detail))
         };
-        let revision = html! { a href={ "/fences/" (entry.revision) } { (entry.revision) } };
+        let revision = html! { a href=(super::fence::url(browser, entry.revision)) { (entry.revision) } };
         [parts::time(entry.time), parts::cell(&entry.actor), action, subject(&entry.subject), what, revision]
     });
     parts::table("Changes", ["Time", "Actor", "Action", "Subject", "What changed", "Revision"], rows)

@@ -53,7 +53,7 @@ async fn device(
         v1::DiagnoseRequest { tenant: tenant.to_owned(), device: name.to_owned(), ..Default::default() };
     let (summary, details) =
         match live::with_timeout(timeout, browser.api().diagnose(browser.caller(), request)).await {
-            Ok(Some(found)) => (diagnosis::summary(browser, &found), diagnosis::details(&found)),
+            Ok(Some(found)) => (diagnosis::summary(browser, &found), diagnosis::details(browser, &found)),
             Ok(None) => {
                 let pending = html! { p .why role="status" { "Checking the connection status …" } };
                 (pending, Markup::default())

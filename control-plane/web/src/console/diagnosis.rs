@@ -39,7 +39,7 @@ pub(super) async fn anonymous_page(
     let content = html! {
         (summary(&browser, &found))
         @if browser.may(AdminAction::Trace) { p .actions { a .button href=(trace) { "Live trace" } } }
-        (details(&found))
+        (details(&browser, &found))
     };
     browser.page(MenuItem::Clients, &title, content)
 }
@@ -69,7 +69,7 @@ fn is_in_findings(problem: &v1::ClientProblem, findings: &[v1::Finding]) -> bool
 }
 
 /// Renders the connections, persistent sessions, history, traffic and limits.
-pub(super) fn details(found: &v1::Diagnosis) -> Markup {
+pub(super) fn details(browser: &ConsoleSession, found: &v1::Diagnosis) -> Markup {
     let periods = [(RECENT, &found.recent), (TOTAL, &found.total)];
     let periods =
         periods.into_iter().filter_map(|(name, counters)| Some((parts::cell(name), counters.as_ref()?)));
@@ -80,7 +80,7 @@ pub(super) fn details(found: &v1::Diagnosis) -> Markup {
         }
         @if !found.connections.is_empty() { section { h2 { "Connections" } (connections(found)) } }
         @if !found.persistent_sessions.is_empty() { section { h2 { "Persistent sessions" } (persistent_sessions(&found.persistent_sessions)) } }
-        @if !found.history.is_empty() { section { h2 { "History" } (history(&found.history, Millis(found.time_ms))) } }
+        @if !found.history.is_empty() { section { h2 { "History" } (history(browser, found)) } }
         @if has_traffic { section { h2 { "Traffic" } (traffic("Period", periods)) } }
         @if !found.limits.is_empty() { section { h2 { "Limits" } pre { code { (found.limits.join("\n")) } } } }
     }
@@ -167,14 +167,16 @@ fn backlog(live: Option<&v1::SessionActivity>, stored: Option<&v1::KeptSession>)
     }
 }
 
-fn history(events: &[v1::ClientEvent], now: Millis) -> Markup {
-    let rows = events.iter().map(|event| {
+fn history(browser: &ConsoleSession, found: &v1::Diagnosis) -> Markup {
+    let now = Millis(found.time_ms);
+    let client = found.client.clone().unwrap_or_default();
+    let rows = found.history.iter().map(|event| {
         // A refusal's cause is prose, and can contain the name of a setting.
         let words = if event.kind == "refused" { event.reason.clone() } else { event.reason.replace('_', " ") };
         let cause = html! {
             (words)
             @if !event.topic.is_empty() { " " code { (event.topic) } }
-            @if !event.detail.is_empty() { div .hint { (parts::prose(&event.detail)) } }
+            @if !event.detail.is_empty() { div .hint { (remedy::advice(browser, &client, &event.detail)) } }
         };
         [
             parts::time(event.last_ms.into()),

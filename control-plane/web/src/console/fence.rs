@@ -41,15 +41,25 @@ pub(super) async fn with_notice(browser: &ConsoleSession, revision: u64, notice:
         @if changes.len() <= HEADLINES_MAX { @for change in &changes { (render_change(change)) } }
         div data-live=[follow] { (now) }
         @if let Some(undo) = undo { (undo) }
-        @if changes.len() > HEADLINES_MAX { h2 { "First changes of this revision" } (audit::entries(changes.into_iter())) }
+        @if changes.len() > HEADLINES_MAX { h2 { "First changes of this revision" } (audit::entries(browser, changes.into_iter())) }
     };
     browser.page(MenuItem::Audit, &format!("Revision {revision}"), content)
 }
 
 fn render_change(change: &AuditEntry) -> Markup {
     html! {
-        p .lead { (change.actor) ": " (change.action) " " (audit::subject(&change.subject)) }
+        p .lead { (change.actor) ": " (change.action) " " (audit::subject(&change.subject))
+            @if change.is_refused() { " " (badge::word(badge::Tone::Bad, "refused")) }
+        }
         p { (parts::time(change.time)) @if !change.detail.is_empty() { " · " (parts::short(&change.detail)) } }
+        @if change.is_refused() {
+            p .warning { "This request changed nothing. The confirmations below cover only the changes before it." }
+        } @else if change.action.starts_with("crl.") {
+            p .hint {
+                "A CRL is imported in several revisions. The confirmations below cover all of them so far, but count only "
+                "the sessions that this revision cut. The audit log links to the others."
+            }
+        }
     }
 }
 
@@ -87,6 +97,7 @@ fn sentence(fence: &Fence, is_in_progress: bool) -> String {
     let cut = fence.nodes.iter().map(|node| node.sessions_cut).sum::<u64>();
     match (nodes, unsettled) {
         (0, _) => "Effective: the cluster has no broker nodes.".to_owned(),
+        (_, 0) if cut == 0 => "Effective everywhere.".to_owned(),
         (_, 0) => format!("Effective everywhere: {} cut.", parts::counted(cut, "session")),
         _ if is_in_progress => format!("Waiting for {unsettled} of {}.", plural(nodes, "broker node")),
         _ => format!(

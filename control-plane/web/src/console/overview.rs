@@ -74,7 +74,7 @@ async fn render_overview(browser: &ConsoleSession, timeout: Duration) -> Result<
         section #changes {
             h2 { "Latest changes" }
             @if changes.is_empty() { (parts::empty("No recent changes.", "")) }
-            @else { (audit::entries(changes.into_iter().map(AuditEntry::from))) }
+            @else { (audit::entries(browser, changes.into_iter().map(AuditEntry::from))) }
             p { a href=(link::in_tenant("/audit", browser.selection())) { "All changes" } }
         }
     })
@@ -123,7 +123,7 @@ async fn cluster(browser: &ConsoleSession, timeout: Duration) -> Result<Markup, 
         @if status.devices == 0 && browser.may(AdminAction::CreateDevice) {
             p .empty { "No devices yet. " a href="/new-device" { "Add your first device" } " to get started." }
         }
-        @if !running.is_empty() { (fences(&running)) }
+        @if !running.is_empty() { (fences(browser, &running)) }
     })
 }
 
@@ -141,14 +141,14 @@ fn figure(address: &str, count: u64, noun: &str) -> Markup {
     html! { li { a href=(address) { strong { (parts::grouped(count)) } " " (noun) } } }
 }
 
-fn fences(running: &[Event]) -> Markup {
+fn fences(browser: &ConsoleSession, running: &[Event]) -> Markup {
     html! {
         section {
             h2 { "Not effective everywhere yet" }
             ul {
                 @for event in running {
                     li {
-                        a href={ "/fences/" (event.revision) } { "Revision " (event.revision) }
+                        a href=(super::fence::url(browser, event.revision.0)) { "Revision " (event.revision) }
                         ": " (event.action) " by " (event.actor)
                     }
                 }

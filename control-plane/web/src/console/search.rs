@@ -134,7 +134,7 @@ async fn history(
             section {
                 h2 { "Audit log" }
                 @if found.entries.is_empty() { p { "No recent entry mentions this identifier." } }
-                @else { (audit::entries(found.entries.into_iter().map(AuditEntry::from))) }
+                @else { (audit::entries(browser, found.entries.into_iter().map(AuditEntry::from))) }
                 @if has_older { p { a href=(older) { "Search older entries" } } }
             }
         }

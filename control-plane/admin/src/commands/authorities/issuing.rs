@@ -6,7 +6,7 @@ use revoq_credentials::AuthorityName;
 use revoq_credentials::pem;
 use revoq_proto::v1;
 use revoq_proto::v1::authority_requests_client::AuthorityRequestsClient;
-use revoq_proto::v1::keys_client::KeysClient;
+use revoq_proto::v1::external_keys_client::ExternalKeysClient;
 use revoq_proto::v1::published_crls_client::PublishedCrlsClient;
 use serde::Serialize;
 
@@ -70,7 +70,7 @@ pub(crate) async fn run(app: &mut CommandContext<'_>, command: IssuingAuthorityC
                 Some(key) => {
                     let message =
                         v1::RequestAuthorityWithKeyRequest { tenant, name: name.to_string(), subject, key };
-                    api.change(message, rpc!(KeysClient::request_authority)).await?
+                    api.change(message, rpc!(ExternalKeysClient::request_authority)).await?
                 }
                 None => {
                     let message = v1::RequestAuthorityRequest { tenant, name: name.to_string(), subject };

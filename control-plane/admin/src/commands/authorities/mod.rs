@@ -8,10 +8,11 @@ use std::time::Duration;
 
 use clap::{Args, Subcommand};
 use revoq_credentials::{AuthorityName, Selector, Transition, pem, x509};
+use revoq_proto::current::keys_client::KeysClient;
 use revoq_proto::v1;
 use revoq_proto::v1::authorities_client::AuthoritiesClient;
 use revoq_proto::v1::declaration::Object;
-use revoq_proto::v1::keys_client::KeysClient;
+use revoq_proto::v1::external_keys_client::ExternalKeysClient;
 use revoq_proto::v1::restores_client::RestoresClient;
 use serde::Serialize;
 
@@ -194,7 +195,7 @@ async fn create(app: &mut CommandContext<'_>, arguments: CreateAuthorityArgs) ->
         Some(key) => {
             let v1::CreateAuthorityRequest { tenant, name, common_name, ttl_ms } = request;
             let request = v1::CreateAuthorityWithKeyRequest { tenant, name, common_name, ttl_ms, key };
-            app.api()?.change(request, rpc!(KeysClient::create_authority)).await?
+            app.api()?.change(request, rpc!(ExternalKeysClient::create_authority)).await?
         }
         None => app.api()?.change(request, rpc!(AuthoritiesClient::create)).await?,
     };

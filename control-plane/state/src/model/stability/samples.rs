@@ -89,16 +89,18 @@ fn format_7() -> Vec<Operation> {
 }
 
 fn external_keys(sealing: SealingKeyId) -> Vec<Operation> {
+    // The other tenant is at its limit of authorities.
+    let tenant = TenantName::default();
     let key = |number| ExternalKey { name: format!("k{number}"), spki: vec![number] };
     let der = b"hsm".to_vec();
     let authority = Authority {
         fingerprint: Fingerprint::of(&der),
         der,
         sealed_key: Some(sealing.label(vec![4])),
-        ..PKI.cas[FIRST_OWN_CA].authority(t(), name("hsm"))
+        ..PKI.cas[FIRST_OWN_CA].authority(tenant.clone(), name("hsm"))
     };
     let request = AuthorityRequest {
-        tenant: t(),
+        tenant: tenant.clone(),
         name: name("hsm-sub"),
         csr: vec![1],
         spki: vec![2],
@@ -106,12 +108,16 @@ fn external_keys(sealing: SealingKeyId) -> Vec<Operation> {
         created: START,
     };
     let certificate = ResponderCertificate { der: vec![3], not_before: START, not_after: END };
-    let responder =
-        NewResponder { tenant: t(), authority: name("hsm"), certificate, sealed_key: sealing.label(vec![5]) };
+    let responder = NewResponder {
+        tenant: tenant.clone(),
+        authority: name("hsm"),
+        certificate,
+        sealed_key: sealing.label(vec![5]),
+    };
     let edition = revoq_rows::decode(&revoq_rows::encode(&(1, START, hash(1)))).expect("an edition");
-    let crl = NewCrlEdition { tenant: t(), authority: name("hsm"), previous: None, edition };
+    let crl = NewCrlEdition { tenant: tenant.clone(), authority: name("hsm"), previous: None, edition };
     let found = UnrecordedCertificate {
-        tenant: t(),
+        tenant: tenant.clone(),
         authority: name("hsm"),
         device: name("d"),
         fingerprint: hash(3),
@@ -121,7 +127,7 @@ fn external_keys(sealing: SealingKeyId) -> Vec<Operation> {
         Operation::ExternalKey(ExternalKeyStep::Create(authority.into(), key(1))),
         Operation::ExternalKey(ExternalKeyStep::Request(request.clone(), key(1))),
         Operation::ExternalKey(ExternalKeyStep::Request(request, key(2))),
-        Operation::Subordinate(SubordinateOperation::Cancel(t(), name("hsm-sub"))),
+        Operation::Subordinate(SubordinateOperation::Cancel(tenant.clone(), name("hsm-sub"))),
         Operation::ExternalKey(ExternalKeyStep::Responder(responder)),
         Operation::ExternalKey(ExternalKeyStep::Crl(crl, vec![6].into())),
         Operation::NoteUnrecorded(found),
