@@ -89,22 +89,9 @@ impl ControlPlane {
     #[boxed]
     pub async fn start(dependencies: ControlPlaneDependencies) -> Result<Arc<ControlPlane>, Error> {
         let ControlPlaneDependencies {
-            config,
-            address,
-            store,
-            data,
-            dial,
-            seal,
-            secrets,
-            signer,
-            clock,
-            counts,
-            feed,
-            memory,
-            upgrade_hold,
-            archive,
+            config, address, store, data, dial, seal, clock, counts, memory, ..
         } = dependencies;
-        let feed = Arc::new(feed);
+        let feed = Arc::new(dependencies.feed);
         let to_messages = Arc::new(dial.to_host(message_log::HOST));
         let identity = dial.identity.clone();
         let dial: Arc<dyn Dial> = Arc::new(dial);
@@ -130,18 +117,18 @@ impl ControlPlane {
             signer: Arc::new(AuthoritySigner::new(
                 state.clone(),
                 SealedKeySigner::new(seal.clone()),
-                signer,
+                dependencies.signer,
                 tasks.clone(),
             )),
             seal,
-            secrets,
-            upgrade: UpgradeGate::new(upgrade_hold),
+            secrets: dependencies.secrets,
+            upgrade: UpgradeGate::new(dependencies.upgrade_hold),
             disks: VoterDisks::new(Arc::clone(&marks.growth)),
             linking: TenantLocks::default(),
             is_stopping: false.into(),
         });
         let plane = Arc::new(ControlPlane {
-            archiver: Arc::new(Archiver::new(state.clone(), cluster.seal.clone(), archive)),
+            archiver: Arc::new(Archiver::new(state.clone(), cluster.seal.clone(), dependencies.archive)),
             crls: CrlLoader::new(cluster.clone(), tasks.clone()),
             jwks: JwksFetcher::new(cluster.clone(), tasks.clone()),
             responses: Arc::default(),

@@ -182,9 +182,7 @@ fn dispatch(txn: &mut CommandTransaction<'_>, operation: &Operation) -> Result<O
         MigrateToFormat4 { has_unknown_brokers } => format_4::step(txn, *has_unknown_brokers),
         Crl { tenant, source, step } => crls::step(txn, tenant, source, step),
         Jwt { tenant, issuer, step } => jwt::step(txn, tenant, issuer, step),
-        Subordinate(step) => subordinates::apply(txn, step),
-        ExternalKey(step) => lifecycle::authorities::external_keys::apply(txn, step),
-        NoteUnrecorded(found) => lifecycle::authorities::unrecorded::note(txn, found),
+        Subordinate(_) | ExternalKey(_) | NoteUnrecorded(_) => dispatch_issuer(txn, operation),
         Webhook(operation) => webhooks::apply::apply(txn, operation),
         Bridge(operation) => lifecycle::bridges::apply(txn, operation),
         PublishCrl(new) => publication::add_edition(txn, new),
@@ -196,6 +194,19 @@ fn dispatch(txn: &mut CommandTransaction<'_>, operation: &Operation) -> Result<O
         FinishLinking { tenant, authority, scanned } => links::finish(txn, tenant, authority, *scanned),
         RevokeSerial { serial, comment } => serials::revoke(txn, serial, comment),
         UseFeature { .. } => Ok(OperationResult::default()),
+    }
+}
+
+fn dispatch_issuer(
+    txn: &mut CommandTransaction<'_>,
+    operation: &Operation,
+) -> Result<OperationResult, Error> {
+    use Operation::*;
+    match operation {
+        Subordinate(step) => subordinates::apply(txn, step),
+        ExternalKey(step) => lifecycle::authorities::external_keys::apply(txn, step),
+        NoteUnrecorded(found) => lifecycle::authorities::unrecorded::note(txn, found),
+        _ => unreachable!("`dispatch` passes only the operations above"),
     }
 }
 
