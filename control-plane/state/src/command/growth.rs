@@ -42,12 +42,10 @@ impl Operation {
             Subordinate(SubordinateOperation::Cancel(..)) => Removal,
             // Denials reach certificates through links, and relying parties through published CRLs.
             LinkCertificates { .. } | FinishLinking { .. } | PublishCrl(_) => Upkeep,
-            ExternalKey(ExternalKeyStep::Create(..) | ExternalKeyStep::Request(..)) => Addition,
-            // Each authority has a limited number of these rows.
-            ExternalKey(_) | NoteUnrecorded(_) => Upkeep,
+            ExternalKey(step) => of_external_key(step),
             RecordCertificate { .. } => Repeatable,
             Batch { operations, .. } => operations.iter().map(Operation::growth).max().unwrap_or(Removal),
-            RecordUsage { .. } => Upkeep,
+            RecordUsage { .. } | NoteUnrecorded(_) => Upkeep,
             Expiry(ExpiryCommand::BuildIndex | ExpiryCommand::RenewReplica { .. }) => Upkeep,
             Expiry(ExpiryCommand::ReissueAdministrator(of)) => in_tenant(of.tenant.as_ref(), Repeatable),
             Renewal { command } => of_renewal(command),
@@ -145,6 +143,13 @@ fn of_transition(transition: Transition) -> Growth {
         Transition::Suspend | Transition::Revoke(_) | Transition::Delete => Removal,
         // Otherwise suspensions and reactivations could alternate indefinitely.
         Transition::Reactivate => Addition,
+    }
+}
+
+fn of_external_key(step: &ExternalKeyStep) -> Growth {
+    match step {
+        ExternalKeyStep::Create(..) | ExternalKeyStep::Request(..) => Addition,
+        ExternalKeyStep::Responder(_) | ExternalKeyStep::Crl(..) => Upkeep,
     }
 }
 
