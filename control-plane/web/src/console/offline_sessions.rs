@@ -3,7 +3,7 @@
 use axum::http::StatusCode;
 use maud::{Markup, html};
 use revoq_api::view::size;
-use revoq_api::{AdminAction, Total};
+use revoq_api::{AdminAction, ErrorCode, Total};
 use revoq_proto::v1;
 use serde::Deserialize;
 
@@ -14,6 +14,7 @@ use super::signed_in::ConsoleSession;
 use super::{Problem, link, parts, selection};
 
 const TITLE: &str = "Offline sessions";
+const NOT_IN_LOG: &str = "Sessions are stored on the broker nodes, which cannot list them.";
 const SUBSCRIPTIONS_SHOWN: usize = 2;
 /// One page of the list.
 const SELECTED_MAX: usize = 100;
@@ -30,8 +31,7 @@ pub(super) async fn page(
     ConsoleQueryExtractor(query): ConsoleQueryExtractor<SessionsQuery>,
 ) -> HtmlResult {
     if !browser.uses_message_log().await? {
-        let text = "Sessions are stored on the broker nodes, which cannot list them.";
-        return browser.page(MenuItem::OfflineSessions, TITLE, parts::empty(text, ""));
+        return browser.page(MenuItem::OfflineSessions, TITLE, parts::empty(NOT_IN_LOG, ""));
     }
     let tenant = browser.tenant(&query.tenant);
     let name = tenant.parse().map_err(revoq_api::ApiError::from)?;
@@ -110,6 +110,9 @@ pub(super) async fn remove(
     let requests = requests.filter(|all| (1..=SELECTED_MAX).contains(&all.len()));
     let requests =
         requests.ok_or_else(|| Problem::invalid(format!("Select between 1 and {SELECTED_MAX} sessions.")))?;
+    if !browser.uses_message_log().await? {
+        return Err(Problem::new(StatusCode::CONFLICT, NOT_IN_LOG));
+    }
     let (sessions, failures) = purge(&browser, requests).await;
     let count = parts::counted(sessions.len() as u64, "offline session");
     let at_least = if sessions.iter().any(|one| one.has_more) { "At least " } else { "" };
@@ -151,13 +154,16 @@ async fn purge(
             failures.push([client, parts::cell("Not attempted.")]);
             continue;
         }
-        match browser.api().purge_session(browser.caller(), request).await.map_err(Problem::from) {
+        match browser.api().purge_session(browser.caller(), request).await {
             Ok(done) => sessions.extend(done.session),
-            Err(problem) => {
+            // With a message log, the only precondition is that the client is offline.
+            Err(error) if error.code() == ErrorCode::FailedPrecondition => {
+                failures.push([client, parts::cell("The client is connected, and is using the session.")]);
+            }
+            Err(error) => {
+                let problem = Problem::from(error);
                 is_available = problem.status != StatusCode::SERVICE_UNAVAILABLE;
-                // The rest of this message is about a flag of `revoqctl`.
-                let cause = problem.text.split(": add --disconnect").next().unwrap_or_default();
-                failures.push([client, parts::prose(cause)]);
+                failures.push([client, parts::prose(&problem.text)]);
             }
         }
     }
