@@ -80,18 +80,25 @@ impl Bundle {
     }
 
     /// Returns a certificate with the CA certificates that may be above it, judging by their names.
-    fn entry(&self, leaf: &FileCertificate) -> Entry {
+    fn entry(&self, leaf: &FileCertificate) -> Result<Entry, Problem> {
         let mut names = vec![&leaf.parsed.issuer];
         let mut seen = HashSet::new();
         let mut intermediates = Vec::new();
         while let Some(name) = names.pop() {
             let found = self.issuers.get(name).filter(|_| seen.insert(name));
-            for issuer in found.into_iter().flatten().take(INTERMEDIATES_MAX - intermediates.len()) {
+            for issuer in found.into_iter().flatten() {
+                if intermediates.len() == INTERMEDIATES_MAX {
+                    return Err(Problem::invalid(format!(
+                        "The file has more than {INTERMEDIATES_MAX} CA certificates that may be in the chain of {}. \
+                         Remove those that it does not need, or split the file.",
+                        leaf.parsed.subject_text
+                    )));
+                }
                 intermediates.push(issuer.der.clone().into());
                 names.push(&issuer.parsed.issuer);
             }
         }
-        Entry { certificate: leaf.der.clone().into(), intermediates, device: String::new() }
+        Ok(Entry { certificate: leaf.der.clone().into(), intermediates, device: String::new() })
     }
 }
 
@@ -135,7 +142,7 @@ pub(super) async fn import(headers: HeaderMap, upload: UploadForm<ImportForm>) -
     let naming = form.naming.trim();
     let request = v1::ImportCertificatesRequest {
         tenant: tenant.clone(),
-        entries: bundle.leaves.iter().map(|leaf| bundle.entry(leaf)).collect(),
+        entries: bundle.leaves.iter().map(|leaf| bundle.entry(leaf)).collect::<Result<_, _>>()?,
         naming: (!naming.is_empty())
             .then(|| v1::FirstUse { device: naming.to_owned(), ..Default::default() }),
         dry_run: !form.confirmed,
