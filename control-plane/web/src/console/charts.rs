@@ -16,7 +16,7 @@ use super::layout::MenuItem;
 use super::response::{ConsolePathExtractor, HtmlResult};
 use super::signed_in::ConsoleSession;
 use super::telemetry::{self, Reading};
-use super::{Problem, link, live, parts};
+use super::{Problem, link, live, parts, prerequisites};
 
 pub(super) async fn page(
     browser: ConsoleSession,
@@ -28,22 +28,16 @@ pub(super) async fn page(
     let allow = MessageAccess::Allow.to_string();
     let content = if listed.settings.iter().any(|one| one.key == MESSAGE_ACCESS.key && one.value == allow) {
         chart(&tenant, &name, &format!("/live{address}"))
-    } else if browser.is_cluster_wide()
-        && browser.broker_settings().await?.message_access == MessageAccess::Allow
-    {
-        html! { p .warning { "Viewing device messages is disabled by this tenant's own value of " code { (MESSAGE_ACCESS.key) } "." } }
     } else {
-        render_disabled_notice(&browser, &address)
+        html! {
+            p .warning {
+                "Viewing this tenant's messages is disabled by the setting " code { (MESSAGE_ACCESS.key) } ". "
+                "A cluster administrator can enable it."
+            }
+            (prerequisites::enable_message_access(&browser, &tenant, &address))
+        }
     };
     browser.page(MenuItem::Devices, &format!("Live data from {name}"), content)
-}
-
-fn render_disabled_notice(browser: &ConsoleSession, address: &str) -> Markup {
-    let enable = link::with("/settings/message_access", &[("value", "allow"), ("back", address)]);
-    html! {
-        p .warning { "Viewing device messages is disabled in this cluster. A cluster administrator can enable it for operators." }
-        @if browser.may_set("message_access") { p .actions { a .button href=(enable) { "Enable message access" } } }
-    }
 }
 
 fn chart(tenant: &str, name: &str, source: &str) -> Markup {

@@ -28,13 +28,14 @@ pub(super) async fn page(
 ) -> HtmlResult {
     browser.require(AdminAction::SetPassword)?;
     let device = device_form::load(&browser, path).await?;
+    let own = link::about_device("password", &device.tenant, &device.name);
     let content = html! {
         p { "The device sends these as its MQTT username and password. If the username exists, its password is replaced." }
         @if device.tenant != TenantName::default().as_str() {
             p { "It must put " code { (device.tenant) "/" } " before the username, unless its listener serves only this tenant." }
         }
-        (prerequisites::for_tokens(&browser).await?)
-        form .tall method="post" action=(link::about_device("password", &device.tenant, &device.name)) data-part="issued" {
+        (prerequisites::for_tokens(&browser, &own).await?)
+        form .tall method="post" action=(own) data-part="issued" data-once {
             label { "Username" input name="username" value=(device.name) required autocomplete="off" spellcheck="false"; }
             label { "Password" input type="password" name="password" placeholder="Leave empty to generate one" autocomplete="new-password"; }
             (device_form::actions("Set password", &device.tenant, &device.name))
@@ -52,6 +53,7 @@ pub(super) async fn set(
 ) -> HtmlResult {
     let api = browser.api();
     let root = connect::root_download(&browser).await?;
+    let step = prerequisites::for_tokens(&browser, "").await?;
     let name = v1::PasswordName { tenant, username: form.username.trim().to_owned() };
     let chosen = Some(form.password).filter(|password| !password.is_empty());
     let (verifier, generated) =
@@ -82,6 +84,7 @@ pub(super) async fn set(
             p { "Download the CA certificate with which the device verifies the broker:" }
             p .actions { (root) }
         }
+        (step)
         (connect::instructions(&browser, (&stored.tenant, &stored.device), credential, done.revision).await)
     };
     device_form::result(&browser, &headers, "Password set", content)

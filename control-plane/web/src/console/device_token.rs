@@ -29,10 +29,11 @@ pub(super) async fn page(
 ) -> HtmlResult {
     browser.require(AdminAction::CreateToken)?;
     let device = device_form::load(&browser, path).await?;
+    let own = link::about_device("token", &device.tenant, &device.name);
     let content = html! {
         p { "The device sends the token as its MQTT username, and needs no certificate of its own." }
-        (prerequisites::for_tokens(&browser).await?)
-        form .tall method="post" action=(link::about_device("token", &device.tenant, &device.name)) data-part="issued" {
+        (prerequisites::for_tokens(&browser, &own).await?)
+        form .tall method="post" action=(own) data-part="issued" data-once {
             label { "Token" input name="token" placeholder="Leave empty to generate one" autocomplete="off" spellcheck="false"; }
             label { "Valid for" input name="valid_for" placeholder="Unlimited, or a duration such as 90d"; }
             (device_form::actions("Create token", &device.tenant, &device.name))
@@ -54,14 +55,13 @@ pub(super) async fn create(
     };
     let (root, chosen) = (connect::root_download(&browser).await?, form.token.trim());
     parse_optional::<TokenText>("token", chosen).map_err(ApiError::from)?;
-    let step = prerequisites::for_tokens(&browser).await?;
+    let step = prerequisites::for_tokens(&browser, "").await?;
     let message = v1::CreateTokenRequest { tenant, device, not_after_ms, text: chosen.to_owned() };
     let created = browser.api().create_token(browser.caller(), message).await?;
     let (token, text) =
         (created.token.unwrap_or_default(), if chosen.is_empty() { &created.text } else { chosen });
     let credential = ClientCredential::Token(text);
     let content = html! {
-        @if !headers.contains_key("x-part") { (step) }
         section .issued {
             h2 { "Token for " (parts::device(&token.tenant, &token.device)) }
             p .warning { "Save this token now. It is not stored and will not be shown again." }
@@ -70,7 +70,7 @@ pub(super) async fn create(
             p { "Download the CA certificate with which the device verifies the broker:" }
             p .actions { (root) }
         }
-        @if !step.0.is_empty() { p { "The token works once the " a href="#prerequisite" { "settings above" } " are changed." } }
+        (step)
         (connect::instructions(&browser, (&token.tenant, &token.device), credential, created.revision).await)
     };
     device_form::result(&browser, &headers, "Token created", content)

@@ -2,15 +2,13 @@
 
 use std::time::Duration;
 
-use axum::http::{HeaderMap, StatusCode};
 use futures_util::StreamExt as _;
 use maud::{Markup, html};
 use revoq_api::view::Fence;
 use revoq_proto::v1;
 
-use super::response::HtmlResult;
 use super::signed_in::ConsoleSession;
-use super::{Problem, device_form, link};
+use super::{Problem, fence, link};
 
 /// How long a response waits for broker nodes to confirm a change.
 const FENCE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -20,38 +18,56 @@ fn is(settings: &[v1::Setting], key: &str, value: &str) -> bool {
 }
 
 /// Renders the step that is needed before a client can connect with only a token or password, if any.
-pub(super) async fn for_tokens(browser: &ConsoleSession) -> Result<Markup, Problem> {
+///
+/// The step returns to `back`. If that is empty, it opens a new tab, so that a secret on the page is not lost.
+pub(super) async fn for_tokens(browser: &ConsoleSession, back: &str) -> Result<Markup, Problem> {
     let settings = browser.settings().await?;
     // Leaving `unchecked` can lock out existing clients, so that change gets its own preview.
     if is(&settings, "anonymous", "unchecked") {
-        return Ok(notice(
-            browser,
-            "This cluster does not check tokens or passwords.",
-            "anonymous",
-            "refuse",
-        ));
+        let cause = "This cluster does not check tokens or passwords.";
+        return Ok(notice(browser, cause, "anonymous", "refuse"));
+    }
+    if !is(&settings, "client_certificate", "required") {
+        return Ok(html! {});
+    }
+    let mut preview = link::with("/settings/client_certificate", &[("value", "optional"), ("back", back)]);
+    // This order never admits anonymous clients.
+    if !is(&settings, "anonymous", "refuse") {
+        preview =
+            link::with("/settings/anonymous", &[("value", "refuse"), ("next", &preview), ("back", back)]);
     }
     Ok(html! {
-        @if is(&settings, "client_certificate", "required") {
-            div #prerequisite aria-live="polite" {
-                div .warning {
-                    p { strong { "This cluster requires a client certificate, so a token or password alone is rejected." } }
-                    p {
-                        "They need the settings " code { "anonymous = refuse" } " and "
-                        code { "client_certificate = optional" } ". Devices of every tenant can then connect with only "
-                        "a token or password. Clients without a credential are still rejected."
-                    }
-                    @if browser.may_set("client_certificate") {
-                        form method="post" action="/accept-tokens" data-part="prerequisite" {
-                            button { "Accept tokens and passwords" }
-                        }
-                    } @else {
-                        p { "Ask a cluster administrator to change them, in this order." }
-                    }
+        div .prerequisite .warning {
+            p { strong { "This cluster requires a client certificate, so a token or password alone is rejected." } }
+            p {
+                "They need the settings " code { "anonymous = refuse" } " and " code { "client_certificate = optional" }
+                ", which apply to " strong { "all tenants" } ". Devices of every tenant can then connect with only "
+                "a token or password. Clients without a credential are still rejected."
+            }
+            @if browser.may_set("client_certificate") {
+                p .actions {
+                    a .button href=(preview) target=[back.is_empty().then_some("_blank")] { "Accept tokens and passwords" }
+                    span .hint { "You preview each change before it is applied." }
                 }
+            } @else {
+                p { "Ask a cluster administrator to change them, in this order." }
             }
         }
     })
+}
+
+/// Renders the button that previews `message_access = allow` for one tenant, and then returns to `back`.
+pub(super) fn enable_message_access(browser: &ConsoleSession, tenant: &str, back: &str) -> Markup {
+    let preview =
+        link::with("/settings/message_access", &[("value", "allow"), ("tenant", tenant), ("back", back)]);
+    html! {
+        @if browser.may_set("message_access") {
+            p .actions {
+                a .button .primary href=(preview) { "Enable message access" }
+                span .hint { "for tenant " strong { (tenant) } " only, after a preview" }
+            }
+        }
+    }
 }
 
 /// Renders the step that is needed before a client can connect with a certificate, if any.
@@ -62,7 +78,7 @@ pub(super) async fn for_certificates(browser: &ConsoleSession) -> Result<Markup,
 }
 
 fn notice(browser: &ConsoleSession, cause: &str, key: &str, value: &str) -> Markup {
-    html! { p #prerequisite .warning { (step(browser, cause, key, value, &[])) } }
+    html! { p .prerequisite .warning { (step(browser, cause, key, value, &[])) } }
 }
 
 /// Renders why a setting must change, and a link to its preview with further parameters.
@@ -117,24 +133,6 @@ pub(super) async fn for_outbound(browser: &ConsoleSession, back: &str) -> Result
     })
 }
 
-/// Makes client certificates optional, in an order that never admits anonymous clients.
-pub(super) async fn accept_tokens(browser: ConsoleSession, headers: HeaderMap) -> HtmlResult {
-    let settings = browser.settings().await?;
-    if !is(&settings, "client_certificate", "required") || is(&settings, "anonymous", "unchecked") {
-        let text = "The settings have changed since this page was loaded. Check them under Settings.";
-        return Err(Problem::new(StatusCode::CONFLICT, text));
-    }
-    let mut revision = 0;
-    for (key, value) in [("anonymous", "refuse"), ("client_certificate", "optional")] {
-        let before = settings.iter().find(|setting| setting.key == key).map(|setting| setting.value.clone());
-        let message = v1::SetSettingRequest { key: key.to_owned(), value: value.to_owned(), before };
-        revision = browser.api().set_setting(browser.caller(), message).await?.revision;
-    }
-    let pending = await_fence(&browser, revision).await;
-    let content = html! { p .why .on { "Devices can connect with a token or password." } (pending) };
-    device_form::result(&browser, &headers, "Settings changed", content)
-}
-
 /// Waits briefly until every broker node has applied a change. Renders a warning if one has not.
 pub(super) async fn await_fence(browser: &ConsoleSession, revision: u64) -> Markup {
     let completion = async {
@@ -145,7 +143,7 @@ pub(super) async fn await_fence(browser: &ConsoleSession, revision: u64) -> Mark
     let is_complete = tokio::time::timeout(FENCE_TIMEOUT, completion).await == Ok(Some(()));
     html! {
         @if !is_complete {
-            p .warning { "Not every broker node has " a href={ "/fences/" (revision) } target="_blank" { "confirmed this change" } " yet." }
+            p .warning { "Not every broker node has " a href=(fence::url(browser, revision)) target="_blank" { "confirmed this change" } " yet." }
         }
     }
 }

@@ -6,13 +6,14 @@ use revoq_api::AdminAction;
 use revoq_api::view::Certificate;
 use revoq_credentials::pem;
 use revoq_proto::v1;
+use serde::Deserialize;
 
 use super::connect::{self, ClientCredential};
 use super::layout::MenuItem;
-use super::response::{ConsolePathExtractor, HtmlResult};
+use super::response::{ConsolePathExtractor, ConsoleQueryExtractor, HtmlResult};
 use super::signed_in::ConsoleSession;
 use super::upload::{self, Upload, UploadForm};
-use super::{device_form, link, parts, prerequisites};
+use super::{device_form, link, parts, prerequisites, tenant_switcher};
 
 const SELF_SIGN: &str = "openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -days 365 \
                          -subj /CN=device -keyout client.key -out client.crt";
@@ -23,17 +24,49 @@ pub(super) async fn page(
 ) -> HtmlResult {
     browser.require(AdminAction::RegisterCertificate)?;
     let device = device_form::load(&browser, path).await?;
+    render(&browser, &device.tenant, &device.name, &link::device(&device.tenant, &device.name)).await
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default)]
+pub(super) struct RegisterQuery {
+    device: String,
+}
+
+/// Serves the form for a device that need not exist, such as a deleted one. It first asks for the device's name.
+pub(super) async fn page_for_any_device(
+    browser: ConsoleSession,
+    ConsoleQueryExtractor(RegisterQuery { device }): ConsoleQueryExtractor<RegisterQuery>,
+) -> HtmlResult {
+    browser.require(AdminAction::RegisterCertificate)?;
+    let tenant = browser.tenant(browser.selection());
+    let list = link::in_tenant("/devices", &tenant);
+    if !device.trim().is_empty() {
+        return render(&browser, &tenant, device.trim(), &list).await;
+    }
+    let content = html! {
+        p { "Name the device that uses the certificate. If it does not exist or was deleted, the registration creates it." }
+        form .tall action="/register" {
+            (tenant_switcher::field(&tenant))
+            label { "Device" input name="device" required autocomplete="off"; }
+            (parts::submit("Continue", false, &list))
+        }
+    };
+    browser.page(MenuItem::Devices, "Register a certificate", content)
+}
+
+async fn render(browser: &ConsoleSession, tenant: &str, device: &str, cancel: &str) -> HtmlResult {
     let content = html! {
         p { "Paste the device's own certificate, followed by any intermediates. It may be self-signed." }
-        (prerequisites::for_certificates(&browser).await?)
+        (prerequisites::for_certificates(browser).await?)
         details #self-sign { summary { "Create a self-signed certificate" } (parts::command(SELF_SIGN)) }
-        form .tall method="post" action=(link::about_device("register", &device.tenant, &device.name)) data-part="issued" {
+        form .tall method="post" action=(link::about_device("register", tenant, device)) data-part="issued" data-once {
             (upload::fields("Certificate", pem::CERTIFICATE))
-            (device_form::actions("Register", &device.tenant, &device.name))
+            (parts::submit("Register", false, cancel))
         }
         div #issued aria-live="polite" {}
     };
-    browser.page(MenuItem::Devices, &format!("Register a certificate for {}", device.name), content)
+    browser.page(MenuItem::Devices, &format!("Register a certificate for {device}"), content)
 }
 
 pub(super) async fn register(

@@ -105,7 +105,13 @@ fn device_page(tenant: &str, device: &str, words: &[&str]) -> Option<Page> {
     Some(match *words {
         ["certificate", "reactivate", id] => reactivation(TransitionTargetKind::Certificate, id),
         ["device", "reactivate", "--undo", revision] => {
-            page("page of that change", format!("/fences/{}", link::escaped(revision)), ChangeSuspensions)
+            let url = link::in_tenant(&format!("/fences/{}", link::escaped(revision)), tenant);
+            page("page of that change", url, ChangeSuspensions)
+        }
+        // The device may have been deleted, so its own pages may not exist.
+        ["certificate", "register", ..] => {
+            let url = link::with("/register", &[("tenant", tenant), ("device", device)]);
+            page("registration page", url, RegisterCertificate)
         }
         _ if device.is_empty() => return None,
         ["device", "reactivate", ..] => reactivation(TransitionTargetKind::Device, device),
@@ -114,14 +120,13 @@ fn device_page(tenant: &str, device: &str, words: &[&str]) -> Option<Page> {
         ["certificate", "approve", _] => {
             page("approval page", selection::approval_url(tenant, device), Transition)
         }
-        ["certificate", "register", ..] => page("registration page", about("register"), RegisterCertificate),
         ["password", "set", ..] => page("password page", about("password"), SetPassword),
         _ => return None,
     })
 }
 
 fn tenant_page(tenant: &str, words: &[&str]) -> Option<Page> {
-    use AdminAction::{ImportCrl, ListAudit, ListDevices, ShowCluster, Trace, TrustAuthority};
+    use AdminAction::{CreateDevice, ImportCrl, ListAudit, ListDevices, ShowCluster, Trace, TrustAuthority};
     let list = |name, path| page(name, link::in_tenant(path, tenant), ListDevices);
     Some(match *words {
         ["audit", "list", ..] => page("audit log", "/audit".to_owned(), ListAudit),
@@ -136,8 +141,10 @@ fn tenant_page(tenant: &str, words: &[&str]) -> Option<Page> {
         ["webhook", "show" | "delete", ..] => list("list of webhooks", "/webhooks"),
         ["device", "findings"] => list("list of findings", "/findings"),
         ["device", "trace", ..] => page("live trace", link::in_tenant("/trace", tenant), Trace),
-        ["device", "show" | "create" | "delete" | "label" | "reactivate", ..]
-        | ["certificate", "register", ..]
+        ["device", "create", ..] => {
+            page("page that creates a device", link::in_tenant("/new-device", tenant), CreateDevice)
+        }
+        ["device", "show" | "delete" | "label" | "reactivate", ..]
         | ["password", "set", ..]
         | ["token", "list"] => list("device's page", "/devices"),
         ["certificate", "approve", ..] => {

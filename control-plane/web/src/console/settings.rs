@@ -62,7 +62,10 @@ fn caller_for(browser: &ConsoleSession, key: &str) -> AuthenticatedCaller {
 pub(super) struct SettingPreviewQuery {
     value: String,
     unit: String,
+    /// The page to return to.
     back: String,
+    /// The page that follows Apply instead, such as the preview of another setting.
+    next: String,
 }
 
 /// Previews the effect of a value.
@@ -85,6 +88,7 @@ pub(super) async fn preview(
         @if let Some(setting) = settings.iter().find(|setting| setting.key == key) {
             p { (parts::prose(&setting.description)) " The current value is " code { (setting.value) } "." }
         }
+        p #scope { (scope_note(&key, &tenant)) }
         @if let Some(warning) = &warning { p #anonymous .problem role="alert" { (warning) } }
         p #effect .lead { @if total == 0 { "No sessions" } @else { (parts::counted(total, "session")) } " will be cut." }
         (parts::missing_nodes(&missing))
@@ -93,7 +97,7 @@ pub(super) async fn preview(
             form .decide method="post" action=(list) {
                 input type="hidden" name="key" value=(key);
                 input type="hidden" name="value" value=(value);
-                input type="hidden" name="back" value=(query.back);
+                input type="hidden" name="back" value=(link::local_path(&query.next).unwrap_or(&query.back));
                 (parts::submit("Apply", total > 0 || has_warning, link::local_path(&query.back).unwrap_or(&list)))
             }
         }
@@ -102,6 +106,16 @@ pub(super) async fn preview(
     let scope = if tenant.is_empty() { String::new() } else { format!(" in tenant {tenant}") };
     let title = format!("Set {key} to {}{scope}?", if value.is_empty() { "its default" } else { &value });
     browser.page(MenuItem::Settings, &title, content)
+}
+
+/// States which tenants a change affects. `tenant` is empty for the cluster's value.
+fn scope_note(key: &str, tenant: &str) -> Markup {
+    html! {
+        "This change applies to "
+        @if !tenant.is_empty() { strong { "tenant " (tenant) " only" } "." }
+        @else if is_per_tenant(key) { strong { "all tenants" } " that have no value of their own." }
+        @else { "the whole cluster, with " strong { "all tenants" } "." }
+    }
 }
 
 /// Warns if a value changes how clients authenticate, and anonymous clients are accepted afterwards.

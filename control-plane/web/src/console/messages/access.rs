@@ -7,12 +7,12 @@ use revoq_credentials::settings::table::MESSAGE_ACCESS;
 use revoq_proto::v1;
 
 use crate::console::signed_in::ConsoleSession;
-use crate::console::{Problem, link, parts};
+use crate::console::{Problem, parts, prerequisites};
 
-/// What keeps the viewer from a tenant's messages.
+/// The reason why the viewer cannot follow or publish a tenant's messages.
 pub(super) enum Obstacle {
     Role(AdminAction),
-    /// `message_access` is not `allow`. The viewer cannot tell that the tenant has its own value.
+    /// `message_access` is not `allow`, and no override by the tenant is visible to the viewer.
     Setting,
     /// The tenant's own `message_access` overrides the cluster's `allow`.
     TenantSetting,
@@ -53,13 +53,10 @@ impl Obstacle {
     }
 
     /// Renders the explanation, and a button that removes the obstacle and returns to `back`.
-    pub(super) fn render(&self, browser: &ConsoleSession, back: &str) -> Markup {
-        let enable = link::with("/settings/message_access", &[("value", "allow"), ("back", back)]);
+    pub(super) fn render(&self, browser: &ConsoleSession, tenant: &str, back: &str) -> Markup {
         html! {
             p .warning { (parts::prose(&self.text())) }
-            @if matches!(self, Obstacle::Setting) && browser.may_set(MESSAGE_ACCESS.key) {
-                p .actions { a .button .primary href=(enable) { "Enable message access" } }
-            }
+            @if !matches!(self, Obstacle::Role(_)) { (prerequisites::enable_message_access(browser, tenant, back)) }
         }
     }
 }

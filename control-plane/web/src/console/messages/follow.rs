@@ -26,7 +26,7 @@ pub(super) async fn page(
     query.tenant = browser.tenant(&query.tenant);
     let content = match Obstacle::find(&browser, AdminAction::Follow, &query.tenant).await? {
         Some(obstacle) => html! {
-            (obstacle.render(&browser, &query.address("/messages")))
+            (obstacle.render(&browser, &query.tenant, &query.address("/messages")))
             p { "You can still browse the " a href=(link::with("/retained", &[("tenant", &query.tenant)])) { "retained messages" } "." }
         },
         None => html! {

@@ -36,7 +36,7 @@ pub(super) async fn page(
     let content = html! {
         (super::assets())
         @match obstacle {
-            Some(obstacle) => (obstacle.render(&browser, &query.address("/publish"))),
+            Some(obstacle) => (obstacle.render(&browser, &query.tenant, &query.address("/publish"))),
             None => (form(&browser, &query).await),
         }
     };
@@ -46,13 +46,16 @@ pub(super) async fn page(
 /// Renders the form. For a device, it suggests a topic and waits for a reply.
 pub(super) async fn form(browser: &ConsoleSession, query: &MessageQuery) -> Markup {
     let is_command = !query.device.is_empty();
-    let filters = if is_command { subscriptions(browser, query).await } else { Vec::new() };
+    let mut filters = if is_command { subscriptions(browser, query).await } else { Vec::new() };
+    let has_more = filters.len() > SUGGESTIONS_MAX;
+    filters.truncate(SUGGESTIONS_MAX);
     let topic = filters.iter().find(|filter| !filter.contains(['+', '#']) && !filter.starts_with('$'));
     html! {
         @if !filters.is_empty() {
             p #subscriptions {
                 (parts::device(&query.tenant, &query.device)) " subscribes to "
                 @for (place, filter) in filters.iter().enumerate() { @if place > 0 { ", " } code { (printable(filter)) } } "."
+                @if has_more { " Only the first " (SUGGESTIONS_MAX) " of its topic filters are shown and suggested." }
             }
         } @else if is_command {
             p #subscriptions { "No subscription of " (parts::device(&query.tenant, &query.device)) " was found. It may be offline." }
@@ -92,7 +95,7 @@ fn options(is_command: bool) -> Markup {
     }
 }
 
-/// Returns some of the device's topic filters. The form works without them, so an error is ignored.
+/// Returns the device's topic filters. The form works without them, so an error is ignored.
 async fn subscriptions(browser: &ConsoleSession, query: &MessageQuery) -> Vec<String> {
     let request = v1::DiagnoseRequest {
         tenant: query.tenant.clone(),
@@ -104,7 +107,7 @@ async fn subscriptions(browser: &ConsoleSession, query: &MessageQuery) -> Vec<St
     let stored = found.persistent_sessions.into_iter().flat_map(|session| session.subscriptions);
     let filters = connected.flat_map(|activity| activity.subscriptions).map(|one| one.filter);
     let filters: BTreeSet<_> = filters.chain(stored.map(|one| one.filter)).collect();
-    filters.into_iter().take(SUGGESTIONS_MAX).collect()
+    filters.into_iter().collect()
 }
 
 #[derive(Default, Deserialize)]
