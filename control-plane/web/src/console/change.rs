@@ -283,6 +283,8 @@ async fn render_delay_notice(browser: &ConsoleSession) -> Result<Markup, Problem
 
 /// Renders the confirmation form, which posts to the page's own URL.
 fn form(transition: CredentialTransitionKind, needs_count: bool, back: &str) -> Markup {
+    let is_permanent =
+        matches!(transition, CredentialTransitionKind::Revoke | CredentialTransitionKind::Delete);
     html! {
         form .decide method="post" {
             @if transition == CredentialTransitionKind::Revoke {
@@ -301,7 +303,7 @@ fn form(transition: CredentialTransitionKind, needs_count: bool, back: &str) -> 
                 label { "Number of credentials, to confirm" input name="expected_count" type="number" min="0" required; }
             }
             label { "Comment for the audit log" input name="comment" maxlength="200"; }
-            (parts::submit(transition.verb(), transition != CredentialTransitionKind::Reactivate, back))
+            (parts::submit(transition.verb(), is_permanent, back))
         }
     }
 }

@@ -116,8 +116,11 @@ pub(super) async fn render_certificates(
     let pending = selection::awaiting_approval(browser, &found.certificates).await.unwrap_or_default();
     let all: Vec<_> = found.certificates.into_iter().map(Certificate::from).collect();
     let rows = all.iter().map(|one| {
-        let change =
-            TransitionTargetKind::Certificate.suspension_link(browser, &one.state, &one.tenant, &one.id);
+        let change = if pending.contains(&one.id) {
+            selection::approval_link(browser, &one.tenant, &one.device)
+        } else {
+            TransitionTargetKind::Certificate.suspension_link(browser, &one.state, &one.tenant, &one.id)
+        };
         let state = badge::credential(&one.state, one.effective_state.as_ref(), one.denied_by.as_deref());
         let state = if pending.contains(&one.id) { badge::awaiting_approval() } else { state };
         let device = parts::device(&one.tenant, &one.device);
@@ -156,7 +159,7 @@ fn render_certificate_requirement(browser: &ConsoleSession, setting: &v1::Settin
     html! {
         section {
             h2 { "Client certificates" }
-            p { "Current setting: " strong { (setting.value) } "." }
+            p { "Client certificates are " strong { (setting.value) } " for all tenants." @if may_change { " Change this to:" } }
             p .actions {
                 @for (value, text) in [("required", "Required"), ("optional", "Optional"), ("off", "Off")] {
                     @if may_change && value != setting.value {

@@ -88,13 +88,13 @@ fn actions(browser: &ConsoleSession, device: &Device, awaits_approval: bool) -> 
         }
         p #device-changes .actions {
             @if may_change && *state == State::Active {
-                a .button .danger #stop href=(change(Suspend)) { "Suspend this device" }
-                a .button #revoke href=(change(Revoke)) { "Revoke permanently" }
+                a .button #stop href=(change(Suspend)) { "Suspend this device" }
+                a .button .danger #revoke href=(change(Revoke)) { "Revoke permanently" }
             } @else if may_change && *state == State::Suspended {
                 a .button #start href=(change(Reactivate)) { "Reactivate this device" }
-                a .button #revoke href=(change(Revoke)) { "Revoke permanently" }
+                a .button .danger #revoke href=(change(Revoke)) { "Revoke permanently" }
             }
-            @if may_change { a .button #delete href=(change(Delete)) { "Delete this device" } }
+            @if may_change { a .button .permanent #delete href=(change(Delete)) { "Delete this device" } }
         }
     }
 }
@@ -151,8 +151,10 @@ fn credentials(
         let [used, ends]: [Timestamp; 2] = times;
         let is_final = matches!(own, Reported::Known(State::Revoked | State::Deleted));
         let change = html! {
-            (kind.suspension_link(browser, own, tenant, name))
-            @if !is_final && kind.is_changeable_by(browser) { " " a href=(kind.preview_url(Revoke, tenant, name)) { "Revoke" } }
+            @if kind == Certificate && pending.iter().any(|id| id == name) {
+                (selection::approval_link(browser, tenant, &device.device.name))
+            } @else { (kind.suspension_link(browser, own, tenant, name)) }
+            @if !is_final && kind.is_changeable_by(browser) { " " a .permanent href=(kind.preview_url(Revoke, tenant, name)) { "Revoke" } }
         };
         let time = |time: Timestamp| if time.0.is_some() { parts::time(time) } else { parts::cell("never") };
         [html! { (kind) }, parts::cell(name), state, time(used), time(ends), change]

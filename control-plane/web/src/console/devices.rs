@@ -236,7 +236,11 @@ fn table(browser: &ConsoleSession, found: &v1::ListPresenceResponse, pending: &[
             other => parts::cell(other),
         };
         Some([
-            selection::checkbox(browser, &device.name),
+            selection::checkbox(
+                browser,
+                &device.name,
+                pending.iter().any(|name| name.as_str() == device.name),
+            ),
             parts::device(&device.tenant, &device.name),
             presence,
             parts::optional(one.last_disconnect.as_ref().map(offline_since)),

@@ -199,7 +199,7 @@ impl Selection {
                 @for name in &self.devices { input type="hidden" name="device" value=(name); }
                 @for id in &self.certificates { input type="hidden" name="certificate" value=(id); }
                 @if self.action != Action::Label { label { "Comment for the audit log" input name="comment" maxlength="200"; } }
-                (parts::submit(self.action.verb(), self.action == Action::Suspend, &link::in_tenant("/devices", &self.tenant)))
+                (parts::submit(self.action.verb(), false, &link::in_tenant("/devices", &self.tenant)))
             }
         }
     }
@@ -229,16 +229,21 @@ pub(super) fn approval_url(tenant: &str, name: &str) -> String {
     link::with("/selection", &[("tenant", tenant), ("verb", Action::Approve.verb()), ("device", name)])
 }
 
+/// Renders the link that approves a device, if the viewer may use it.
+pub(super) fn approval_link(browser: &ConsoleSession, tenant: &str, name: &str) -> Markup {
+    html! { @if browser.may(AdminAction::Transition) { a href=(approval_url(tenant, name)) { (Action::Approve.verb()) } } }
+}
+
 /// Returns the URL of the list of devices that await approval.
 pub(super) fn awaiting_url(tenant: &str) -> String {
     link::with("/devices", &[("tenant", tenant), ("attention", "approval")])
 }
 
 /// Renders the checkbox of a row in a [`form`], if the viewer may use it.
-pub(super) fn checkbox(browser: &ConsoleSession, name: &str) -> Markup {
+pub(super) fn checkbox(browser: &ConsoleSession, name: &str, awaits_approval: bool) -> Markup {
     html! {
         @if browser.may(AdminAction::Transition) {
-            (row_checkbox("device", name, name))
+            span .pending[awaits_approval] { (row_checkbox("device", name, name)) }
         }
     }
 }
