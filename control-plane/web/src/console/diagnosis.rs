@@ -88,7 +88,7 @@ pub(super) fn details(browser: &ConsoleSession, found: &v1::Diagnosis) -> Markup
 
 /// Renders a reason such as `keep_alive_timeout` as words, with its detail.
 pub(super) fn reason(reason: &str, detail: &str) -> Markup {
-    html! { (reason.replace('_', " ")) @if !detail.is_empty() { " (" (detail) ")" } }
+    html! { (reason.replace('_', " ")) @if !detail.is_empty() { " (" (parts::prose(detail)) ")" } }
 }
 
 /// Renders a table of counters. `subject` is the heading of its first column.
@@ -171,10 +171,10 @@ fn history(browser: &ConsoleSession, found: &v1::Diagnosis) -> Markup {
     let now = Millis(found.time_ms);
     let client = found.client.clone().unwrap_or_default();
     let rows = found.history.iter().map(|event| {
-        // A refusal's cause is prose, and can contain the name of a setting.
-        let words = if event.kind == "refused" { event.reason.clone() } else { event.reason.replace('_', " ") };
+        // A refusal's cause is prose, and can contain a command or the name of a setting.
         let cause = html! {
-            (words)
+            @if event.kind == "refused" { (remedy::advice(browser, &client, &event.reason)) }
+            @else { (event.reason.replace('_', " ")) }
             @if !event.topic.is_empty() { " " code { (event.topic) } }
             @if !event.detail.is_empty() { div .hint { (remedy::advice(browser, &client, &event.detail)) } }
         };

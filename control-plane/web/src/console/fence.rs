@@ -39,6 +39,7 @@ pub(super) async fn with_notice(browser: &ConsoleSession, revision: u64, notice:
     let content = html! {
         (notice)
         @if changes.len() <= HEADLINES_MAX { @for change in &changes { (render_change(change)) } }
+        @if !changes.is_empty() && changes.iter().all(AuditEntry::is_refused) { h2 { "Earlier changes" } }
         div data-live=[follow] { (now) }
         @if let Some(undo) = undo { (undo) }
         @if changes.len() > HEADLINES_MAX { h2 { "First changes of this revision" } (audit::entries(browser, changes.into_iter())) }
@@ -51,9 +52,9 @@ fn render_change(change: &AuditEntry) -> Markup {
         p .lead { (change.actor) ": " (change.action) " " (audit::subject(&change.subject))
             @if change.is_refused() { " " (badge::word(badge::Tone::Bad, "refused")) }
         }
-        p { (parts::time(change.time)) @if !change.detail.is_empty() { " · " (parts::short(&change.detail)) } }
+        p { (parts::time(change.time)) @if !change.detail.is_empty() { " · " (audit::detail(change)) } }
         @if change.is_refused() {
-            p .warning { "This request changed nothing. The confirmations below cover only the changes before it." }
+            p .warning .refusal { "This request changed nothing. The confirmations below cover only the changes before it." }
         } @else if change.action.starts_with("crl.") {
             p .hint {
                 "A CRL is imported in several revisions. The confirmations below cover all of them so far, but count only "
