@@ -46,7 +46,7 @@ fn creation_form(browser: &ConsoleSession) -> Markup {
     html! {
         section {
             h2 { "Create an API token" }
-            form .tall method="post" action="/access" data-part="created" {
+            form .tall method="post" action="/access" data-part="created" data-once {
                 label { "Name" input name="name" required maxlength="64"; }
                 label {
                     "Role"

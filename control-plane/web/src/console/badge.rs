@@ -31,7 +31,12 @@ pub(super) fn credential(
     effective: Option<&Reported<State>>,
     denied_by: Option<&str>,
 ) -> Markup {
-    html! { (state(effective.unwrap_or(own))) @if let Some(parent) = denied_by { ", denied by " (parent) } }
+    let shown = effective.unwrap_or(own);
+    html! {
+        (state(shown))
+        @if *shown == State::Inactive { div .hint { "not used yet" } }
+        @if let Some(parent) = denied_by { div .hint { "denied by " (parent) } }
+    }
 }
 
 /// Replaces the stored state: such a device is active, and its certificate is suspended.
@@ -53,7 +58,7 @@ impl Badge for State {
     fn tone(&self) -> Tone {
         match self {
             State::Active => Tone::Good,
-            State::Inactive => Tone::Open,
+            State::Inactive => Tone::Plain,
             State::Suspended | State::Revoked | State::Deleted => Tone::Bad,
         }
     }

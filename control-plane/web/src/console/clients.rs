@@ -152,6 +152,6 @@ async fn queues(browser: &ConsoleSession, tenant: &str) -> Result<Markup, Proble
     Ok(if queues.is_empty() {
         parts::empty("No messages are queued.", "")
     } else {
-        html! { p .total { "The largest " (parts::counted(queues.len() as u64, "queue")) } (parts::table("Queues", heads, rows)) }
+        html! { p .total { (parts::counted(queues.len() as u64, "queue")) " shown, largest first" } (parts::table("Queues", heads, rows)) }
     })
 }

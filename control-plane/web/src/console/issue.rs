@@ -59,7 +59,7 @@ pub(super) async fn page(
     };
     let content = html! {
         (prerequisites::for_certificates(&browser).await?)
-        form .tall method="post" action=(link::in_tenant("/issue", &tenant)) data-part="issued" {
+        form .tall method="post" action=(link::in_tenant("/issue", &tenant)) data-part="issued" data-once {
             input type="hidden" name="tenant" value=(tenant);
             label { "Device in tenant " (tenant) input name="device" value=(device) required; }
             label { "Common name" input name="common_name" placeholder="The device name"; }
@@ -73,7 +73,7 @@ pub(super) async fn page(
                 summary { "Download a PKCS#12 file instead of PEM files" }
                 label { "File password" input type="password" name="password" minlength=(PASSWORD_CHARACTERS_MIN) autocomplete="new-password"; }
             }
-            div .actions { button .primary { "Issue" } }
+            (parts::submit("Issue", false, &link::in_tenant("/devices", &tenant)))
         }
         div #issued aria-live="polite" {}
     };

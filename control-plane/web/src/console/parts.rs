@@ -155,7 +155,7 @@ pub(super) fn listed(count: usize, is_complete: bool, noun: &str) -> Markup {
 
 /// Renders a form's submit button and its Cancel link.
 pub(super) fn submit(label: &str, is_dangerous: bool, cancel: &str) -> Markup {
-    html! { div .actions { button .primary .danger[is_dangerous] { (label) } a .button href=(cancel) { "Cancel" } } }
+    html! { div .actions { button .primary .danger[is_dangerous] { (label) } a .button .cancel href=(cancel) { "Cancel" } } }
 }
 
 /// Renders the element in which the script shows the response to a form with `data-part="result"`.

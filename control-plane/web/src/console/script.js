@@ -269,6 +269,16 @@ for (const unit of document.querySelectorAll(".settings select[name=unit]")) {
   addEventListener("pageshow", update);
 }
 
+// Replaces the fields of a form that has succeeded with a link to an empty form, so that it is not submitted twice.
+function finishForm(form, result) {
+  const again = Object.assign(document.createElement("a"), { className: "button", href: location.pathname + location.search, textContent: "Start again" });
+  form.querySelector(".actions").append(again);
+  form.classList.add("done");
+  result.after(form);
+  result.tabIndex = -1;
+  result.focus({ preventScroll: true });
+}
+
 // Inserts a form's response into the page, so that an error keeps what was entered, and a reload does not resubmit it.
 document.addEventListener("submit", async (event) => {
   const form = event.target;
@@ -285,6 +295,7 @@ document.addEventListener("submit", async (event) => {
     localizeTimes(page);
     part.replaceChildren(...(page.querySelector("main .problem") ?? page.body).cloneNode(true).childNodes);
     part.classList.toggle("problem", !answer.ok);
+    if (answer.ok && "once" in form.dataset) finishForm(form, part);
   } catch {
     part.textContent = "No response from the server. The request may have succeeded, so check before you retry.";
   } finally {

@@ -49,7 +49,7 @@ pub(super) async fn page(
         }
         (parts::missing_nodes(&found.missing))
         @if found.clients.is_empty() { (parts::empty("No client has such activity in this period.", "")) }
-        @else { p .total { "The top " (parts::counted(found.clients.len() as u64, "client")) } (diagnosis::traffic("Client", rows)) }
+        @else { p .total { (parts::counted(found.clients.len() as u64, "client")) " shown, highest first" } (diagnosis::traffic("Client", rows)) }
     };
     browser.page(MenuItem::TopClients, "Top clients", content)
 }

@@ -42,8 +42,11 @@ fn chart(title: &str, (unit, divisor): (&str, u64), series: &[Series], span_s: u
             100.0 - 100.0 * value as f64 / (top * divisor) as f64
         )
     };
-    let description =
-        format!("{title} in the last {} minutes: at most {} {unit}", span_s / 60, quotient(highest, divisor));
+    let description = format!(
+        "{title} in the last {}: at most {} {unit}",
+        parts::counted(span_s / 60, "minute"),
+        quotient(highest, divisor)
+    );
     html! {
         figure {
             figcaption { strong { (title) } " " span .hint { (unit) } }

@@ -30,7 +30,7 @@ pub(in crate::console) async fn page(browser: ConsoleSession) -> HtmlResult {
     let content = html! {
         p { "Devices of tenant " (tenant) " can then connect with the certificates that this CA has issued." }
         (prerequisites::for_certificates(&browser).await?)
-        form .tall method="post" action=(link::in_tenant("/trust", &tenant)) data-part="result" {
+        form .tall method="post" action=(link::in_tenant("/trust", &tenant)) data-part="result" data-once {
             label { "Name" input name="name" required maxlength="64" placeholder="factory" autocomplete="off"; }
             (upload::fields("CA certificate", pem::CERTIFICATE))
             (RegistrationForm::fields(None))

@@ -54,7 +54,7 @@ pub(super) async fn page(browser: ConsoleSession) -> HtmlResult {
     let content = html! {
         p { "A bridge exchanges messages between tenant " (tenant) " and another MQTT broker, its peer." }
         (prerequisites::for_forwarding(&browser, &tenant, &own).await?)
-        form .tall method="post" action=(own) data-part="result" {
+        form .tall method="post" action=(own) data-part="result" data-once {
             label { "Name" input name="name" required maxlength="64" autocomplete="off"; }
             label { "URL of the peer" input name="url" required placeholder="mqtts://broker.example.com:8883" spellcheck="false"; }
             (text_area("Send these topic filters, one per line", "outbound", "sensors/#"))

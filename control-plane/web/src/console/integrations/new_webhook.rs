@@ -28,7 +28,7 @@ pub(super) async fn page(browser: ConsoleSession) -> HtmlResult {
     let content = html! {
         p { "The cluster posts the matching messages of tenant " (tenant) " to your endpoint, and queues them while it is down." }
         (prerequisites::for_forwarding(&browser, &tenant, &own).await?)
-        form .tall method="post" action=(own) data-part="result" {
+        form .tall method="post" action=(own) data-part="result" data-once {
             label { "Name" input name="name" required maxlength="64" autocomplete="off"; }
             label { "Topic filter" input name="filter" required placeholder="sensors/#" spellcheck="false"; }
             label { "URL" input name="url" type="url" required placeholder="https://example.com/mqtt"; }

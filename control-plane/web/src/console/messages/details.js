@@ -1,6 +1,8 @@
 // Shows the selected topic: its last message, its numbers and its recent messages.
 
 const HISTORY_ROWS = 20;
+// A longer value, such as a generated client ID, gets a row of its own.
+const SHORT_FACT_LENGTH = 12;
 // Deeper JSON is not indented further, so that its size stays proportional to the payload.
 const INDENT_MAX = 12;
 
@@ -104,6 +106,7 @@ class Details {
       const value = facts.get(name);
       if (name === "Published") return setTime(target, value);
       setText(target, abbreviated(value, 128));
+      fact.classList.toggle("long", value.length > SHORT_FACT_LENGTH);
       // Browsers resolve dot segments, and the server trims the space.
       const segment = () => encodeURIComponent(/^\.\.?$/.test(value) ? `${value} ` : value);
       if (name === "Device") setAttributes(target, { href: `/devices/${encodeURIComponent(this.#tenant)}/${segment()}` });

@@ -82,7 +82,7 @@ fn tree(browser: &ConsoleSession, query: &MessageQuery, first: &v1::ListRetained
             (parts::more("/retained", &[("tenant", &query.tenant), ("filter", query.filter())], &first.next))
         }
         @if browser.may(AdminAction::DeleteRetained) {
-            p .actions { a .button href=(query.deletion_address()) { "Delete all that match the filter" } }
+            p .actions { a .button .permanent href=(query.deletion_address()) { "Delete all that match the filter" } }
         }
     }
 }
@@ -155,7 +155,7 @@ pub(super) async fn message(
         ]))
         @if message.payload_withheld { (withheld()) }
         @else { h2 { "Payload" } (ShownPayload::new(&message.payload, is_truncated).render()) }
-        @if browser.may(AdminAction::DeleteRetained) { p .actions { a .button href=(query.deletion_address()) { "Delete" } } }
+        @if browser.may(AdminAction::DeleteRetained) { p .actions { a .button .permanent href=(query.deletion_address()) { "Delete" } } }
     };
     browser.page(MenuItem::Retained, "Retained message", content)
 }
