@@ -62,6 +62,9 @@ async function inspect(name, tenant = "acme") {
   assert.match(await text("#tenant"), new RegExp(tenant), name);
   assert.equal(await page.locator("main img").count(), 0, `${name} does not escape markup`);
   assert.doesNotMatch((await text()).replace(OTHER_COMMANDS, ""), /revoqctl|--[a-z]|`|\d UTC|\dZ/, name);
+  assert.doesNotMatch(await text(), /\b1 (certificates|entries|times|waiting messages)/, name);
+  const clipped = await page.$$eval(".wide", (all) => all.filter((one) => one.scrollWidth > one.clientWidth).map((one) => one.ariaLabel));
+  assert.deepEqual(clipped, [], `${name} clips a table`);
   const desktop = page.viewportSize();
   const screenshot = (suffix) => process.env.SCREENSHOTS && page.screenshot({ path: join(process.env.SCREENSHOTS, `day-${name}${suffix}.png`), fullPage: true });
   await screenshot("");
@@ -122,6 +125,7 @@ async function trustAndImport() {
   await fill("Name", "factory");
   await fill("CA certificate (PEM)", `\ufeffHere is our root:\r\n${pem("factory").replaceAll("\n", "\r\n")}Regards`);
   await submit("Trust this CA", /Tenant acme trusts the authority factory.*CN=factory/s);
+  assert.deepEqual([await control("Trust this CA").count(), await control("Start again").count()], [0, 1], "a form ends when it succeeds");
   await inspect("trust");
 
   await menu("Devices");
@@ -134,6 +138,8 @@ async function trustAndImport() {
   await effective();
   await follow("Show the devices");
   assert.deepEqual([await text(".total"), await column("Device")], ["4 devices", ["lost", "pump", "stolen", "valve"]]);
+  await open("/credentials?tenant=acme");
+  assert.match(await text("[data-head=State]"), /^inactive\s+not used yet$/);
   await (await connect("valve", { ...keyPair("valve"), cert: pem("valve") + pem("line-2") })).endAsync();
 }
 
@@ -150,16 +156,25 @@ async function approve() {
   await follow("Show");
   await reloadUntil(async () => (await assert.rejects(connect("gateway", keyPair("gateway"))), (await column("Device")).length > 0));
   assert.deepEqual([await text(".total"), await column("Device"), await column("State")], ["1 device", ["gateway"], ["awaiting approval"]]);
+  await page.getByLabel("Select gateway").check();
+  assert.deepEqual(await page.locator("#selected button:visible").allInnerTexts(), ["Label", "Suspend", "Approve"]);
   await inspect("awaiting");
   for (const path of ["/devices/acme/gateway", "/devices?tenant=acme&text=gate", "/credentials?tenant=acme&state=suspended"]) {
     await open(path);
     assert.deepEqual([...new Set(await page.locator(".state").allInnerTexts())].filter((word) => /active|approval|suspended/.test(word)), ["awaiting approval"], path);
+    assert.doesNotMatch(await text(), /reactivat/i, path);
   }
+  assert.deepEqual(await column("Change"), ["Approve"]);
+  await follow("gateway");
+  await shows("[aria-label=History]", /awaiting approval.*approval page/s);
+  assert.doesNotMatch(await text("[aria-label=History]"), /revoqctl/);
+  assert.match(await text("#credentials [data-head=Change]"), /^Approve\s+Revoke$/);
+  await inspect("device-awaiting");
 
   // The actions are two keys away from any checked row.
   await menu("Devices");
   await page.getByLabel("Select gateway").press("Space");
-  for (const key of ["Tab", "Enter", "Tab", "Tab", "Tab", "Tab", "Tab"]) await page.keyboard.press(key);
+  for (const key of ["Tab", "Enter", "Tab", "Tab", "Tab", "Tab"]) await page.keyboard.press(key);
   assert.equal(await focused(), "Approve");
   await inspect("devices");
   await follow("Approve");
@@ -182,6 +197,8 @@ async function addCrls() {
     await inspect(`crl-${device}`);
     await follow("Add this CRL");
     await effective();
+    assert.match(await text(), /A CRL is imported in several revisions.*count only the sessions that this revision cut/s);
+    await inspect(`crl-fence-${device}`);
     await until(() => !client.connected);
   };
   writeFileSync("number", "01\n");
@@ -195,17 +212,47 @@ async function addCrls() {
   await menu("Security", "Authorities");
   assert.deepEqual(await column("Entries"), ["2"]);
   await inspect("authorities");
+  await menu("Admin", "Audit");
+  assert.match(await text(), /\b1 entry\b/);
+  await inspect("crl-audit");
+  await steps.navigate(page, page.locator("[data-head=Revision] a").first());
+  assert.match(page.url(), /\/fences\/\d+\?tenant=acme$/);
+}
+
+async function restoreDeletedDevice() {
+  await open("/devices/acme/valve");
+  for (const name of ["Delete this device", "Delete"]) await follow(name);
+  await effective();
+  await open("/import?tenant=acme");
+  await choose(Buffer.from(pem("valve") + pem("line-2")));
+  await submit("Preview", /was deleted/);
+  await follow("registration page");
+  await fill("Device", "valve");
+  await inspect("register-any");
+  await follow("Continue");
+  await choose(Buffer.from(pem("valve") + pem("line-2")));
+  await submit("Register", /Certificate for valve/);
+  await (await connect("valve", { ...keyPair("valve"), cert: pem("valve") + pem("line-2") })).endAsync();
 }
 
 async function setPasswordAndDelete() {
   await createDevice("meter");
   await follow("Set a password");
-  await control("Accept tokens and passwords").click();
-  await page.getByText("Devices can connect with a token").waitFor();
+  await inspect("password");
+  await follow("Accept tokens and passwords");
+  await follow("Cancel");
+  await follow("Accept tokens and passwords");
+  for (const title of ["Set anonymous to refuse?", "Set client_certificate to optional?"]) {
+    assert.deepEqual([await text("h1"), await text("#scope strong"), await page.locator("#anonymous").count()], [title, "all tenants", 0]);
+    await inspect(title.split(" ")[1], "All tenants");
+    await follow("Apply");
+  }
+  assert.equal(await page.locator(".prerequisite").count(), 0);
   await submit("Set password", /Save this password now/);
   const generated = { username: "acme/meter", password: await text("#password code") };
   assert((await text("#connect")).includes(`-u acme/meter -P ${generated.password}`));
   await (await connect("meter", generated)).endAsync();
+  await follow("Start again");
   await fill("Password", " pässword+& ");
   await submit("Set password", /The password is set/);
   await assert.rejects(connect("meter", generated));
@@ -217,6 +264,7 @@ async function setPasswordAndDelete() {
   const [shown, hover, exact] = await page.locator("dd time").first().evaluate((time) => [time.textContent, time.title, time.dateTime]);
   assert.equal(shown, `${new Date(exact).toLocaleString("sv-SE", { timeZone: "Asia/Kolkata" })} GMT+5:30`);
   assert.equal(hover, exact.replace("T", " ").replace("Z", " UTC"));
+  assert.deepEqual(await page.locator("main .danger").allInnerTexts(), ["Revoke permanently"]);
   await inspect("device");
   await follow("Delete this device");
   assert.equal(await text("h1"), "Delete meter in tenant acme?");
@@ -337,7 +385,7 @@ async function removeSessions(pump) {
   // A client that returns before the confirmation keeps its session.
   const returned = await resume(ids[2]);
   await follow("Remove");
-  assert.match(await text(), /Removed 2 offline sessions.*left out.*old-100 is connected/s);
+  assert.match(await text(), /Removed 2 offline sessions.*left out.*old-100\s+The client is connected, and is using the session\.\n/s);
   await inspect("sessions-removed");
   await returned.publishAsync("still/connected", "", { qos: 1 });
   await follow("Back to the sessions");
@@ -357,6 +405,7 @@ async function setQuota() {
   await inspect("tenants");
   await follow("acme");
   await shows(".figures", /5\s+devices/);
+  assert.match(await text(".warning"), /^In tenant acme, every client may publish and subscribe to every topic/);
   await inspect("tenant-overview");
   await switchTo("All tenants");
   await until(async () => (await page.locator(".figures li").count()) === 8);
@@ -374,6 +423,7 @@ const scenarios = {
     await trustAndImport();
     await approve();
     await addCrls();
+    await restoreDeletedDevice();
     await setPasswordAndDelete();
     const pump = await connect("pump", { ...keyPair("pump"), protocolVersion: 5 });
     await createWebhook();
@@ -485,18 +535,22 @@ const scenarios = {
       [pem("factory") + readFileSync("factory.key"), /private key/],
       [pem("factory") + pem("pump"), /2 certificates/],
       [pem("factory").slice(0, 200), /truncated/],
-      [der("pump"), /CA:TRUE; to register a device certificate, use the device's page/],
+      [der("pump"), /CA:TRUE; to register a device certificate, use the registration page/],
       [der("factory"), /trusts the authority factory/],
     ]) {
       await choose(Buffer.from(content));
       await submit("Trust this CA", cause);
     }
+    const namesakes = Array.from({ length: 17 }, () => (createCertificate("line"), pem("line")));
+    createCertificate("valve", "line");
     await open("/import");
     await choose(Buffer.alloc(4 * 2 ** 20 + 1));
     assert.match(await page.locator("[type=file]").evaluate((input) => input.validationMessage), /limit of 4 MiB/);
     for (const [content, cause] of [
       [Buffer.alloc(4 * 2 ** 20, "a"), /Certificate 1 of the file cannot be read/],
       [pem("factory"), /only CA certificates/],
+      [pem("valve") + namesakes.join(""), /more than 16 CA certificates that may be in the chain of CN=valve/],
+      [pem("valve") + namesakes.slice(1).join(""), /will be imported/],
       [`certificate,status\n"${pem("pump")}",revoked\n`, /may be revoked/],
       [der("pump"), /^1 certificate will be imported/],
     ]) {

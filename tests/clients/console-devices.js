@@ -64,9 +64,16 @@ async function createDevice(name, labels = "") {
   await click("Create device");
 }
 
+// Next to a token that is shown only once, the previews open in a new tab.
 async function acceptTokens() {
-  await click("Accept tokens and passwords");
-  await page.getByText("Devices can connect with a token").waitFor();
+  const hasToken = (await page.locator("#token").count()) > 0;
+  const [tab] = await Promise.all([hasToken ? page.context().waitForEvent("page") : page, click("Accept tokens and passwords")]);
+  for (const key of ["anonymous", "client_certificate"]) {
+    await tab.getByRole("heading", { name: `Set ${key}` }).waitFor();
+    await click("Apply", tab);
+  }
+  await tab.getByText(hasToken ? "Effective everywhere" : "The device sends the token").waitFor();
+  if (hasToken) await tab.close();
 }
 
 async function copy(selector) {
@@ -91,6 +98,7 @@ async function submit(button) {
 async function expectChart(value, publish) {
   const [chart] = await Promise.all([page.context().waitForEvent("page"), click("Live data")]);
   await click("Enable message access", chart);
+  assert.equal(await text("#scope strong", chart), "tenant default only");
   await click("Apply", chart);
   await until(() => {
     publish?.();
@@ -190,7 +198,7 @@ const scenarios = {
     revoqctl("policy", "apply", "own-topics", "--wait");
     shell(command.replace(/ -t .* -m /, " -t v1/devices/me/telemetry -m "));
     await page.reload();
-    assert.equal(await page.locator("#token, #prerequisite").count(), 0);
+    assert.equal(await page.locator("#token, .prerequisite").count(), 0);
     shell(await submit("Create token"));
     await click("Back to the device");
     await expectFound((await text("[data-head=Name]")).slice(0, 8), /Küche.*Token/);
@@ -209,6 +217,7 @@ const scenarios = {
     const command = await submit("Register");
     await inspect("register");
     await expectChart("21.5", () => shell(command));
+    await click("Start again");
     await fill("Certificate", pem.replace(/-----.*-----|\n/g, ""));
     await click("Register");
     assert.match(await text("#issued.problem"), /boiler/, "base64 alone is recognized as the same certificate");
@@ -323,6 +332,15 @@ const scenarios = {
     await click("Show");
     assert.match(await text("tbody"), /pump/);
     assert.doesNotMatch(await text("tbody"), /lasting/);
+
+    revoqctl("device", "revoke", "lasting", "--yes");
+    assert.throws(() => revoqctl("device", "reactivate", "lasting"));
+    await open("/audit");
+    await page.getByRole("row", { name: "refused" }).locator("[data-head=Revision] a").first().click();
+    await page.getByText("This request changed nothing").waitFor();
+    assert.match(await text(".lead"), /lasting\s+refused$/);
+    assert.equal(await text("h2"), "Earlier changes");
+    await inspect("refused-fence");
 
     assert.doesNotMatch(await followLinksAs("auditor"), /\/(change|issue|token|labels|values|trace|settings)/);
     assert.doesNotMatch(await followLinksAs("operator"), /kind=authority|\/settings/);

@@ -20,10 +20,12 @@ async function openPage(page, name) {
 // The row of the tree for one topic level.
 const topicRow = (page, name) => page.getByRole("treeitem").filter({ has: page.locator(".name").getByText(name, { exact: true }) }).first();
 
-// Allows `message_access` from the page of live messages. This needs a cluster administrator.
+// Allows `message_access` for the page's tenant, from the page of live messages. This needs a cluster administrator.
 async function enableMessageAccess(page) {
   await openPage(page, "Live");
-  for (const name of ["Enable message access", "Apply"]) await navigate(page, control(page, name));
+  await navigate(page, control(page, "Enable message access"));
+  assert.match(await page.locator("#scope").innerText(), /applies to tenant \S+ only/);
+  await navigate(page, control(page, "Apply"));
 }
 
 // Returns once every broker node forwards the messages of the filter.

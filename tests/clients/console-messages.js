@@ -46,10 +46,10 @@ async function signInAs(name, options) {
 }
 
 // Returns a function that publishes as the device, with QoS 1 by default.
-async function connect(device) {
+async function connect(device, clientId = device) {
   revoqctl(`certificate issue ${device} --out ${device}`);
   const credentials = { ca: revoqctl("cluster root"), cert: readFileSync(`${device}/chain.pem`), key: readFileSync(`${device}/key.pem`) };
-  const client = await mqtt.connectAsync(`mqtts://localhost:${port}`, { ...credentials, clientId: device, reconnectPeriod: 0, keepalive: 0 }, false);
+  const client = await mqtt.connectAsync(`mqtts://localhost:${port}`, { ...credentials, clientId, reconnectPeriod: 0, keepalive: 0 }, false);
   cleanups.push(() => client.end(true));
   return Object.assign((topic, payload, options) => client.publishAsync(topic, payload, { qos: 1, ...options }), { client });
 }
@@ -117,6 +117,7 @@ const scenarios = {
     const send = await connect("pump");
     await send("site/north/status", "online", { retain: true });
     await steps.enableMessageAccess(page);
+    assert.match(revoqctl("setting get"), /message_access +refuse/, "other tenants are not affected");
     await steps.followFilter(page, "site/#");
     await steps.seeValue(page, "site/north/status", "online");
     await send("elsewhere", "1");
@@ -156,6 +157,11 @@ const scenarios = {
     await control("Resume").click();
     await send("site/south/level", "resumed");
     await steps.seeValue(page, "site/south/level", "resumed");
+    await (await connect("valve", "0123456789abcdef".repeat(8)))("site/south/level", "long client ID");
+    await steps.seeValue(page, "site/south/level", "long client ID");
+    await select("level");
+    assert((await page.locator("#facts dd", { hasText: "0123456789abcdef" }).boundingBox()).height < 100);
+    await inspect("live-long-client");
     await select("south");
     await follow("Only this branch");
     assert.equal(await page.getByLabel("Topic filter").inputValue(), "site/south/#");
@@ -302,6 +308,11 @@ const scenarios = {
     await steps.submitMessage(page, { payload: "01" });
     await until(() => received.includes("01"));
     assert.deepEqual(received, ["00ff", "01"]);
+
+    await client.subscribeAsync(Array.from({ length: 10 }, (_, n) => `orders/${n}`));
+    await open("/publish?device=backend");
+    assert.match(await text("#subscriptions"), /Only the first 10 of its topic filters/);
+    assert.equal(await page.locator("#suggested option").count(), 10);
   },
 
   async retained() {

@@ -231,6 +231,7 @@ const scenarios = {
       assert.match(await text("#done"), done);
     };
     await select("pump-007", "valve");
+    assert(await control("Reactivate").isVisible());
     await page.getByLabel("Label to set").fill("site=<b>");
     await inspect("selection");
     await follow("Label");
