@@ -75,6 +75,9 @@ async fn the_example_for_pkcs11_signs_with_softhsm() -> Result<()> {
     let lab = start_with(directory, 1, &config).await?;
     create_factory(&lab, "devices").await?;
     issue_connect_and_cut(&lab, "pump").await?;
+    for issued in join_all((0..32).map(|_| lab.issue_by("factory", "fan"))).await {
+        issued?;
+    }
     fail(&lab, "revoqctl authority create second --key missing", "no EC public key with the label missing")
         .await?;
     succeed(&lab, "revoqctl authority create second --key large").await?;
