@@ -447,7 +447,7 @@ tests:
       - expr: *firing
         eval_time: 6m
         exp_samples:
-          - {labels: '{alertname="RevoqSignerIsFailing", severity="warning"}', value: 1}
+          - {labels: '{alertname="RevoqSignerIsFailing", instance="a", severity="warning"}', value: 1}
       - expr: *firing
         eval_time: 85m
         exp_samples:
