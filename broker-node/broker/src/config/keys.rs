@@ -84,11 +84,7 @@ const KEYS: &[ConfigKey] = &[
         help: "File that contains the join token",
         secret: false,
         set: |config, file| {
-            if config.join_token.is_some() {
-                return Err("join_token is also set; set only one of the two".to_owned());
-            }
-            let text = input::read_text(Path::new(file)).map_err(|error| error.to_string())?;
-            config.join_token = Some(token(&text)?);
+            config.join_token = Some(token(&read_secret(file, "join_token", config.join_token.is_some())?)?);
             Ok(())
         },
     },
@@ -107,11 +103,8 @@ const KEYS: &[ConfigKey] = &[
         help: "File that contains the join secret",
         secret: false,
         set: |config, file| {
-            if config.join_secret.is_some() {
-                return Err("join_secret is also set; set only one of the two".to_owned());
-            }
-            let text = input::read_text(Path::new(file)).map_err(|error| error.to_string())?;
-            config.join_secret = Some(Secret::parse(&text)?);
+            config.join_secret =
+                Some(Secret::parse(&read_secret(file, "join_secret", config.join_secret.is_some())?)?);
             Ok(())
         },
     },
@@ -283,6 +276,14 @@ fn strategy(text: &str) -> Result<SharedSubscriptionStrategy, String> {
 
 fn node_name(text: &str) -> Result<String, String> {
     Ok(parse::<NodeName>(text)?.to_string())
+}
+
+/// Reads the secret `key` from a file. Unlike the loader's own `_file` names, the keys that call this are also flags.
+fn read_secret(file: &str, key: &str, is_set: bool) -> Result<String, String> {
+    if is_set {
+        return Err(format!("{key} is also set; set only one of the two"));
+    }
+    input::read_text(Path::new(file)).map_err(|error| error.to_string())
 }
 
 fn token(text: &str) -> Result<String, String> {

@@ -54,8 +54,8 @@ async fn commit_pending(access: &AccessControl) -> Result<(), Code> {
     Ok(())
 }
 
-/// Has the control plane record issued certificates that it does not know, and then their use. Returns whether it has
-/// decided on all of them.
+/// Registers the issued certificates that the control plane does not know, and then reports their use. Returns `false`
+/// if a request failed.
 async fn register(access: &AccessControl, report: &UsageReport<'_>) -> bool {
     let each = report.issued().map(|(fingerprint, issued)| async move {
         let certificate = UnregisteredCertificate { leaf: issued.der.to_vec(), intermediates: Vec::new() };
