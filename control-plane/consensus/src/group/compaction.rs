@@ -4,6 +4,10 @@
 //! more for a lagging follower, as long as that is much cheaper than a snapshot. Without these extra entries,
 //! a follower could never catch up after a long snapshot transfer: the entries that follow the snapshot would
 //! be gone.
+//!
+//! Under a stream of messages that are soon acknowledged, the state stays smaller than that interval, so a snapshot is
+//! cheap. The log is then purged almost completely before its write buffer fills, and most entries reach only the
+//! write-ahead log.
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -23,21 +27,36 @@ const COMPACTION_TIMEOUT: Duration = Duration::from_secs(10);
 const PURGE_RETRY: Duration = Duration::from_secs(1);
 /// How long an append request waits for earlier entries to be applied. The leader cannot purge meanwhile.
 const LOG_SPACE_TIMEOUT: Duration = Duration::from_millis(500);
+/// With a smaller write buffer, early purges would be too frequent to save any work.
+const EARLY_PURGE_BUFFER_MIN: usize = 16 * 1024 * 1024;
+
+/// When the log is compacted, and how much of it is then kept.
+struct PurgePolicy {
+    interval: LogBytesAndEntries,
+    retained: LogBytesAndEntries,
+    /// How far a follower may lag and still get entries instead of a snapshot.
+    lag_bytes_max: u64,
+}
 
 /// Compacts and purges the log until the group stops.
 pub(crate) async fn run_compaction(group: WeakGroup, log_size: Arc<LogSize>, interval: LogBytesAndEntries) {
     let mut is_deferred = false;
+    let mut policy = PurgePolicy { interval, retained: interval, lag_bytes_max: 0 };
+    if let Some(group) = Group::upgrade(&group) {
+        policy = group.purge_policy().await;
+    }
     loop {
         let is_due = tokio::select! {
-            () = log_size.wait_for_growth(interval) => true,
+            () = log_size.wait_for_growth(policy.interval) => true,
             () = sleep(PURGE_RETRY), if is_deferred => false,
         };
         let Some(group) = Group::upgrade(&group).filter(|group| group.running().is_ok()) else { return };
         if is_due && group.compact_and_wait().await.is_none() {
             continue;
         }
-        let Some(last) = group.last_purgeable(interval) else { continue };
-        let needed = group.first_needed(last).await;
+        policy = group.purge_policy().await;
+        let Some(last) = group.last_purgeable(policy.retained) else { continue };
+        let needed = group.first_needed(last, policy.lag_bytes_max);
         is_deferred = needed.is_some();
         let Some(last) = needed.map_or(Some(last), |needed| needed.checked_sub(1)) else { continue };
         if group.raft().trigger().purge_log(last).await.is_err() {
@@ -92,21 +111,35 @@ impl Group {
         Some(last.min(compacted))
     }
 
-    /// Returns the first index up to `last` that is worth retaining for a follower.
-    async fn first_needed(&self, last: u64) -> Option<u64> {
-        let mut needed = self.next_indexes();
-        needed.retain(|next| *next <= last);
-        if needed.is_empty() {
-            return None;
-        }
+    async fn purge_policy(&self) -> PurgePolicy {
         let store = Arc::clone(&self.shared_state().store);
-        // If the disk is low or cannot be measured, the follower gets a snapshot instead.
-        let allowance = spawn_blocking(move || {
+        let measured = spawn_blocking(move || {
             store.shared.disk().ok().filter(|disk| !disk.is_low())?;
-            Some(store.state_row_bytes().ok()? / 2)
+            store.state_row_bytes().ok()
         });
-        let allowance = allowance.await.ok()??;
-        needed.into_iter().filter(|next| self.log_size().bytes_from(*next) <= allowance).min()
+        let interval = self.compaction_interval();
+        let tuning = &self.shared_state().store.shared.tuning;
+        let may_purge_early = tuning.budget.write_back
+            && self.config().log_bytes_max.is_none()
+            && tuning.log_buffer_bytes() >= EARLY_PURGE_BUFFER_MIN;
+        match measured.await.ok().flatten() {
+            Some(state_bytes) if may_purge_early && state_bytes < interval.bytes => PurgePolicy {
+                // The rest of the buffer takes the entries that arrive during the compaction.
+                interval: LogBytesAndEntries { bytes: tuning.log_buffer_bytes() as u64 * 5 / 8, ..interval },
+                retained: LogBytesAndEntries { bytes: interval.bytes / 32, ..interval },
+                lag_bytes_max: interval.bytes,
+            },
+            // If the disk is low or cannot be measured, a lagging follower gets a snapshot.
+            state_bytes => {
+                PurgePolicy { interval, retained: interval, lag_bytes_max: state_bytes.unwrap_or(0) / 2 }
+            }
+        }
+    }
+
+    /// Returns the first index up to `last` that is worth retaining for a follower.
+    fn first_needed(&self, last: u64, lag_bytes_max: u64) -> Option<u64> {
+        let is_worth_it = |next: &u64| *next <= last && self.log_size().bytes_from(*next) <= lag_bytes_max;
+        self.next_indexes().into_iter().filter(is_worth_it).min()
     }
 
     /// Returns the next index to send to each follower that can continue from the log, or will be able to

@@ -296,7 +296,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         // openraft sends no heartbeats until this method returns, so it does not wait for the disk.
         let store = Arc::clone(&self.store);
         tokio::task::spawn_blocking(move || {
-            if let Err(error) = store.delete_log_files(log_id.index) {
+            if let Err(error) = store.flush_log_early().and_then(|()| store.delete_log_files(log_id.index)) {
                 store.shared.database.report(format!("purged log files cannot be deleted: {error}"));
             }
         });

@@ -89,6 +89,15 @@ impl StoreTuning {
         (self.budget.memory / 16).clamp(MIB, self.workspace / 32)
     }
 
+    /// Returns the size of one write buffer of the log. A larger one lets more entries be purged before it is flushed.
+    pub(crate) fn log_buffer_bytes(&self) -> usize {
+        if self.budget.write_back {
+            (self.budget.memory / 16).clamp(MIB, self.workspace / 16)
+        } else {
+            self.buffer_bytes()
+        }
+    }
+
     pub(super) fn database_options(&self) -> Options {
         let buffer = self.buffer_bytes();
         let mut options = Options::default();
@@ -139,6 +148,7 @@ impl StoreTuning {
 
     fn log_options(&self) -> Options {
         let mut options = self.bulk_options(&self.blocks());
+        options.set_write_buffer_size(self.log_buffer_bytes());
         options.set_compression_type(DBCompressionType::None);
         // Purged entries stay on disk while their file is in level 0.
         options.set_level_zero_file_num_compaction_trigger(2);

@@ -1,6 +1,7 @@
 //! Measuring and reclaiming the disk space of a group.
 use std::io;
 
+use rocksdb::FlushOptions;
 use rocksdb::properties::{self, PropName};
 
 use super::options::WRITE_BUFFERS;
@@ -60,6 +61,19 @@ impl GroupStore {
         self.shared.flusher.flush_and_wait()?;
         let (from, to) = (0_u64.to_be_bytes(), purged.to_be_bytes());
         self.db().delete_file_in_range_cf(&self.log_family()?, from, to).map_err(io_error)
+    }
+
+    /// Starts to flush the log's write buffer if it is at least half full. Right after a purge, this writes little, and
+    /// makes room for the entries up to the next purge.
+    pub(crate) fn flush_log_early(&self) -> io::Result<()> {
+        let family = self.log_family()?;
+        let buffered = self.property(&family, properties::CUR_SIZE_ACTIVE_MEM_TABLE)?;
+        if buffered < self.shared.tuning.log_buffer_bytes() as u64 / 2 {
+            return Ok(());
+        }
+        let mut options = FlushOptions::default();
+        options.set_wait(false);
+        self.db().flush_cf_opt(&family, &options).map_err(io_error)
     }
 
     fn property(&self, family: &ColumnFamilyHandle<'_>, name: &PropName) -> io::Result<u64> {

@@ -3,11 +3,13 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use crate::common::script::Script;
 use crate::common::{
     TestReplica, cluster_with, config, eventually, leader, wait_for_convergence, write_rows,
 };
 use anyhow::{Context as _, Result, ensure};
-use revoq_consensus::Config;
+use revoq_consensus::{Budget, Config};
+use revoq_rows::Write;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
 use tokio::net::{TcpListener, TcpStream};
@@ -67,6 +69,25 @@ async fn a_stopped_replica_gets_a_snapshot_and_does_not_block_purging() -> Resul
     let replica = replicas.remove(2).stop().await.start().await?;
     let found = replica.group.status().log_bytes;
     ensure!(found.abs_diff(bytes) < LOG_BYTES_MAX / 2, "{found} bytes after a restart, {bytes} before");
+    Ok(())
+}
+
+#[tokio::test]
+async fn the_log_of_a_small_buffered_state_is_purged_before_its_write_buffer_fills() -> Result<()> {
+    /// The log's write buffer with the default budget.
+    const BUFFER_BYTES: u64 = 16 << 20;
+    let root = tempfile::tempdir()?;
+    let budget = Budget { write_back: true, ..Budget::default() };
+    let replica = TestReplica::start_with(config(1), root.path(), None, budget).await?;
+    let address = replica.address.clone();
+    replica.run(|group| async move { group.bootstrap(&address).await }).await?;
+    eventually("the replica leads", async || Ok(replica.is_leader())).await?;
+    let command = Script::default().with_writes(vec![Write::Put(b"key".to_vec(), vec![7; 1 << 19])]).encode();
+    for _ in 0..3 * BUFFER_BYTES / (1 << 19) {
+        let command = command.clone();
+        replica.run(|group| async move { group.propose(command).await }).await?;
+        eventually("the log is purged", async || Ok(replica.group.status().log_bytes < BUFFER_BYTES)).await?;
+    }
     Ok(())
 }
 
