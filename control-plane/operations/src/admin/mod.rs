@@ -7,6 +7,7 @@
 mod audit;
 mod authorities;
 mod bridges;
+mod cancellation;
 pub(crate) mod certificates;
 mod change_rate;
 mod cluster;

@@ -63,31 +63,12 @@ pub(super) fn entries(browser: &ConsoleSession, entries: impl Iterator<Item = Au
                 @if !entry.before.is_empty() { (parts::short(&entry.before)) " → " }
                 (parts::short(&entry.after)) @if !entry.detail.is_empty() { ". " }
             }
-            (detail(&entry))
+            (parts::short(&entry.detail))
         };
         let revision = html! { a href=(super::fence::url(browser, entry.revision)) { (entry.revision) } };
         [parts::time(entry.time), parts::cell(&entry.actor), action, subject(&entry.subject), what, revision]
     });
     parts::table("Changes", ["Time", "Actor", "Action", "Subject", "What changed", "Revision"], rows)
-}
-
-/// Renders the detail of an entry. The log stores some counts of 1 with a plural, and its text cannot change.
-pub(super) fn detail(entry: &AuditEntry) -> Markup {
-    let text = &entry.detail;
-    let start = |plural, singular| text.strip_prefix(plural).map(|rest| format!("{singular}{rest}"));
-    let corrected = match entry.action.as_str() {
-        "token.create" => start("1 times", "1 use"),
-        "session.purge" => {
-            text.strip_suffix(" 1 waiting messages").map(|rest| format!("{rest} 1 waiting message"))
-        }
-        "crl.entries" => {
-            let text = start("1 certificates", "1 certificate").unwrap_or_else(|| text.clone());
-            Some(text.replace(" and 1 CA certificates changed", " and 1 CA certificate changed"))
-        }
-        action if action.starts_with("crl.") => start("1 entries", "1 entry"),
-        _ => None,
-    };
-    parts::short(corrected.as_deref().unwrap_or(text))
 }
 
 /// Renders a subject, with a link if it names a device.

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use axum::extract::Query;
 use maud::{Markup, html};
 use revoq_api::view::Device;
-use revoq_api::{AdminAction, ApiError, DeviceCriteria};
+use revoq_api::{AdminAction, ApiError, DeviceCriteria, Total};
 use revoq_credentials::{DeviceName, State};
 use revoq_proto::current as v1;
 use serde::Deserialize;
@@ -21,6 +21,8 @@ use super::{
 
 /// The maximum number of devices in the list of those that await approval. Approving them reveals the next ones.
 const PENDING_MAX: usize = 1_000; // limit: console
+/// In a tenant with more devices, a search shows that it is in progress.
+const SILENT_SEARCH_MAX: u64 = 100_000;
 const ATTENTIONS: [(&str, &str); 3] =
     [("", "any"), ("approval", "awaiting approval"), ("finding", "has a finding")];
 const ORDERS: [(&str, &str); 5] = [
@@ -54,6 +56,8 @@ pub(super) struct DevicesPageQuery {
     offline_minutes: u32,
     attention: String,
     cursor: String,
+    /// Whether the browser already shows the progress of this search.
+    wait: bool,
 }
 
 pub(super) async fn page(
@@ -61,6 +65,20 @@ pub(super) async fn page(
     ConsoleQueryExtractor(query): ConsoleQueryExtractor<DevicesPageQuery>,
 ) -> HtmlResult {
     let tenant = browser.tenant(&query.tenant);
+    let minutes = query.offline_minutes.to_string();
+    let filters: [(&str, &str); 8] = [
+        ("tenant", &tenant),
+        ("text", &query.text),
+        ("sort", &query.sort),
+        ("label", &query.label),
+        ("state", &query.state),
+        ("presence", &query.presence),
+        ("offline_minutes", &minutes),
+        ("attention", &query.attention),
+    ];
+    if let Some(progress) = query.progress(&browser, &tenant, &filters).await? {
+        return browser.page(MenuItem::Devices, "Devices", progress);
+    }
     let search = query.search(&browser, &tenant).await?;
     let found = search.page(&browser).await?;
     let is_whole = query.cursor.is_empty() && found.next_page_token.is_empty();
@@ -73,17 +91,6 @@ pub(super) async fn page(
         _ if query.has_filters() || !query.text.is_empty() => "No device matches.",
         _ => "No devices yet. A device connects with an access token, a password or a certificate.",
     };
-    let minutes = query.offline_minutes.to_string();
-    let filters: [(&str, &str); 8] = [
-        ("tenant", &tenant),
-        ("text", &query.text),
-        ("sort", &query.sort),
-        ("label", &query.label),
-        ("state", &query.state),
-        ("presence", &query.presence),
-        ("offline_minutes", &minutes),
-        ("attention", &query.attention),
-    ];
     let matching = (!is_whole).then(|| link::with("", &filters));
     let actions = [
         (AdminAction::CreateDevice, "/new-device", "Create a device"),
@@ -114,6 +121,38 @@ impl DevicesPageQuery {
         let uri = format!("/{link}").parse().ok();
         let query = uri.and_then(|uri| Query::try_from_uri(&uri).ok()).map(|Query(query)| query);
         query.ok_or_else(|| Problem::invalid("The filter is not valid. Select the devices again."))
+    }
+
+    /// Renders the page that the browser shows while it waits for a search that may read a large tenant. The search
+    /// stops when the browser leaves.
+    async fn progress(
+        &self,
+        browser: &ConsoleSession,
+        tenant: &str,
+        filters: &[(&str, &str)],
+    ) -> Result<Option<Markup>, ApiError> {
+        let may_read_all = self.attention == "approval"
+            || [&self.text, &self.sort, &self.state].iter().any(|value| !value.trim().is_empty());
+        if self.wait || !may_read_all {
+            return Ok(None);
+        }
+        let all = v1::ListPresenceRequest { tenant: tenant.to_owned(), ..Default::default() };
+        let (Total::Exactly(devices) | Total::AtLeast(devices)) =
+            browser.api().count_devices(&browser.caller(), &all, &DeviceCriteria::default()).await?;
+        if devices <= SILENT_SEARCH_MAX {
+            return Ok(None);
+        }
+        let results =
+            link::with("/devices", &[filters, &[("cursor", &self.cursor), ("wait", "true")]].concat());
+        Ok(Some(html! {
+            meta http-equiv="refresh" content={ "0; url=" (results) };
+            (self.form(tenant)?)
+            p .actions role="status" {
+                progress aria-label="Search" {}
+                "Searching " (parts::counted(devices, "device")) "…"
+                a .button href=(link::in_tenant("/devices", tenant)) { "Cancel" }
+            }
+        }))
     }
 
     fn has_filters(&self) -> bool {

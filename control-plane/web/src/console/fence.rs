@@ -52,7 +52,7 @@ fn render_change(change: &AuditEntry) -> Markup {
         p .lead { (change.actor) ": " (change.action) " " (audit::subject(&change.subject))
             @if change.is_refused() { " " (badge::word(badge::Tone::Bad, "refused")) }
         }
-        p { (parts::time(change.time)) @if !change.detail.is_empty() { " · " (audit::detail(change)) } }
+        p { (parts::time(change.time)) @if !change.detail.is_empty() { " · " (parts::short(&change.detail)) } }
         @if change.is_refused() {
             p .warning .refusal { "This request changed nothing. The confirmations below cover only the changes before it." }
         } @else if change.action.starts_with("crl.") {

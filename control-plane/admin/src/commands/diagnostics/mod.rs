@@ -116,14 +116,14 @@ pub(super) async fn list_presence(
         page_token: String::new(),
     };
     let mut list = PresenceList::default();
-    let progress = ProgressIndicator::spinner("devices");
-    loop {
+    let progress = ProgressIndicator::spinner("pages of devices examined");
+    for examined in 1.. {
         let page = api.read(request.clone(), rpc!(DiagnosticsClient::list_presence)).await?;
         match list.append(page) {
             Some(next) if list.items.len() < limit => request.page_token = next,
             _ => break,
         }
-        progress.set(list.items.len() as u64);
+        progress.set(examined);
     }
     drop(progress);
     list.items.truncate(limit);

@@ -14,6 +14,7 @@ use revoq_rows::Reader;
 use revoq_state::query::{self, DeviceOrder, DeviceSearch, SelectorMatches};
 
 use super::key_of;
+use crate::admin::cancellation::CancellableReader;
 use crate::admin::{AdminOperations, PageRequest, pages};
 
 impl AdminOperations {
@@ -40,6 +41,7 @@ impl AdminOperations {
         let (permit, _, reader) =
             self.read_visible(caller, AdminAction::ListPresence, &request.tenant).await?;
         let owner = tenant.clone();
+        let (reader, _cancel_on_drop) = CancellableReader::new(reader);
         let (mut page, reader) =
             run_blocking(move || {
                 let (label, token) = (label.as_ref().map(|(key, value)| (key, value)), paging.token.as_ref());
@@ -50,7 +52,7 @@ impl AdminOperations {
                     Some(search) => query::search_devices(&reader, &owner, search, rows, token),
                     None => query::list_devices(&reader, &owner, label, rows, token),
                 })?;
-                Ok((page, reader))
+                Ok((page, reader.inner))
             })
             .await?;
         page.items.retain(|device| state.is_none_or(|state| device.status.state == state));

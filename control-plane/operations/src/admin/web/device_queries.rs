@@ -10,6 +10,7 @@ use revoq_state::query::{DeviceOrder, search};
 
 use super::{approvals, totals};
 use crate::admin::AdminOperations;
+use crate::admin::cancellation::CancellableReader;
 
 #[async_trait]
 impl DeviceQueries for AdminOperations {
@@ -78,6 +79,7 @@ impl DeviceQueries for AdminOperations {
     ) -> Result<Vec<DeviceName>, ApiError> {
         let reader = self.read(self.access.permit_in(caller, AdminAction::ListCertificates, tenant)?).await?;
         let tenant = tenant.clone();
+        let (reader, _cancel_on_drop) = CancellableReader::new(reader);
         Ok(run_blocking(move || Ok(approvals::pending_devices(&reader, &tenant, among, limit)?)).await?)
     }
 
