@@ -23,7 +23,7 @@ const EDGES: &[(&str, &[&str])] = &[
     ("gate", &[]),
     ("mailbox", &[]),
     ("history", &["config"]),
-    ("registry", &["gate", "history", "mailbox"]),
+    ("registry", &["gate", "history", "mailbox", "overload"]),
     ("lookup", &["batcher", "cache", "config", "history", "overload", "pool"]),
     ("passwords", &["cache", "clock", "lookup", "overload"]),
     ("access", &["cache", "clock", "config", "gate", "history", "lookup", "passwords", "pool", "registry"]),
@@ -70,7 +70,7 @@ const EDGES: &[(&str, &[&str])] = &[
             "transport",
         ],
     ),
-    ("listeners", &["clock", "config", "connection", "error", "transport"]),
+    ("listeners", &["clock", "config", "connection", "error", "overload", "transport"]),
     (
         "watch",
         &[

@@ -93,6 +93,7 @@ impl Broker {
             id: member.node,
             name: member.name.clone(),
             limits: config.limits.clone(),
+            memory: revoq_resources::memory::available().unwrap_or(usize::MAX),
             shared_strategy: config.shared_strategy,
             channel: channel.clone(),
             certificate: source.as_ref().map(ServerCertificateSource::certificate),

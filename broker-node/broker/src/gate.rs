@@ -1,6 +1,6 @@
 //! A connection's gate. Once it is shut, no packet passes in either direction.
 
-use std::sync::atomic::{AtomicU8, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU8, Ordering};
 use std::task::Waker;
 
 use futures_util::task::AtomicWaker;
@@ -135,6 +135,8 @@ pub(crate) struct ConnectionGate {
     /// Zero while open, and otherwise a [`DisconnectCause`].
     state: AtomicU8,
     waker: AtomicWaker,
+    /// Whether the task was woken for its turn, and has not run since.
+    has_turn: AtomicBool,
 }
 
 impl ConnectionGate {
@@ -173,7 +175,30 @@ impl ConnectionGate {
     /// missed.
     #[inline]
     pub(crate) fn register(&self, waker: &Waker) {
+        if self.has_turn.load(Ordering::Acquire) {
+            self.has_turn.store(false, Ordering::Release);
+        }
         self.waker.register(waker);
+    }
+
+    /// Forgets the waker, because the task may no longer register whenever it runs.
+    pub(crate) fn unregister(&self) {
+        self.waker.take();
+        self.has_turn.store(false, Ordering::SeqCst);
+    }
+
+    /// Wakes the connection's task. [`ConnectionGate::has_turn`] then tells whether it is still waiting to run.
+    pub(crate) fn wake_for_turn(&self) {
+        // Set first, because the task may run or unregister as soon as its waker is taken.
+        self.has_turn.store(true, Ordering::SeqCst);
+        match self.waker.take() {
+            Some(waker) => waker.wake(),
+            None => self.has_turn.store(false, Ordering::SeqCst),
+        }
+    }
+
+    pub(crate) fn has_turn(&self) -> bool {
+        self.has_turn.load(Ordering::SeqCst)
     }
 
     /// Wakes the connection's task.

@@ -30,6 +30,8 @@ pub(crate) enum EnqueueResult {
     Queued,
     /// Queued in an empty mailbox, so the task must be woken.
     First,
+    /// The mailbox has just become a quarter full, so its task must not wait for its turn any longer.
+    Filling,
     /// The mailbox is full, so this QoS 0 message was dropped.
     Dropped,
     /// The mailbox has no room for this QoS 1 or 2 message, so the client must be disconnected.
@@ -62,9 +64,19 @@ impl DeliveryMailbox {
             }
             dropped += 1;
         }
+        let is_filling = |queue: &MailboxQueue| {
+            queue.deliveries.len() > 1
+                && (queue.deliveries.len() > messages_max / 4 || queue.bytes > bytes_max / 4)
+        };
+        let was_filling = is_filling(&queue);
         queue.bytes += size;
         queue.deliveries.push_back(delivery);
-        (if queue.deliveries.len() == 1 { EnqueueResult::First } else { EnqueueResult::Queued }, dropped)
+        let result = match queue.deliveries.len() {
+            1 => EnqueueResult::First,
+            _ if !was_filling && is_filling(&queue) => EnqueueResult::Filling,
+            _ => EnqueueResult::Queued,
+        };
+        (result, dropped)
     }
 
     /// Moves all queued messages into `out`.
@@ -162,13 +174,24 @@ mod tests {
     }
 
     #[test]
+    fn a_mailbox_that_is_a_quarter_full_wakes_the_task_again() {
+        use EnqueueResult::{Filling, First, Queued};
+        let size = delivery(QoS::AtLeastOnce, "a").message().size();
+        for (messages_max, bytes_max) in [(12, usize::MAX), (usize::MAX, 12 * size)] {
+            let mailbox = DeliveryMailbox::default();
+            let post = |_| mailbox.post(delivery(QoS::AtLeastOnce, "a"), messages_max, bytes_max).0;
+            assert_eq!([(); 5].map(post), [First, Queued, Queued, Filling, Queued]);
+        }
+    }
+
+    #[test]
     fn qos_0_is_lost_first_and_qos_1_never_silently() {
         let mailbox = DeliveryMailbox::default();
         let post = |qos, payload| mailbox.post(delivery(qos, payload), 2, 99);
         assert_eq!(post(QoS::AtLeastOnce, "a").0, EnqueueResult::First);
-        assert_eq!(post(QoS::AtMostOnce, "b").0, EnqueueResult::Queued);
+        assert_eq!(post(QoS::AtMostOnce, "b").0, EnqueueResult::Filling);
         assert_eq!(post(QoS::AtMostOnce, "c"), (EnqueueResult::Dropped, 1));
-        assert_eq!(post(QoS::AtLeastOnce, "d"), (EnqueueResult::Queued, 1));
+        assert_eq!(post(QoS::AtLeastOnce, "d"), (EnqueueResult::Filling, 1));
         assert_eq!(post(QoS::AtLeastOnce, "e"), (EnqueueResult::Overflow, 0));
         assert_eq!(contents(&mailbox), ["a", "d"]);
     }

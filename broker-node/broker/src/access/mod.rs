@@ -206,7 +206,7 @@ impl AccessControl {
         for why in DisconnectCause::ALL {
             self.cuts.of(why).inc_by(swept.sessions_by(why));
         }
-        swept.wake();
+        self.registry.close(swept);
     }
 
     /// Closes every session, and returns how many there were. [`AccessControl::accepts_new_clients`] decides

@@ -3,10 +3,22 @@
 use super::Limits;
 
 const GIB: usize = 1024 * 1024 * 1024;
+/// The memory that the default of `connections_max` assumes.
+const CONNECTIONS_MEMORY: usize = 32 * GIB;
+
+/// How many connections over TCP fit into the memory of one over QUIC.
+pub(crate) const QUIC_WEIGHT: usize = 3; // limit: connections
+
+/// Returns the limit on the total weight of all connections, in a process that may use `memory` bytes. A connection over
+/// TCP weighs 1, and `connections_max` of those always fit.
+pub(crate) fn connection_weight_max(limits: &Limits, memory: usize) -> usize {
+    let fitting = Limits::default().connections_max as u128 * memory as u128 / CONNECTIONS_MEMORY as u128;
+    usize::try_from(fitting).unwrap_or(usize::MAX).max(limits.connections_max)
+}
 
 /// Returns the default limits for a process that may use `memory` bytes. Each default assumes a certain
 /// amount of memory, and is scaled down proportionally if less memory is available. Reaching all limits at
-/// once then uses less than 90% of the memory: an idle connection costs 16 KiB including kernel memory, a
+/// once then uses less than 90% of the memory: an idle connection over TCP costs 16 KiB including kernel memory, a
 /// handshake 10 KiB more, and an offline client's session 3 KiB.
 pub(super) fn limits(memory: usize) -> Limits {
     let part = |default: usize, made_for: usize| {
@@ -15,7 +27,7 @@ pub(super) fn limits(memory: usize) -> Limits {
     };
     let limits = Limits::default();
     Limits {
-        connections_max: part(limits.connections_max, 32 * GIB),
+        connections_max: part(limits.connections_max, CONNECTIONS_MEMORY),
         sessions_away_max: part(limits.sessions_away_max, 32 * GIB),
         handshakes_max: part(limits.handshakes_max, 2 * GIB),
         outbound_bytes_max: part(limits.outbound_bytes_max, 16 * GIB),
@@ -60,5 +72,16 @@ mod tests {
         let of_a_pod = limits(GIB);
         assert_eq!((of_a_pod.connections_max, of_a_pod.queued_bytes_max), (31_250, GIB / 8));
         assert_eq!(limits(0).connections_max, 1, "semaphores and caches need a capacity");
+    }
+
+    #[test]
+    fn the_weight_of_connections_is_limited_by_memory_but_never_below_connections_max() {
+        let weight_max = |connections_max, memory| {
+            connection_weight_max(&Limits { connections_max, ..limits(memory) }, memory)
+        };
+        assert_eq!(weight_max(limits(GIB).connections_max, GIB), 31_250);
+        assert_eq!(weight_max(100, GIB), 31_250, "a low limit still admits as many clients over QUIC");
+        assert_eq!(weight_max(50_000, GIB), 50_000);
+        assert_eq!(weight_max(1_000_000, 96 * GIB), 3_000_000);
     }
 }

@@ -25,6 +25,7 @@ use crate::error::Error;
 pub use extended::ExtendedConfig;
 pub use listeners::{Listener, ListenerKind, LoginMode};
 pub use load::CommandLine;
+pub(crate) use memory::{QUIC_WEIGHT, connection_weight_max};
 pub use passphrase::Passphrase;
 pub use revoq_credentials::settings::TopicToken;
 pub use trusted_proxies::TrustedProxies;

@@ -4,7 +4,6 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
 use futures_util::TryFutureExt;
 use revoq_credentials::settings::table::SUSPENDED_CLIENTS;
 use revoq_credentials::{
@@ -18,8 +17,9 @@ use revoq_session::{AcceptOptions, ConnectRequest, is_transient, map_will};
 use rustls::CertificateError;
 use tokio::time::Instant;
 
+use super::assigned_id::new_client_id;
 use super::login::{self, AuthMethod, VerifiedLogin};
-pub(super) use super::rejection::ConnectRejection;
+use super::rejection::ConnectRejection;
 use super::shares::TenantSlot;
 use super::topic_token::TopicTokenRule;
 use super::waiting::WaitingClient;
@@ -51,26 +51,41 @@ pub(super) struct AdmittedClient {
     pub(super) accept: AcceptOptions,
 }
 
+/// What is known of a client even if it is rejected.
+pub(super) struct KnownClient {
+    pub(super) owner: Option<(TenantName, DeviceName)>,
+    /// The client ID to show instead of one that has a token. It is updated once the credentials are verified.
+    pub(super) masked_id: Option<ClientId>,
+}
+
+/// A CONNECT, and how it arrived.
+pub(super) struct ConnectAttempt<'a> {
+    pub(super) peer_info: &'a PeerInfo,
+    pub(super) request: &'a ConnectRequest,
+    pub(super) auth_method: AuthMethod,
+    /// Decides whether the client may publish only under its own token.
+    pub(super) token_rule: Option<TopicTokenRule>,
+}
+
 /// Authenticates and admits a client.
 ///
 /// On success, the client is registered, is allowed by a view loaded after its registration, and holds its
-/// client ID. `token_rule` decides whether the client may publish only under its own token.
-/// `owner` is set to the client's device if that is known, even if the client is rejected. `masked` is
-/// updated once the client's credentials are verified.
+/// client ID.
 pub(super) async fn admit(
     server: &MqttServer,
-    (peer_info, client): (&PeerInfo, &mut WaitingClient<'_>),
-    request: &ConnectRequest,
-    auth_method: AuthMethod,
-    token_rule: Option<TopicTokenRule>,
-    (owner, masked): (&mut Option<(TenantName, DeviceName)>, &mut Option<ClientId>),
+    attempt: ConnectAttempt<'_>,
+    client: &mut WaitingClient<'_>,
+    known: &mut KnownClient,
 ) -> Result<AdmittedClient, ConnectRejection> {
-    let (access, shedder) = (&*server.access, &server.limiter.shedder);
+    let ConnectAttempt { peer_info, request, auth_method, token_rule } = attempt;
+    let KnownClient { owner, masked_id: masked } = known;
+    let access = &*server.access;
     check_service(server, clock::now())?;
     // Other transports have had their turn before TLS.
     if matches!(peer_info.transport, ClientTransportKind::Tcp | ClientTransportKind::WebSocket) {
         let step = Step::Connect(network(peer_info.address.ip()));
-        client.unless_left(shedder.turn(step, Share::of(&peer_info.listener.tenant)).err_into()).await?;
+        let turn = server.limiter.shedder.turn(step, Share::of(&peer_info.listener.tenant));
+        client.unless_left(turn.err_into()).await?;
     }
     let identified = Box::pin(identify(server, peer_info, request, &auth_method, owner));
     let (principal, username) = client.unless_left(identified).await?;
@@ -114,12 +129,8 @@ pub(super) async fn admit(
         Box::pin(claim(server, (&registered, is_abandoned), request, revision, rights, &mut permit)).await?;
     permit.into_iter().for_each(Permit::complete);
     // A client that was denied while it claimed its client ID is not accepted, so it does not count as usage.
-    if registered.entry().gate.is_open() {
-        access.usage.record_connect(
-            &registered.entry().principal(),
-            peer_info.identity.issued_leaf(),
-            now.boot,
-        );
+    if entry.gate.is_open() {
+        access.usage.record_connect(&entry.principal(), peer_info.identity.issued_leaf(), now.boot);
     }
     let topic_maps = subscriptions.rights.topic_maps().clone();
     let is_logged = subscriptions.has_queue();
@@ -192,7 +203,7 @@ async fn identify<'a>(
     let verified = match auth_method {
         AuthMethod::Enhanced(password) => Some(password.clone().into()),
         AuthMethod::Jwt(token) => {
-            let tenant = jwt::tenant(&principal, &peer_info.listener.qualify(username));
+            let tenant = login::tenant(&principal, &peer_info.listener.qualify(username));
             Some(VerifiedLogin::from(&Box::pin(jwt::verify_data(server, &tenant, token, owner)).await?))
         }
         AuthMethod::TopicToken(token) => {
@@ -494,11 +505,4 @@ pub(super) async fn principal(
 
 fn denied(state: State) -> ConnectRejection {
     ConnectRejection::denied(RejectionCause::Certificate(state))
-}
-
-/// Generates an ID for a client that lets the server assign one (MQTT 5.0 section 3.1.3.1).
-pub(super) fn new_client_id() -> Result<ClientId, ConnectRejection> {
-    let id = format!("revoq-{:032x}", rand::random::<u128>());
-    ClientId::try_from(Bytes::from(id))
-        .map_err(|_| ConnectRejection::new(ReasonCode::UnspecifiedError, "cannot generate a client ID"))
 }

@@ -17,9 +17,10 @@ use revoq_mqtt::{ClientId, ReasonCode};
 use revoq_proto::cause::CauseCode;
 use revoq_session::{AuthenticationRequest, AuthenticationResponse, CloseCause};
 
-use super::admission::{ConnectRejection, principal};
+use super::admission::principal;
 use super::jwt_refresh::JwtRefresh;
 use super::login::AuthMethod;
+use super::rejection::ConnectRejection;
 use super::{MqttConnection, login};
 use crate::access::AccessControl;
 use crate::clock::{self, ClockReading};

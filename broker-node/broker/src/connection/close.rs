@@ -30,6 +30,7 @@ impl MqttConnection {
     pub(super) async fn close(&mut self, event: ConnectionEvent) {
         if let Some(client) = &self.accepted {
             client.registered.entry().activity.lock().is_counted = false;
+            client.registered.entry().gate.unregister();
         }
         let event = self.process_final_input(event).await;
         if let ConnectionEvent::Closed(CloseReason { cause: CloseCause::ConnectionLost, .. }) = event {

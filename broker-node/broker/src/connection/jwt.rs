@@ -11,8 +11,8 @@ use revoq_proto::current::jwt_login_response::Missing;
 use revoq_session::ConnectRequest;
 
 use super::MqttServer;
-use super::admission::ConnectRejection;
 use super::login::{self, VerifiedLogin, lookup_failure};
+use super::rejection::ConnectRejection;
 use crate::clock;
 use crate::lookup::{JwtLookupResult, LookupError};
 use crate::transport::PeerInfo;
@@ -33,7 +33,7 @@ pub(super) async fn verify(
     owner: &mut Option<(TenantName, DeviceName)>,
 ) -> Result<Option<VerifiedLogin>, ConnectRejection> {
     let username = peer_info.listener.qualify(login::username(server, peer_info, presented, request));
-    let tenant = tenant(presented, &username);
+    let tenant = login::tenant(presented, &username);
     let found = look_up(server, &tenant, request.password.as_deref().unwrap_or_default()).await;
     // Like any unknown login, a foreign JWT is ignored if the client has a certificate.
     let is_foreign =
@@ -95,13 +95,6 @@ fn interpret<'a>(
         ),
         Err(error) => (Err(lookup_failure(*error)), &counters.no_answer),
     }
-}
-
-/// The tenant of the certificate, or else the one in `tenant/username`. A JWT never chooses its tenant, because
-/// any tenant can claim to trust any issuer.
-pub(super) fn tenant(presented: &Principal, username: &str) -> TenantName {
-    let named = username.split_once('/').and_then(|(tenant, _)| tenant.parse().ok());
-    named.filter(|_| presented.device.is_none()).unwrap_or_else(|| presented.tenant.clone())
 }
 
 async fn look_up(

@@ -13,7 +13,8 @@ use revoq_credentials::login::jwt::VerifiedJwt;
 use revoq_credentials::{AdmissionVerdict, Principal};
 use revoq_mqtt::ReasonCode;
 
-use super::admission::{ConnectRejection, check_service};
+use super::admission::check_service;
+use super::rejection::ConnectRejection;
 use super::{AcceptedClient, MqttServer, jwt};
 use crate::access::publisher_stamp;
 use crate::clock;

@@ -11,8 +11,8 @@ use revoq_mqtt::{ClientId, ReasonCode, Text};
 use revoq_proto::cause::{CauseCode, CauseField};
 use revoq_session::ConnectRequest;
 
-use super::admission::ConnectRejection;
-use super::{MqttServer, jwt};
+use super::MqttServer;
+use super::rejection::ConnectRejection;
 use crate::clock;
 use crate::history::Explanation;
 use crate::lookup::{LookupError, StoredPassword, StoredToken, UsernameLookupResult};
@@ -107,10 +107,17 @@ pub(super) fn username<'a>(
 ) -> &'a str {
     let whole = request.username.as_ref().map(Text::as_str).unwrap_or_default();
     let is_ignored = |name: &&str| {
-        let tenant = jwt::tenant(presented, &peer_info.listener.qualify(name));
+        let tenant = tenant(presented, &peer_info.listener.qualify(name));
         server.access.view.load().is_on(&table::IGNORE_USERNAME_QUERY, &tenant)
     };
     before_query(whole).filter(is_ignored).unwrap_or(whole)
+}
+
+/// The tenant of the certificate, or else the one in `tenant/username`. A JWT never chooses its tenant, because
+/// any tenant can claim to trust any issuer.
+pub(super) fn tenant(presented: &Principal, username: &str) -> TenantName {
+    let named = username.split_once('/').and_then(|(tenant, _)| tenant.parse().ok());
+    named.filter(|_| presented.device.is_none()).unwrap_or_else(|| presented.tenant.clone())
 }
 
 /// Returns `kiosk` for `kiosk?SDK=Python`.

@@ -1,6 +1,7 @@
 //! A client connection, from accept to close. Each connection has one task, which polls both directions.
 
 mod admission;
+mod assigned_id;
 mod authenticate;
 mod backlog;
 mod backpressure;
@@ -56,7 +57,7 @@ use crate::transport::{
     ClientHandshakeContext, ConnectionLimiter, ConnectionPermit, IncomingConnection, OpeningBytes, PeerInfo,
     TopicToken, TransportStream, network,
 };
-use admission::{AdmittedClient, admit};
+use admission::{AdmittedClient, ConnectAttempt, KnownClient, admit};
 use authenticate::EnhancedAuthentication;
 use effects::Effects;
 use login::AuthMethod;
@@ -371,20 +372,13 @@ impl MqttConnection {
         auth_method: AuthMethod,
         token_rule: Option<TopicTokenRule>,
     ) -> AdmissionDecision {
-        let (mut owner, server) = (None, self.server.clone());
-        let mut masked = masked_id::unverified(peer_info, request, &auth_method);
+        let server = self.server.clone();
+        let mut known =
+            KnownClient { owner: None, masked_id: masked_id::unverified(peer_info, request, &auth_method) };
         let mut client = WaitingClient::new(self, request, &auth_method);
+        let attempt = ConnectAttempt { peer_info, request, auth_method, token_rule };
         // Boxed, so that a connection is small while it waits for its handshake.
-        match Box::pin(admit(
-            &server,
-            (peer_info, &mut client),
-            request,
-            auth_method,
-            token_rule,
-            (&mut owner, &mut masked),
-        ))
-        .await
-        {
+        match Box::pin(admit(&server, attempt, &mut client, &mut known)).await {
             Ok(AdmittedClient { registered, slot, subscriptions, policy_version, accept }) => {
                 // A delayed will stays, because the claim has cancelled that of the previous connection.
                 let is_will_void = request.will_delay_s == 0 && client.would_fire_will();
@@ -413,8 +407,13 @@ impl MqttConnection {
             }
             Err(rejection) => {
                 server.deprioritize(peer_info.address, &rejection);
-                let tenant = admission::tenant_of_rejected(peer_info, owner.as_ref(), &rejection);
-                self.record_refusal(peer_info, (request.client_id.as_ref(), masked), &rejection.why, owner);
+                let tenant = admission::tenant_of_rejected(peer_info, known.owner.as_ref(), &rejection);
+                self.record_refusal(
+                    peer_info,
+                    (request.client_id.as_ref(), known.masked_id),
+                    &rejection.why,
+                    known.owner,
+                );
                 rejection.into_decision(&server.access.view.load(), tenant.as_ref())
             }
         }

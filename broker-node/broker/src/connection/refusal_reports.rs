@@ -9,7 +9,7 @@ use revoq_mqtt::ClientId;
 use revoq_proto::cause::CauseCode;
 use revoq_session::{CloseCause, Error, is_transient};
 
-use super::admission::ConnectRejection;
+use super::rejection::ConnectRejection;
 use super::{MqttConnection, MqttServer};
 use crate::clock;
 use crate::history::{Explanation, RefusedClient};

@@ -388,6 +388,10 @@ impl MqttConnection {
         if self.timer.as_ref().is_some_and(armed) {
             return false;
         }
+        // The certificates of a whole fleet may expire at once, with their authority.
+        let expiring = self.accepted.as_ref().filter(|_| self.expiry(now) == Some(at));
+        let expiry_waker =
+            expiring.map(|client| self.server.access.registry.wakeups.waker(client.registered.entry()));
         let until = Instant::now() + Duration::from_millis(at.saturating_sub(now.boot));
         let timer = self.timer.get_or_insert_with(|| {
             let sleep = Box::pin(tokio::time::sleep_until(until));
@@ -399,7 +403,8 @@ impl MqttConnection {
         }
         // Once tokio's cooperative budget is used up, polling the timer only wakes the task again.
         timer.is_armed = has_budget_remaining();
-        if Pin::new(&mut timer.sleep).poll(cx).is_pending() {
+        let mut cx = Context::from_waker(expiry_waker.as_ref().unwrap_or(cx.waker()));
+        if Pin::new(&mut timer.sleep).poll(&mut cx).is_pending() {
             return false;
         }
         self.timer = None;
@@ -412,13 +417,16 @@ impl MqttConnection {
     fn due(&self, now: ClockReading) -> Option<u64> {
         // Suspend the session's timeouts during backpressure, because the client's packets are not read.
         let session = self.session.next_timeout().filter(|_| !self.was_backpressured).map(|tick| tick.0);
-        let not_after = self.accepted.as_ref().and_then(|accepted| accepted.registered.entry().not_after());
-        let expiry = not_after
-            .map(|not_after| now.boot.saturating_add(not_after.0.saturating_sub(now.wall)).saturating_add(1));
         let report =
             self.accepted.as_ref().and_then(|client| client.subscriptions.next_report()).map(|tick| tick.0);
         let abandon = self.accepted.as_ref().and_then(|client| client.abandon_at);
-        [session, expiry, report, abandon].into_iter().flatten().min()
+        [session, self.expiry(now), report, abandon].into_iter().flatten().min()
+    }
+
+    /// Returns when the client's credential expires, in milliseconds on the boot clock.
+    fn expiry(&self, now: ClockReading) -> Option<u64> {
+        let not_after = self.accepted.as_ref()?.registered.entry().not_after()?;
+        Some(now.boot.saturating_add(not_after.0.saturating_sub(now.wall)).saturating_add(1))
     }
 }
 

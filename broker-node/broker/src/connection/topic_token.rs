@@ -6,7 +6,7 @@ use revoq_credentials::{ClientCertificateMode, Principal, SecretKind};
 use revoq_session::{AdmissionDecision, ConnectRequest};
 
 use super::login::AuthMethod;
-use super::{ConnectionEvent, MqttConnection, admission};
+use super::{ConnectionEvent, MqttConnection, assigned_id};
 use crate::clock;
 use crate::registry::ClientTransportKind;
 use crate::transport::{HandshakeIdentity, PeerInfo, TopicToken};
@@ -88,7 +88,7 @@ impl MqttConnection {
     ) -> Result<AuthMethod, ConnectionEvent> {
         if request.client_id.is_none() {
             // If no ID can be generated, the session rejects the client.
-            request.client_id = admission::new_client_id().ok();
+            request.client_id = assigned_id::new_client_id().ok();
         }
         request.clean_start = true;
         let client_id = request.client_id.clone();

@@ -10,8 +10,8 @@ use revoq_session::ConnectRequest;
 use tokio::time::{Instant, sleep_until};
 
 use super::MqttConnection;
-use super::admission::ConnectRejection;
 use super::login::AuthMethod;
+use super::rejection::ConnectRejection;
 
 /// A client that closes its side sooner has not timed out. It may still read CONNACK, or may have connected only
 /// to discard its session.

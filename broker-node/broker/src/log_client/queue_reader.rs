@@ -12,7 +12,7 @@ use revoq_session::{HeldMemory, QueuedMemoryTracker};
 
 use super::bursts::{BufferAllowance, BurstBudget};
 use super::read_ahead::ReadAheadBudget;
-use crate::registry::ConnectionEntry;
+use crate::registry::{ConnectionEntry, WakeBatch};
 
 /// Reads the queues of one connected session.
 pub(crate) struct QueueReader {
@@ -162,7 +162,12 @@ impl QueueReader {
     }
 
     /// Offers a newly stored message. The session may already have it through another queue.
-    pub(super) fn offer(&self, stored: &StoredMessageRef<'_>, bursts: &BurstBudget) {
+    pub(super) fn offer(
+        &self,
+        stored: &StoredMessageRef<'_>,
+        bursts: &BurstBudget,
+        wakeups: &mut WakeBatch<'_>,
+    ) {
         let mut state = self.state.lock();
         let is_live = state.accepts_pushes && state.subscribing == 0 && state.cursor.next_page().is_none();
         let has_room = is_live && state.make_room(stored.position, bursts, &self.budget);
@@ -172,7 +177,7 @@ impl QueueReader {
             (state.read_until, state.backlog) = (stored.position, BacklogPhase::CaughtUp);
             drop(state);
             if was_empty {
-                self.entry.gate.wake();
+                wakeups.wake(&self.entry);
             }
         }
     }
@@ -190,20 +195,20 @@ impl QueueReader {
     }
 
     /// Ends an interruption. On a resumed stream, the leader has already named the queues that have changed.
-    pub(super) fn continue_pushes(&self, from: Position, is_resumed: bool) {
+    pub(super) fn continue_pushes(&self, from: Position, is_resumed: bool, wakeups: &mut WakeBatch<'_>) {
         let Some(accepted) = self.state.lock().accepted_pushes.take() else { return };
-        self.resume_pushes(if accepted && is_resumed { Position::START } else { from });
+        self.resume_pushes(if accepted && is_resumed { Position::START } else { from }, wakeups);
     }
 
     /// Records that the leader pushes every message from this position on.
-    pub(super) fn resume_pushes(&self, from: Position) {
+    pub(super) fn resume_pushes(&self, from: Position, wakeups: &mut WakeBatch<'_>) {
         let mut state = self.state.lock();
         state.accepts_pushes = true;
         state.first_push.get_or_insert(from);
         state.cursor.miss(from);
         drop(state);
         // A snapshot may be waiting for `has_delivered`.
-        self.entry.gate.wake();
+        wakeups.wake(&self.entry);
     }
 
     /// A page that is read from an earlier state than this would have to be followed by another.
@@ -212,13 +217,13 @@ impl QueueReader {
     }
 
     /// Records that messages up to this position may not have been pushed.
-    pub(super) fn mark_missed(&self, until: Position) {
+    pub(super) fn mark_missed(&self, until: Position, wakeups: &mut WakeBatch<'_>) {
         let mut state = self.state.lock();
         state.cursor.miss(until);
         let reads = state.cursor.next_page().is_some();
         drop(state);
         if reads {
-            self.entry.gate.wake();
+            wakeups.wake(&self.entry);
         }
     }
 

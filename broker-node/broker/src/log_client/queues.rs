@@ -142,7 +142,7 @@ impl LogClient {
         queues.pending_subscriptions = queues.pending_subscriptions.saturating_sub(1);
         if queue.is_some() && queues.last_seen > since {
             // The response may have waited for other nodes, so pushed messages may have overtaken it.
-            reader.mark_missed(queues.last_seen);
+            reader.mark_missed(queues.last_seen, &mut self.router.wakeups().batch());
         }
         match (reader.assign_queue(filter, queue), queue) {
             (Some(before), queue) => {
@@ -213,8 +213,9 @@ impl LogClient {
         let stored = StoredMessageRef { position, publisher, queues, message, is_retained: false };
         let mut all = self.queues.lock();
         all.last_seen = all.last_seen.max(position);
+        let mut wakeups = self.router.wakeups().batch();
         for reader in queues.iter().flat_map(|queue| all.readers_of(*queue)) {
-            reader.offer(&stored, &self.bursts);
+            reader.offer(&stored, &self.bursts, &mut wakeups);
         }
     }
 
@@ -222,19 +223,23 @@ impl LogClient {
     /// have had no new message since `changed`.
     pub(super) fn handle_push_start(&self, from: Position, changed: Option<Position>, is_resumed: bool) {
         let mut queues = self.queues.lock();
+        let mut wakeups = self.router.wakeups().batch();
         match queues.requests.pop_front() {
             Some(PendingQueuePushRequest::Part) => {}
             Some(PendingQueuePushRequest::One(reader, Some(empty_at)))
                 if changed.unwrap_or(from) <= empty_at =>
             {
                 reader.add_page(std::iter::empty(), empty_at);
-                reader.resume_pushes(empty_at);
+                reader.resume_pushes(empty_at, &mut wakeups);
             }
-            Some(PendingQueuePushRequest::One(reader, _)) => reader.resume_pushes(from),
+            Some(PendingQueuePushRequest::One(reader, _)) => reader.resume_pushes(from, &mut wakeups),
             Some(PendingQueuePushRequest::All) | None => {
                 // A subscription in flight may have missed any message up to here.
                 queues.last_seen = queues.last_seen.max(from);
-                queues.sessions.values().for_each(|reader| reader.continue_pushes(from, is_resumed));
+                queues
+                    .sessions
+                    .values()
+                    .for_each(|reader| reader.continue_pushes(from, is_resumed, &mut wakeups));
             }
         }
     }
@@ -243,8 +248,9 @@ impl LogClient {
     pub(super) fn mark_missed_in(&self, queues: &[Position], position: Position) {
         let mut all = self.queues.lock();
         all.last_seen = all.last_seen.max(position);
+        let mut wakeups = self.router.wakeups().batch();
         for reader in queues.iter().flat_map(|queue| all.readers_of(*queue)) {
-            reader.mark_missed(position);
+            reader.mark_missed(position, &mut wakeups);
         }
     }
 
@@ -252,6 +258,7 @@ impl LogClient {
     pub(super) fn mark_missed(&self, until: Position) {
         let mut queues = self.queues.lock();
         queues.last_seen = queues.last_seen.max(until);
-        queues.sessions.values().for_each(|reader| reader.mark_missed(until));
+        let mut wakeups = self.router.wakeups().batch();
+        queues.sessions.values().for_each(|reader| reader.mark_missed(until, &mut wakeups));
     }
 }

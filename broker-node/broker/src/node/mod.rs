@@ -16,7 +16,7 @@ use tokio_util::task::TaskTracker;
 
 use crate::access::{AccessControl, CredentialUsageTracker, DRAINED};
 use crate::clock::{self, ClusterEpoch, duration_millis};
-use crate::config::{Config, Limits};
+use crate::config::{Config, Limits, connection_weight_max};
 use crate::connection::{ConnectionShares, MqttServer, RenewalClient};
 use crate::history::ClientHistory;
 use crate::listeners::{ListenerStarter, quic};
@@ -62,6 +62,8 @@ pub(crate) struct NodeDependencies {
     pub(crate) id: NodeId,
     pub(crate) name: String,
     pub(crate) limits: Limits,
+    /// The bytes that the process may use.
+    pub(crate) memory: usize,
     pub(crate) shared_strategy: SharedSubscriptionStrategy,
     /// The channel for lookups and the message log.
     pub(crate) channel: ControlChannel,
@@ -70,7 +72,8 @@ pub(crate) struct NodeDependencies {
 
 impl NodeComponents {
     pub(crate) fn new(dependencies: NodeDependencies) -> NodeComponents {
-        let NodeDependencies { id, name, limits, shared_strategy, channel, certificate } = dependencies;
+        let NodeDependencies { id, name, limits, memory, shared_strategy, channel, certificate } =
+            dependencies;
         let metrics = Arc::new(Metrics::new());
         let session_config = Arc::new(session_config(&limits));
         let shedder = LoadShedder::new(limits.lookups_max, metrics.shed.counters.clone());
@@ -85,6 +88,7 @@ impl NodeComponents {
             shared_strategy,
             access.view.clone(),
             mesh.clone(),
+            access.registry.wakeups.clone(),
             metrics.clone(),
         );
         let router = Arc::new(router);
@@ -106,9 +110,16 @@ impl NodeComponents {
             SessionManager::new(offline, router.clone(), access.clone(), metrics.clone(), log_client.clone());
         let sessions = Arc::new(sessions);
         let trust = trust_store(&limits);
+        let weight_max = connection_weight_max(&limits, memory);
         let server = MqttServer {
-            limiter: ConnectionLimiter::new(&limits, shedder, access.refusals.clone(), metrics.clone()),
-            shares: ConnectionShares::new(limits.connections_max, &access.tenancy),
+            limiter: ConnectionLimiter::new(
+                &limits,
+                weight_max,
+                shedder,
+                access.refusals.clone(),
+                metrics.clone(),
+            ),
+            shares: ConnectionShares::new(limits.connections_max, weight_max, &access.tenancy),
             handshaker: handshaker(&limits, &trust, &access, &metrics),
             renewals: RenewalClient::new(channel, metrics.limits.renewals.clone()),
             access: access.clone(),
@@ -312,6 +323,7 @@ pub(crate) mod tests {
             id: NodeId(7),
             name: "node".to_owned(),
             limits,
+            memory: 0,
             shared_strategy,
             channel,
             certificate: Some(certificate),

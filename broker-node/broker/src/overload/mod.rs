@@ -184,7 +184,7 @@ impl LoadShedder {
     /// Returns the milliseconds until the next round.
     fn run_round(self: &Arc<Self>) -> Option<u64> {
         let (mut state, now) = (self.state.lock(), clock::now().boot);
-        if Handle::current().metrics().global_queue_depth() > READY_TASKS_MAX {
+        if is_behind() {
             state.control.begin_early_round(now);
         } else {
             state.control.begin_round();
@@ -248,6 +248,11 @@ impl Drop for QueuePlace<'_> {
             self.shedder.shed(bottleneck).inc();
         }
     }
+}
+
+/// Whether many ready tasks wait in the runtime's shared queue. Must be called within a tokio runtime.
+pub(crate) fn is_behind() -> bool {
+    Handle::current().metrics().global_queue_depth() > READY_TASKS_MAX
 }
 
 /// Describes why a connection was shed, for its client and the operator.

@@ -5,29 +5,25 @@ mod entry;
 mod inspection;
 #[cfg(test)]
 mod tests;
+mod wakeups;
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::Duration;
 
 use parking_lot::Mutex;
 use revoq_credentials::{AffectedPrincipals, Fingerprint, Principal, SecretCredential, TenantName};
 use revoq_proto::diagnostics::ClientKey;
-use tokio::runtime::Handle;
-use tokio::time::sleep;
 
 pub(crate) use entry::{ClientTransportKind, ConnectionEntry, NewConnection};
 pub(crate) use inspection::Inspection;
+#[cfg(test)]
+pub(crate) use wakeups::{IMMEDIATE_WAKEUPS_MAX, WAKEUPS_PER_ROUND};
+pub(crate) use wakeups::{WakeBatch, WakeQueue};
 
 use crate::gate::DisconnectCause;
 
 const SHARDS: usize = 64;
-/// The minimum number of connections in a batch that is woken to close.
-const WAKE_BATCH_MIN: usize = 32;
-const WAKE_PAUSE: Duration = Duration::from_millis(2);
-/// Limits the number of batches, so that the last connection is woken after about a quarter of a second.
-const WAKE_BATCHES_MAX: usize = 128;
 
 type ConnectionsById = Mutex<HashMap<u64, Arc<ConnectionEntry>>>;
 /// Ordered, so that the connections of one credential form a range. A credential may have ten thousand
@@ -47,6 +43,7 @@ pub(crate) struct ConnectionRegistry {
     by_id: [ConnectionsById; SHARDS],
     by_fingerprint: [ConnectionsByFingerprint; SHARDS],
     by_client: [ConnectionsByClient; SHARDS],
+    pub(crate) wakeups: Arc<WakeQueue>,
 }
 
 /// Keeps a connection in the registry until it is dropped.
@@ -84,6 +81,7 @@ impl RegistrationGuard {
 impl Drop for RegistrationGuard {
     fn drop(&mut self) {
         self.registry.remove(&self.entry);
+        self.entry.gate.unregister();
     }
 }
 
@@ -97,13 +95,6 @@ pub(crate) struct ConnectionSweepResult {
 }
 
 impl ConnectionSweepResult {
-    /// Wakes the tasks to close their connections. Call this after the acknowledgement. Closing ten thousand
-    /// connections takes more CPU time than shutting their gates, so a large sweep is paced to leave time for
-    /// the remaining sessions.
-    pub(crate) fn wake(self) {
-        wake(self.shut);
-    }
-
     /// Returns the number of live sessions that were shut for one cause.
     pub(crate) fn sessions_by(&self, why: DisconnectCause) -> u64 {
         self.by_cause[why.index()]
@@ -117,22 +108,6 @@ impl ConnectionSweepResult {
     }
 }
 
-fn wake(entries: Vec<Arc<ConnectionEntry>>) {
-    let batch = WAKE_BATCH_MIN.max(entries.len() / WAKE_BATCHES_MAX);
-    match Handle::try_current() {
-        Ok(runtime) if entries.len() > batch => drop(runtime.spawn(wake_paced(entries, batch))),
-        // There are few connections, or there is no runtime because the process is exiting.
-        _ => entries.iter().for_each(|entry| entry.gate.wake()),
-    }
-}
-
-async fn wake_paced(shut: Vec<Arc<ConnectionEntry>>, batch: usize) {
-    for entries in shut.chunks(batch) {
-        entries.iter().for_each(|entry| entry.gate.wake());
-        sleep(WAKE_PAUSE).await;
-    }
-}
-
 impl ConnectionRegistry {
     pub(crate) fn new() -> Arc<ConnectionRegistry> {
         Arc::new(ConnectionRegistry {
@@ -140,6 +115,7 @@ impl ConnectionRegistry {
             by_id: std::array::from_fn(|_| Mutex::default()),
             by_client: std::array::from_fn(|_| Mutex::default()),
             by_fingerprint: std::array::from_fn(|_| Mutex::default()),
+            wakeups: WakeQueue::new(),
         })
     }
 
@@ -254,7 +230,13 @@ impl ConnectionRegistry {
         if !tenants.is_empty() {
             self.each(|entry| found.extend(tenants.contains(&entry.tenant).then(|| entry.clone())));
         }
-        wake(found);
+        self.wakeups.push(found);
+    }
+
+    /// Wakes the tasks of a sweep to close their connections. Call this after the acknowledgement, because closing
+    /// takes far more CPU time than shutting the gates.
+    pub(crate) fn close(&self, swept: ConnectionSweepResult) {
+        self.wakeups.push(swept.shut);
     }
 
     /// Calls `each` for every connection. It runs under a shard's lock, so it must be fast.

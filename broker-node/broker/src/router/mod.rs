@@ -25,6 +25,7 @@ use crate::mesh::{
     ForwardedMessage, HashedTenantName, Mesh, MeshInboundHandler, MeshPeer, OfferedMessage, TrafficReport,
 };
 use crate::metrics::Metrics;
+use crate::registry::WakeQueue;
 pub(crate) use quota::PublisherTurns;
 pub(crate) use replies::ReplySubscription;
 use retained::RetainedStore;
@@ -52,6 +53,11 @@ pub(crate) struct NodeMessageRouter {
 }
 
 impl NodeMessageRouter {
+    /// The queue through which a message wakes its recipients.
+    pub(crate) fn wakeups(&self) -> &Arc<WakeQueue> {
+        &self.context.wakeups
+    }
+
     /// Creates a router with no tenants.
     pub(crate) fn new(
         limits: &Limits,
@@ -59,9 +65,10 @@ impl NodeMessageRouter {
         strategy: SharedSubscriptionStrategy,
         view: Arc<ArcSwap<View>>,
         mesh: Arc<Mesh>,
+        wakeups: Arc<WakeQueue>,
         metrics: Arc<Metrics>,
     ) -> NodeMessageRouter {
-        let context = Arc::new(DeliveryContext::new(limits, session_config, mesh, metrics));
+        let context = Arc::new(DeliveryContext::new(limits, session_config, mesh, wakeups, metrics));
         NodeMessageRouter {
             tenants: RwLock::default(),
             strategy,

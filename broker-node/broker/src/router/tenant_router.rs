@@ -31,7 +31,7 @@ use crate::mesh::{
 };
 use crate::metrics::Metrics;
 use crate::pool::{AtomicPool, TenantAccount};
-use crate::registry::ConnectionEntry;
+use crate::registry::{ConnectionEntry, WakeBatch, WakeQueue};
 
 thread_local! {
     /// A scratch buffer, reused between messages.
@@ -122,6 +122,7 @@ pub(crate) struct DeliveryContext {
     mesh: Arc<Mesh>,
     /// Delivers to administrators who watch published messages.
     pub(crate) taps: Arc<TapRegistry>,
+    pub(super) wakeups: Arc<WakeQueue>,
     metrics: Arc<Metrics>,
 }
 
@@ -130,6 +131,7 @@ impl DeliveryContext {
         limits: &Limits,
         session_config: Arc<revoq_session::Config>,
         mesh: Arc<Mesh>,
+        wakeups: Arc<WakeQueue>,
         metrics: Arc<Metrics>,
     ) -> DeliveryContext {
         let memory = revoq_resources::memory::available().unwrap_or(usize::MAX);
@@ -142,6 +144,7 @@ impl DeliveryContext {
             session_config,
             mesh,
             taps: Arc::default(),
+            wakeups,
             metrics,
         }
     }
@@ -485,6 +488,7 @@ impl TenantRouter {
             // the topic.
             matches.sort_unstable_by_key(delivery_key);
             let mut delivered = 0;
+            let mut wakeups = self.context.wakeups.batch();
             for same_copy in matches.chunk_by(|a, b| delivery_key(a) == delivery_key(b)) {
                 let own = publisher == Some(same_copy[0].0);
                 let Some(target) = inner.targets.get(same_copy[0].0) else { continue };
@@ -499,7 +503,7 @@ impl TenantRouter {
                     if let Some(position_guard) = &position_guard {
                         delivery = delivery.with_guard(position_guard.clone());
                     }
-                    delivered += u64::from(self.post(target, delivery));
+                    delivered += u64::from(self.post(target, delivery, &mut wakeups));
                 }
             }
             delivered
@@ -602,6 +606,7 @@ impl TenantRouter {
         message: &'a Arc<Message>,
         guard: Option<DeliveryGuard>,
     ) -> impl FnMut(u64, usize, &SubscriptionParameters, bool) -> bool + 'a {
+        let mut wakeups = self.context.wakeups.batch();
         move |group, target, terms, again| {
             let is_stored = message.qos().min(terms.options.qos) > QoS::AtMostOnce;
             let target = inner.targets.get(target).filter(|target| {
@@ -612,15 +617,15 @@ impl TenantRouter {
                 Some(guard) => delivery.with_guard(guard),
                 None => delivery,
             });
-            target.zip(delivery).is_some_and(|(target, delivery)| self.post(target, delivery))
+            target.zip(delivery).is_some_and(|(target, delivery)| self.post(target, delivery, &mut wakeups))
         }
     }
 
     /// Returns `true` if the delivery was put in the mailbox or queued for an offline client.
-    fn post(&self, target: &DeliveryTarget, delivery: Delivery) -> bool {
+    fn post(&self, target: &DeliveryTarget, delivery: Delivery, wakeups: &mut WakeBatch<'_>) -> bool {
         match target {
             DeliveryTarget::Connected(entry) | DeliveryTarget::Replicated(entry) => {
-                self.post_connected(entry, delivery)
+                self.post_connected(entry, delivery, wakeups)
             }
             DeliveryTarget::Offline(state) => self.post_offline(&mut state.lock(), &delivery),
             DeliveryTarget::Requests(requests) => requests.post(delivery.message()),
@@ -628,7 +633,12 @@ impl TenantRouter {
     }
 
     /// Returns `true` if the delivery was put in the mailbox.
-    fn post_connected(&self, entry: &ConnectionEntry, delivery: Delivery) -> bool {
+    fn post_connected(
+        &self,
+        entry: &Arc<ConnectionEntry>,
+        delivery: Delivery,
+        wakeups: &mut WakeBatch<'_>,
+    ) -> bool {
         let DeliveryContext { mailbox_messages_max, mailbox_bytes_max, metrics, .. } = &*self.context;
         // Messages that arrive between the cut and the end of the connection are queued for the session's
         // next connection.
@@ -643,6 +653,10 @@ impl TenantRouter {
         match posted {
             EnqueueResult::Queued => true,
             EnqueueResult::First => {
+                wakeups.wake(entry);
+                true
+            }
+            EnqueueResult::Filling => {
                 entry.gate.wake();
                 true
             }

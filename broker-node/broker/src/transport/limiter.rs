@@ -15,7 +15,7 @@ use super::slots::HandshakeSlots;
 use super::tls::HandshakeFailureCause;
 use crate::cache::SharedCache;
 use crate::clock;
-use crate::config::Limits;
+use crate::config::{Limits, QUIC_WEIGHT};
 use crate::history::RefusalLog;
 use crate::metrics::Metrics;
 use crate::overload::LoadShedder;
@@ -29,6 +29,9 @@ pub(crate) struct ConnectionLimiter {
     /// The number of permits. It exceeds `connections_max` only by replaced connections that are about to close.
     connections: AtomicUsize,
     connections_max: usize,
+    /// The total weight of the permits, which stands for their memory.
+    weight: AtomicUsize,
+    weight_max: usize,
     newcomers: Newcomers,
     /// The number of connections that have been given a permit.
     arrivals: AtomicU64,
@@ -50,6 +53,7 @@ pub(crate) struct ConnectionLimiter {
 #[derive(Clone, Copy)]
 pub(crate) enum ConnectionLimit {
     Connections,
+    Memory,
     ConnectionsPerAddress,
     Rate,
     RatePerAddress,
@@ -69,6 +73,7 @@ pub(crate) struct ConnectionPermit {
 impl ConnectionLimiter {
     pub(crate) fn new(
         limits: &Limits,
+        weight_max: usize,
         shedder: Arc<LoadShedder>,
         refusals: Arc<RefusalLog>,
         metrics: Arc<Metrics>,
@@ -76,6 +81,8 @@ impl ConnectionLimiter {
         Arc::new(ConnectionLimiter {
             connections: AtomicUsize::new(0),
             connections_max: limits.connections_max,
+            weight: AtomicUsize::new(0),
+            weight_max,
             newcomers: Newcomers::default(),
             arrivals: AtomicU64::new(0),
             handshakes: HandshakeSlots::new(limits.handshakes_max),
@@ -98,6 +105,20 @@ impl ConnectionLimiter {
         peer: SocketAddr,
         is_client: bool,
     ) -> Option<ConnectionPermit> {
+        self.acquire(peer, is_client, 1)
+    }
+
+    /// Like [`ConnectionLimiter::try_acquire`], for a client that connects over QUIC.
+    pub(crate) fn try_acquire_quic(self: &Arc<Self>, peer: SocketAddr) -> Option<ConnectionPermit> {
+        self.acquire(peer, true, QUIC_WEIGHT)
+    }
+
+    fn acquire(
+        self: &Arc<Self>,
+        peer: SocketAddr,
+        is_client: bool,
+        weight: usize,
+    ) -> Option<ConnectionPermit> {
         // Check this first, so that an address over its rate limit does not use up the node-wide rate.
         if is_client && !self.is_within_address_rate(peer) {
             return None;
@@ -107,9 +128,11 @@ impl ConnectionLimiter {
             return None;
         }
         let is_full = self.connections.fetch_add(1, Ordering::Relaxed) >= self.connections_max;
+        let excess =
+            (self.weight.fetch_add(weight, Ordering::Relaxed) + weight).saturating_sub(self.weight_max);
         self.metrics.connections.inc();
         let permit = ConnectionPermit {
-            newcomer: Newcomer::new(peer),
+            newcomer: Newcomer::new(peer, weight),
             arrival: self.arrivals.fetch_add(1, Ordering::Relaxed),
             counted: OnceLock::new(),
             limiter: self.clone(),
@@ -117,9 +140,12 @@ impl ConnectionLimiter {
         if is_client && !permit.count(peer) {
             return None;
         }
-        if is_full && self.replace_newcomer(ConnectionLimit::Connections).is_none() {
-            self.refuse(peer, ConnectionLimit::Connections);
-            return None;
+        let limit = if is_full { ConnectionLimit::Connections } else { ConnectionLimit::Memory };
+        let mut missing = excess.clamp(usize::from(is_full), weight);
+        while missing > 0 {
+            let replaced = self.newcomers.replace_first();
+            self.refuse(replaced.as_ref().map_or(peer, |replaced| replaced.peer), limit);
+            missing = missing.saturating_sub(replaced?.weight);
         }
         permit.expose();
         Some(permit)
@@ -140,6 +166,7 @@ impl ConnectionLimiter {
         let limits = &self.metrics.limits;
         let (counter, name) = match limit {
             ConnectionLimit::Connections => (&limits.connections, "connections_max is reached"),
+            ConnectionLimit::Memory => (&limits.connections, "the memory for connections is used up"),
             ConnectionLimit::ConnectionsPerAddress => {
                 (&limits.connections_per_address, "connections_per_address_max is reached")
             }
@@ -184,6 +211,7 @@ impl ConnectionLimiter {
             || self.rate_per_address_max.is_some()
             || self.shedder.waiting() > 0
             || self.connections.load(Ordering::Relaxed) >= self.connections_max
+            || self.weight.load(Ordering::Relaxed) + QUIC_WEIGHT > self.weight_max
             || self.handshakes.is_more_than_half_full()
     }
 }
@@ -244,6 +272,7 @@ impl Drop for ConnectionPermit {
     fn drop(&mut self) {
         self.limiter.newcomers.remove(&self.newcomer);
         self.limiter.connections.fetch_sub(1, Ordering::Relaxed);
+        self.limiter.weight.fetch_sub(self.newcomer.weight, Ordering::Relaxed);
         self.newcomer.closed.notify_one();
         self.limiter.metrics.connections.dec();
         let Some(ip) = self.counted.get() else { return };

@@ -28,6 +28,8 @@ struct Rank {
 
 pub(super) struct Newcomer {
     pub(super) peer: SocketAddr,
+    /// Its memory, relative to that of a connection over TCP.
+    pub(super) weight: usize,
     /// Changes only while the queue is locked.
     rank: Mutex<Rank>,
     /// Notified when the connection must close.
@@ -37,8 +39,14 @@ pub(super) struct Newcomer {
 }
 
 impl Newcomer {
-    pub(super) fn new(peer: SocketAddr) -> Arc<Newcomer> {
-        Arc::new(Newcomer { peer, rank: Mutex::default(), replaced: Notify::new(), closed: Notify::new() })
+    pub(super) fn new(peer: SocketAddr, weight: usize) -> Arc<Newcomer> {
+        Arc::new(Newcomer {
+            peer,
+            weight,
+            rank: Mutex::default(),
+            replaced: Notify::new(),
+            closed: Notify::new(),
+        })
     }
 }
 
@@ -88,7 +96,7 @@ mod tests {
     #[test]
     fn the_longest_wait_is_replaced_first_and_a_handshake_last() {
         let newcomers = Newcomers::default();
-        let all = [0, 1, 2, 3].map(|port| Newcomer::new(SocketAddr::from(([127, 0, 0, 1], port))));
+        let all = [0, 1, 2, 3].map(|port| Newcomer::new(SocketAddr::from(([127, 0, 0, 1], port)), 1));
         for newcomer in &all {
             newcomers.insert(newcomer.clone());
         }

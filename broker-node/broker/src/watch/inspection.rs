@@ -6,15 +6,18 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use futures_util::{FutureExt as _, StreamExt as _, stream};
 use revoq_mqtt::{Topic, TopicFilter};
 use revoq_proto::v1::SessionActivity;
-use tokio::time::{Instant, timeout, timeout_at};
+use tokio::time::timeout;
 
 use crate::history::ClientHistory;
 use crate::registry::{ConnectionEntry, Inspection};
 
 /// How long a connection's task may take to respond. The replica waits twice as long for the node.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(1);
+/// The connections that are asked at once about their filters, so that the others keep running.
+const REQUESTS_MAX: usize = 256;
 
 /// Returns up to `limit` connections, preferring large queues, then drops, then low client identifiers.
 pub(super) async fn slowest<'a>(
@@ -42,22 +45,16 @@ pub(super) async fn subscribed_below(
     all: Vec<Arc<ConnectionEntry>>,
     levels: &str,
 ) -> Vec<Arc<ConnectionEntry>> {
-    let deadline = Instant::now() + RESPONSE_TIMEOUT;
     let levels: Arc<str> = levels.into();
-    let ask = |entry: &Arc<ConnectionEntry>| {
+    let ask = |entry: Arc<ConnectionEntry>| {
         let response = entry.inspections.request(Some(levels.clone()));
         entry.gate.wake();
-        response
+        timeout(RESPONSE_TIMEOUT, response).map(|response| {
+            let is_unaffected = matches!(response, Ok(Ok(inspection)) if !inspection.has_filter_below);
+            (!is_unaffected).then_some(entry)
+        })
     };
-    let responses: Vec<_> = all.iter().map(ask).collect();
-    let mut found = Vec::new();
-    for (entry, response) in all.into_iter().zip(responses) {
-        if !matches!(timeout_at(deadline, response).await, Ok(Ok(inspection)) if !inspection.has_filter_below)
-        {
-            found.push(entry);
-        }
-    }
-    found
+    stream::iter(all).map(ask).buffer_unordered(REQUESTS_MAX).filter_map(std::future::ready).collect().await
 }
 
 /// Like [`request`], but returns only the activity.

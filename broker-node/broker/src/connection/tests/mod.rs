@@ -15,4 +15,5 @@ mod sessions;
 mod statistics;
 mod streams;
 mod suspended;
+mod turns;
 mod websocket;

@@ -16,7 +16,7 @@ use tokio::io::{AsyncWriteExt, Join};
 use tokio::net::TcpStream;
 
 use super::harness::{TEST_TIMEOUT, TestBroker, TestClient, broker, broker_with, optional, with_authority};
-use crate::config::Limits;
+use crate::config::{Limits, QUIC_WEIGHT};
 use crate::transport::tls::tests::certificates::{TestAuthority, denied, revoked, setting};
 use crate::transport::tls::tests::{client, counting_client, resolver};
 
@@ -271,4 +271,35 @@ async fn draining_disconnects_clients_and_closes_the_listener() {
     one.expect_disconnect(0x8b).await;
     closed(&connection).await;
     broker.until("a closed port", |_| std::net::UdpSocket::bind(broker.quic).is_ok()).await;
+}
+
+#[tokio::test]
+async fn the_memory_for_connections_holds_for_any_mix_of_transports() {
+    let broker = broker_with(Limits { connections_max: 2 * QUIC_WEIGHT + 1, ..Limits::default() });
+    let config = client(None, &TLS13);
+    let mut clients = Vec::new();
+    for name in ["one", "two"] {
+        let (connection, mut session) = open(broker.quic, &config).await;
+        assert_eq!(session.connect(name).await, 0);
+        clients.push((connection, session));
+    }
+    assert!(dial(broker.quic, &config, "mqtt").await.is_err());
+    assert_eq!(broker.node.metrics.limits.connections.get(), 1);
+    let _last = broker.tcp("last").await;
+    assert_eq!(broker.socket().await.receive().await, None);
+    clients.remove(0).0.close(0_u8.into(), b"");
+    broker.until("the connection to close", |node| node.metrics.connections.get() == 2).await;
+    // Sockets that send nothing make room.
+    let mut silent = Vec::new();
+    for _ in 0..QUIC_WEIGHT {
+        silent.push(broker.socket().await);
+    }
+    broker
+        .until("the node to be full", |node| node.metrics.connections.get() == 2 + QUIC_WEIGHT as u64)
+        .await;
+    let (_connection, mut session) = open(broker.quic, &config).await;
+    assert_eq!(session.connect("three").await, 0);
+    for mut socket in silent {
+        assert_eq!(socket.receive().await, None);
+    }
 }

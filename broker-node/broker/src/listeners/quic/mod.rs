@@ -6,6 +6,7 @@
 //! are disabled. The verifier and session tickets are shared with TLS over TCP, so the same verdict follows
 //! the handshake.
 
+mod counting_socket;
 mod runtime;
 mod stateless_reset;
 
@@ -49,7 +50,7 @@ pub(crate) fn endpoint(
     let address = socket.local_addr().unwrap_or_else(|_| SocketAddr::from(([0; 4], 0)));
     let endpoint_config = secret.endpoint_config(address);
     let no_endpoint = |source| Error::Listen { what: "MQTT over QUIC", address, source };
-    Endpoint::new(endpoint_config, Some(config), socket, Arc::new(QuicRuntime)).map_err(no_endpoint)
+    Endpoint::new(endpoint_config, Some(config), socket, Arc::<QuicRuntime>::default()).map_err(no_endpoint)
 }
 
 fn transport(data_streams_max: u32) -> TransportConfig {
@@ -63,6 +64,8 @@ fn transport(data_streams_max: u32) -> TransportConfig {
         // A stalled stream cannot exhaust the connection window.
         .receive_window(VarInt::from_u32(WINDOW.saturating_mul(streams_max)))
         .send_window(u64::from(WINDOW))
+        // With it, every connection would keep a buffer for ten datagrams from its handshake on.
+        .enable_segmentation_offload(false)
         .max_idle_timeout(Some(IDLE_MAX.try_into().expect("a minute is far below 2^62 ms")))
         .keep_alive_interval(Some(KEEP_ALIVE));
     transport
@@ -107,7 +110,7 @@ fn accept_connection(server: &Arc<MqttServer>, incoming: Incoming, multi_stream:
         }
         return;
     }
-    let Some(slot) = server.limiter.try_acquire(canonical(incoming.remote_address()), true) else {
+    let Some(slot) = server.limiter.try_acquire_quic(canonical(incoming.remote_address())) else {
         incoming.refuse();
         return;
     };

@@ -1,0 +1,98 @@
+//! However many connections are woken together, only a round of them runs ahead of a live client.
+
+use std::time::Duration;
+
+use revoq_credentials::State;
+use rustls::version::TLS13;
+use tokio::net::TcpStream;
+
+use super::harness::{TestBroker, TestClient, broker, optional};
+use crate::clock::simulated::FrozenClock;
+use crate::config::Limits;
+use crate::gate::DisconnectCause;
+use crate::registry::{IMMEDIATE_WAKEUPS_MAX, WAKEUPS_PER_ROUND};
+use crate::transport::tls::tests::certificates::TestAuthority;
+use crate::transport::tls::tests::client;
+
+const CLIENTS: usize = 12 * WAKEUPS_PER_ROUND;
+/// A PINGREQ and its response each wait for the runtime to poll the sockets, and for the round that is then ready.
+const AHEAD_MAX: usize = 4 * WAKEUPS_PER_ROUND;
+
+async fn connect_many(broker: &TestBroker, count: usize) -> Vec<TestClient<TcpStream>> {
+    revoq_resources::open_files::raise_limit();
+    let mut clients = Vec::new();
+    for number in 0..count {
+        clients.push(broker.tcp(&format!("device-{number}")).await);
+    }
+    clients
+}
+
+/// Pings until all other connections have closed, and checks how many did so during each ping.
+async fn expect_closing_in_turns(broker: &TestBroker, mut bystander: TestClient<TcpStream>) {
+    let registry = &broker.node.access.registry;
+    let mut before = CLIENTS + 1;
+    while before > 1 {
+        bystander.ping().await;
+        let ahead = before - registry.len();
+        assert!(ahead <= AHEAD_MAX, "{ahead} connections closed ahead of a PINGREQ");
+        before -= ahead;
+    }
+}
+
+#[tokio::test]
+async fn a_mass_disconnect_takes_turns_with_a_live_client() {
+    // One large sweep, as for a tenant, and many small ones, as for a list of devices.
+    for sweep_size in [CLIENTS, 1] {
+        let broker = broker();
+        let _clients = connect_many(&broker, CLIENTS).await;
+        let connections = broker.node.access.registry.oldest(CLIENTS);
+        let bystander = broker.tcp("bystander").await;
+        for some in connections.chunks(sweep_size) {
+            broker.node.access.disconnect_these(some, DisconnectCause::Denied);
+        }
+        assert_eq!(broker.node.access.registry.oldest(CLIENTS).len(), 1, "all gates are shut at once");
+        expect_closing_in_turns(&broker, bystander).await;
+    }
+}
+
+#[tokio::test]
+async fn the_expiry_of_a_whole_fleet_takes_turns_with_a_live_client() {
+    revoq_resources::open_files::raise_limit();
+    let clock = FrozenClock::new();
+    let authority = TestAuthority::new("devices");
+    let broker =
+        TestBroker::new(Limits::default(), [authority.change("devices", State::Active, true), optional()]);
+    let config =
+        client(Some(&authority.issue_for("urn:revoq:default:meter", Duration::from_secs(20))), &TLS13);
+    let mut clients = Vec::new();
+    for number in 0..CLIENTS {
+        let mut session = broker.handshake(&config).await.expect("handshake failed");
+        assert_eq!(session.connect(&format!("device-{number}")).await, 0);
+        clients.push(session);
+    }
+    let bystander = broker.tcp("bystander").await;
+    clock.advance(Duration::from_secs(40)).await;
+    expect_closing_in_turns(&broker, bystander).await;
+}
+
+#[tokio::test]
+async fn a_message_to_all_clients_takes_turns_with_a_live_client() {
+    let broker = broker();
+    let mut clients = connect_many(&broker, IMMEDIATE_WAKEUPS_MAX + CLIENTS).await;
+    for client in &mut clients {
+        client.subscribe("all").await;
+    }
+    let mut publisher = broker.tcp("publisher").await;
+    let mut bystander = broker.tcp("bystander").await;
+    publisher.publish_qos0("all", b"update").await;
+    clients[0].stream.peek(&mut [0]).await.expect("the first client is served");
+    bystander.ping().await;
+    let has_input = |client: &&TestClient<TcpStream>| {
+        socket2::SockRef::from(&client.stream).peek(&mut [std::mem::MaybeUninit::uninit()]).is_ok()
+    };
+    let served = clients.iter().filter(has_input).count();
+    assert!(served <= IMMEDIATE_WAKEUPS_MAX + AHEAD_MAX, "{served} clients were served ahead of a PINGREQ");
+    for client in &mut clients {
+        assert!(client.receive().await.expect("the message").1.ends_with(b"update"));
+    }
+}
