@@ -93,6 +93,8 @@ enum BenchCommand {
     Storm(storm::StormArguments),
     /// Measure the cost of handshakes and idle connections for a broker node and for other servers.
     Connections(connections::ConnectionsArguments),
+    /// Fill one broker node with devices, and measure how listing, suspending and draining them delays other clients.
+    Node(connections::node::NodeArguments),
     /// Measure the cost of storing a message on the replicas.
     Consensus(consensus::ConsensusArguments),
     /// Measure connects, delivery and revocation on an existing cluster, in a temporary tenant.
@@ -147,6 +149,7 @@ async fn main() -> anyhow::Result<()> {
         BenchCommand::Partition(arguments) => Box::pin(partition::run(&arguments)).await,
         BenchCommand::Storm(arguments) => Box::pin(storm::run(&arguments)).await,
         BenchCommand::Connections(arguments) => Box::pin(connections::run(&arguments)).await,
+        BenchCommand::Node(arguments) => Box::pin(connections::node::run(&arguments)).await,
         BenchCommand::Consensus(arguments) => consensus::run(&arguments).await,
         BenchCommand::Cluster(arguments) => Box::pin(remote::run(&arguments)).await,
         BenchCommand::Report(arguments) => remote::merge(&arguments),

@@ -176,6 +176,27 @@ async fn messages_of_every_shape_and_qos_arrive_on_another_node_too() -> Result<
     arrived_once_and_in_order(&runs.iter().collect::<Vec<_>>())
 }
 
+#[tokio::test]
+async fn messages_handshakes_and_a_fleet_are_measured_over_quic() -> Result<()> {
+    // The payload exceeds the window of a stream.
+    let size = "--clients 3 --payload 300000 --window 2 --warm-ms 5 --seconds 0.2 --pressures saturation";
+    let runs = bench("messages", &words(&format!("--transports quic {size}"))).await?;
+    ensure!(runs.len() == 3 * 2, "shapes and QoS, only for Revoq: {}", runs.len());
+    arrived_once_and_in_order(&runs.iter().collect::<Vec<_>>())?;
+    let runs = bench("connections", &words("--transport quic --connections 500 --handshakes 32")).await?;
+    ensure!(runs.len() == 1 && runs[0]["full_us"].is_f64() && runs[0]["idle_kib"].is_f64(), "{runs:?}");
+    small_fleet("first,outage,suspension", "--quic").await.map(drop)
+}
+
+#[tokio::test]
+async fn the_devices_of_a_node_are_addressed_suspended_and_drained_beside_bystanders() -> Result<()> {
+    let runs = bench("node", &words("--devices 300")).await?;
+    for step in ["connect", "list", "broadcast_qos_0", "broadcast_qos_1", "suspend", "reconnect", "drain"] {
+        ensure!(runs[0][format!("{step}.slowest_ping_ms")].as_f64() > Some(0.0), "{runs:?}");
+    }
+    Ok(())
+}
+
 fn arrived_once_and_in_order(runs: &[&Value]) -> Result<()> {
     for run in runs {
         let counts = &run["delivered"]["counts"];
@@ -224,7 +245,7 @@ fn words(text: &str) -> Vec<&str> {
 #[tokio::test]
 async fn every_persistent_workload_is_delivered_and_attributed_to_roles() -> Result<()> {
     let runs = bench("persistent", &words("--servers revoq --window 2 --warm-ms 0 --seconds 0.05")).await?;
-    ensure!(runs.len() == 8 && runs[0]["workload"] == "idle", "{runs:?}");
+    ensure!(runs.len() == 9 && runs[0]["workload"] == "idle", "{runs:?}");
     ensure!(runs[1]["baseline"]["count"] == 100, "{:#}", runs[1]);
     for role in ["brokers", "leader", "followers"] {
         ensure!(runs[4]["cpu_us_by_role"][role].as_f64() > Some(0.0), "{:#}", runs[4]);

@@ -1,5 +1,6 @@
 //! The MQTT client of all benchmarks. It runs on a tokio socket, or without a runtime for the `load` module.
 
+mod quic;
 mod socket;
 mod stream;
 pub(crate) mod tls;
@@ -19,13 +20,14 @@ use rustls::ClientConfig;
 use tokio::net::TcpStream;
 use tokio::time::{Instant, timeout_at};
 
-use socket::Socket;
+pub(crate) use quic::{QuicStream, Waiting};
+pub(crate) use socket::Socket;
 pub(crate) use stream::{BufferedStream, READ_BYTES};
 
 const SESSION_EXPIRY_S: u32 = 24 * 3_600;
 
-pub(crate) struct MqttClient<S = TcpStream> {
-    pub(crate) stream: BufferedStream<S>,
+pub(crate) struct MqttClient {
+    pub(crate) stream: BufferedStream,
     /// The broker's Receive Maximum.
     pub(crate) receive_max: u16,
     version: Version,
@@ -33,9 +35,9 @@ pub(crate) struct MqttClient<S = TcpStream> {
     last_queued: Instant,
 }
 
-impl<S: Socket> MqttClient<S> {
+impl MqttClient {
     /// Sends `connect`, and waits for a successful CONNACK.
-    pub(crate) async fn over(stream: BufferedStream<S>, connect: Connect) -> Result<(Self, ConnAck)> {
+    pub(crate) async fn over(stream: BufferedStream, connect: Connect) -> Result<(Self, ConnAck)> {
         let Connect { version, keepalive_s, .. } = connect;
         let mut client =
             MqttClient { stream, receive_max: 0, version, keepalive_s, last_queued: Instant::now() };
@@ -114,9 +116,7 @@ impl<S: Socket> MqttClient<S> {
             other => Err(unexpected(other)),
         }
     }
-}
 
-impl MqttClient {
     /// Connects to a local server with MQTT 5.0 and a clean session.
     pub(crate) async fn connect(
         address: SocketAddr,
@@ -135,7 +135,8 @@ impl MqttClient {
     ) -> Result<MqttClient> {
         let tcp = TcpStream::connect(address).await?;
         tcp.set_nodelay(true)?;
-        let stream = BufferedStream::open(tcp, tls.map(tls::to_localhost).transpose()?).await?;
+        let stream =
+            BufferedStream::open(Socket::Tokio(tcp), tls.map(tls::to_localhost).transpose()?).await?;
         Ok(MqttClient::over(stream, connect).await?.0)
     }
 

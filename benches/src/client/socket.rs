@@ -1,46 +1,71 @@
-//! The two kinds of socket that a client runs on.
+//! The kinds of socket that a client runs on.
 
 use std::io::{self, IoSlice, Read, Write};
+use std::os::fd::{AsFd, BorrowedFd};
 use std::pin::Pin;
 use std::task::{Context, Poll};
 
 use tokio::io::{AsyncRead as _, AsyncWrite as _, ReadBuf};
 use tokio::net::TcpStream;
 
-pub(crate) trait Socket {
+use super::QuicStream;
+
+pub(crate) enum Socket {
+    Tokio(TcpStream),
+    /// Needs no runtime, and wakes no task. The caller either lets it block, or waits with epoll.
+    Plain(std::net::TcpStream),
+    Quic(Box<QuicStream>),
+}
+
+impl Socket {
     /// Returns a handle whose operations fail with `WouldBlock` if the socket is not ready.
-    fn io(&mut self, context: &mut Context<'_>) -> impl Read + Write;
-}
-
-/// Needs no runtime, and wakes no task. The caller either lets it block, or waits with epoll.
-impl Socket for std::net::TcpStream {
-    fn io(&mut self, _: &mut Context<'_>) -> impl Read + Write {
-        self
+    pub(super) fn io(&mut self, context: &mut Context<'_>) -> impl Read + Write {
+        PolledSocket(self, context)
     }
 }
 
-impl Socket for TcpStream {
-    fn io(&mut self, context: &mut Context<'_>) -> impl Read + Write {
-        PolledSocket(Pin::new(self), context)
+impl AsFd for Socket {
+    fn as_fd(&self) -> BorrowedFd<'_> {
+        match self {
+            Socket::Tokio(socket) => socket.as_fd(),
+            Socket::Plain(socket) => socket.as_fd(),
+            Socket::Quic(stream) => stream.as_fd(),
+        }
     }
 }
 
-struct PolledSocket<'a, 'b, 'c>(Pin<&'a mut TcpStream>, &'b mut Context<'c>);
+struct PolledSocket<'a, 'b, 'c>(&'a mut Socket, &'b mut Context<'c>);
 
 impl Read for PolledSocket<'_, '_, '_> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        let mut buffer = ReadBuf::new(buffer);
-        from_poll(self.0.as_mut().poll_read(self.1, &mut buffer)).map(|()| buffer.filled().len())
+        match self.0 {
+            Socket::Tokio(socket) => {
+                let mut buffer = ReadBuf::new(buffer);
+                from_poll(Pin::new(socket).poll_read(self.1, &mut buffer)).map(|()| buffer.filled().len())
+            }
+            Socket::Plain(socket) => socket.read(buffer),
+            Socket::Quic(stream) => stream.read(self.1, buffer),
+        }
     }
 }
 
 impl Write for PolledSocket<'_, '_, '_> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        from_poll(self.0.as_mut().poll_write(self.1, bytes))
+        match self.0 {
+            Socket::Tokio(socket) => from_poll(Pin::new(socket).poll_write(self.1, bytes)),
+            Socket::Plain(socket) => socket.write(bytes),
+            Socket::Quic(stream) => stream.write(self.1, bytes),
+        }
     }
 
     fn write_vectored(&mut self, slices: &[IoSlice<'_>]) -> io::Result<usize> {
-        from_poll(self.0.as_mut().poll_write_vectored(self.1, slices))
+        match self.0 {
+            Socket::Tokio(socket) => from_poll(Pin::new(socket).poll_write_vectored(self.1, slices)),
+            Socket::Plain(socket) => socket.write_vectored(slices),
+            Socket::Quic(_) => {
+                self.write(slices.iter().find(|slice| !slice.is_empty()).map_or(&[], |slice| slice))
+            }
+        }
     }
 
     fn flush(&mut self) -> io::Result<()> {

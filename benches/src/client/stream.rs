@@ -1,4 +1,4 @@
-//! A buffered byte stream over TCP or TLS.
+//! A buffered byte stream over TCP, TLS or QUIC.
 //!
 //! It drives rustls itself, because `tokio-rustls` reads 4 KiB per system call, which is too slow for saturating a
 //! server that shares the client's cores.
@@ -23,8 +23,8 @@ thread_local! {
 }
 
 /// Reading and flushing are cancel safe.
-pub(crate) struct BufferedStream<S> {
-    pub(crate) socket: S,
+pub(crate) struct BufferedStream {
+    pub(crate) socket: Socket,
     pub(crate) tls: Option<Box<ClientConnection>>,
     /// Plaintext that was received but not yet consumed.
     pub(crate) input: BytesMut,
@@ -33,9 +33,9 @@ pub(crate) struct BufferedStream<S> {
     has_close_notify: bool,
 }
 
-impl<S: Socket> BufferedStream<S> {
+impl BufferedStream {
     /// Completes the TLS handshake, if any.
-    pub(crate) async fn open(socket: S, mut tls: Option<Box<ClientConnection>>) -> Result<Self> {
+    pub(crate) async fn open(socket: Socket, mut tls: Option<Box<ClientConnection>>) -> Result<Self> {
         if let Some(tls) = &mut tls {
             tls.set_buffer_limit(None);
         }

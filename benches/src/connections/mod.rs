@@ -2,6 +2,8 @@
 //! other servers.
 
 mod baseline;
+mod bystanders;
+pub(crate) mod node;
 
 use std::time::Duration;
 
@@ -12,7 +14,7 @@ use serde::Serialize;
 use crate::load::{HandshakesJob, IdleConnectionsJob, LoadProcess};
 use crate::report::statistics::MedianAndRange;
 use crate::report::{Thresholds, best_run};
-use crate::servers::{ComparedServers, LOGIN, ServerKind, ServerProcess, TcpOrTls};
+use crate::servers::{ComparedServers, LOGIN, ServerKind, ServerProcess, Transport};
 use crate::system::machine::{MachineInfo, raise_file_limit};
 
 /// Idle time before memory usage is read.
@@ -30,6 +32,9 @@ pub(crate) struct ConnectionsArguments {
     /// Worker threads of the broker node; by default one per CPU. mosquitto has one.
     #[arg(long)]
     worker_threads: Option<usize>,
+    /// `tls`, or `quic`, which skips the servers that lack it.
+    #[arg(long, value_enum, default_value = "tls")]
+    transport: Transport,
     /// Idle connections to open. 0 skips this measurement.
     #[arg(long, default_value_t = 10_000)]
     connections: usize,
@@ -73,15 +78,18 @@ struct ConnectionsRun {
 pub(crate) async fn run(arguments: &ConnectionsArguments) -> Result<()> {
     ensure!(arguments.runs > 0, "--runs must be at least 1");
     ensure!(arguments.threads > 0, "--threads must be at least 1");
+    ensure!(arguments.transport != Transport::Tcp, "--transport must be tls or quic");
     raise_file_limit(arguments.connections.max(arguments.handshakes), "--connections and --handshakes")?;
     let machine = MachineInfo::read();
     println!("{machine}");
     println!(
-        "mutual TLS 1.3, P-256, X25519, MQTT 3.1.1; {} handshakes of each kind, {} at a time; \
+        "{} with mutual TLS 1.3, P-256, X25519, MQTT 3.1.1; {} handshakes of each kind, {} at a time; \
          {} idle connections; {} run(s)",
-        arguments.handshakes, arguments.threads, arguments.connections, arguments.runs
+        arguments.transport, arguments.handshakes, arguments.threads, arguments.connections, arguments.runs
     );
-    let servers = Box::pin(ComparedServers::start(&arguments.servers, arguments.worker_threads)).await?;
+    let kinds: Vec<_> =
+        arguments.servers.iter().copied().filter(|kind| kind.supports(arguments.transport)).collect();
+    let servers = Box::pin(ComparedServers::start(&kinds, arguments.worker_threads)).await?;
     servers.print();
     let mut runs = Vec::new();
     for round in 0..arguments.runs {
@@ -119,7 +127,7 @@ async fn measure(
     let (mut floor_full, mut floor_resumed) = (None, None);
     if arguments.handshakes > 0 {
         let job = |resume| HandshakesJob {
-            target: server.target(TcpOrTls::Tls),
+            target: server.target(arguments.transport),
             name: format!("shake-{round}-{resume}"),
             resume,
             count: arguments.handshakes,
@@ -164,7 +172,7 @@ async fn idle(arguments: &ConnectionsArguments, server: &ServerProcess) -> Resul
     tokio::time::sleep(SETTLE_TIME).await;
     let before = server.memory_kib()?;
     let job = IdleConnectionsJob {
-        target: server.target(TcpOrTls::Tls),
+        target: server.target(arguments.transport),
         name: "idle".to_owned(),
         count: arguments.connections,
         threads: arguments.threads,

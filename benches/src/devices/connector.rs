@@ -2,6 +2,7 @@
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
+use std::time::Duration;
 
 use anyhow::{Result, ensure};
 use revoq_mqtt::{ConnAck, Connect};
@@ -13,7 +14,7 @@ use tokio::io::AsyncWriteExt as _;
 use tokio::net::{TcpSocket, TcpStream};
 
 use crate::client::tls::{self, ClientCertificate, with_certificate};
-use crate::client::{BufferedStream, MqttClient, clean};
+use crate::client::{BufferedStream, MqttClient, QuicStream, Socket, Waiting, clean};
 
 /// Each client of a local cluster has its own address, so the kernel never searches for a free port.
 const FIRST_SOURCE: Ipv4Addr = Ipv4Addr::new(127, 1, 0, 0);
@@ -38,6 +39,8 @@ pub(crate) struct Network {
     pub(crate) roots: Option<Vec<Vec<u8>>>,
     /// Whether clients repeat an [`UnansweredHello`], and delay attempts while their process is busy.
     pub(crate) spares_cpu: bool,
+    /// Only for a cluster that the benchmark started.
+    pub(crate) is_quic: bool,
 }
 
 #[derive(Clone, Serialize, Deserialize)]
@@ -49,7 +52,12 @@ pub(crate) struct BrokerAddress {
 impl Network {
     pub(crate) fn local(listeners: impl IntoIterator<Item = SocketAddr>) -> Network {
         let broker = |address| BrokerAddress { addresses: vec![address], server_name: "localhost".into() };
-        Network { brokers: listeners.into_iter().map(broker).collect(), roots: None, spares_cpu: true }
+        Network {
+            brokers: listeners.into_iter().map(broker).collect(),
+            roots: None,
+            spares_cpu: true,
+            is_quic: false,
+        }
     }
 
     /// Returns a connector for each credential. The clients are numbered from `first`.
@@ -117,25 +125,43 @@ impl Connector {
         hello: &mut Option<Box<UnansweredHello>>,
     ) -> Result<(MqttClient, ConnAck)> {
         let broker = &self.network.brokers[node];
-        let tcp = if self.network.roots.is_some() {
-            TcpStream::connect(broker.addresses.as_slice()).await?
-        } else {
-            let socket = TcpSocket::new_v4()?;
-            let source = Ipv4Addr::from_bits(FIRST_SOURCE.to_bits() + u32::try_from(self.number)?);
-            socket.bind((source, 0).into())?;
-            socket.connect(broker.addresses[0]).await?
-        };
-        tcp.set_nodelay(true)?;
-        hello.take_if(|_| !self.network.spares_cpu);
         let stream = match &self.tls {
-            Some(tls) => handshake(tcp, tls, &broker.server_name, hello).await?,
-            None => BufferedStream::open(tcp, None).await?,
+            Some(tls) if self.network.is_quic => {
+                let waiting = Waiting::Wake(Box::pin(tokio::time::sleep(Duration::ZERO)));
+                let stream = QuicStream::connect(self.source()?.into(), broker.addresses[0], tls, waiting)?;
+                BufferedStream::open(Socket::Quic(stream), None).await?
+            }
+            _ => self.open_tcp(broker, hello).await?,
         };
         if let Some((username, password)) = &self.login {
             connect.username = Some(username.parse()?);
             connect.password = Some(password.clone().into());
         }
         MqttClient::over(stream, connect).await
+    }
+
+    fn source(&self) -> Result<Ipv4Addr> {
+        Ok(Ipv4Addr::from_bits(FIRST_SOURCE.to_bits() + u32::try_from(self.number)?))
+    }
+
+    async fn open_tcp(
+        &self,
+        broker: &BrokerAddress,
+        hello: &mut Option<Box<UnansweredHello>>,
+    ) -> Result<BufferedStream> {
+        let tcp = if self.network.roots.is_some() {
+            TcpStream::connect(broker.addresses.as_slice()).await?
+        } else {
+            let socket = TcpSocket::new_v4()?;
+            socket.bind((self.source()?, 0).into())?;
+            socket.connect(broker.addresses[0]).await?
+        };
+        tcp.set_nodelay(true)?;
+        hello.take_if(|_| !self.network.spares_cpu);
+        match &self.tls {
+            Some(tls) => handshake(tcp, tls, &broker.server_name, hello).await,
+            None => BufferedStream::open(Socket::Tokio(tcp), None).await,
+        }
     }
 }
 
@@ -144,7 +170,7 @@ async fn handshake(
     tls: &Arc<ClientConfig>,
     name: &str,
     saved: &mut Option<Box<UnansweredHello>>,
-) -> Result<BufferedStream<TcpStream>> {
+) -> Result<BufferedStream> {
     let server_name = ServerName::try_from(name.to_owned())?;
     let hello = match saved.take().filter(|hello| hello.server_name == server_name) {
         Some(hello) => hello,
@@ -160,7 +186,7 @@ async fn handshake(
     let is_sent = tcp.write_all(&saved.insert(hello).bytes).await.is_ok();
     ensure!(is_sent && matches!(tcp.peek(&mut [0]).await, Ok(1)), "closed before TLS");
     let hello = saved.take().expect("it was saved above");
-    BufferedStream::open(tcp, Some(hello.connection)).await
+    BufferedStream::open(Socket::Tokio(tcp), Some(hello.connection)).await
 }
 
 /// Accepts any certificate and signature of these schemes.

@@ -21,6 +21,7 @@ use crate::system::clock::now_ns;
 pub(crate) const TELEMETRY_FILTER: &str = "telemetry/+";
 /// Matches the wills of [`Behavior::Storm`].
 pub(crate) const WILL_FILTER: &str = "wills/+";
+pub(crate) const BROADCAST_TOPIC: &str = "all";
 pub(super) const STATUS_PREFIX: &str = "status/";
 pub(super) const ONLINE: &[u8] = b"online";
 /// The time from opening the socket to CONNACK. The SUBACK and the status's PUBACK each get as long again.
@@ -51,13 +52,19 @@ pub(super) struct InFlightMessage {
     /// How long it waited for the previous PUBACK to arrive. This gives a stall its full weight in the percentiles.
     overdue_ns: u64,
     sent_ns: u64,
-    response: Arrival,
+    response: Option<Arrival>,
 }
 
 impl InFlightMessage {
-    /// The latency so far. It excludes the time for which this process was too busy to send or to read.
+    /// The latency so far. Over TCP, it excludes the time for which this process was too busy to send or to read.
     pub(super) fn latency_ns(&self) -> u64 {
-        self.overdue_ns + self.response.time_ns().unwrap_or_else(now_ns).saturating_sub(self.sent_ns)
+        self.overdue_ns
+            + self
+                .response
+                .as_ref()
+                .and_then(Arrival::time_ns)
+                .unwrap_or_else(now_ns)
+                .saturating_sub(self.sent_ns)
     }
 }
 
@@ -91,12 +98,12 @@ impl Device {
     pub(crate) fn new(connector: Connector, behavior: Behavior, recorder: Arc<Mutex<Recorder>>) -> Device {
         let node = match behavior {
             Behavior::Fleet { .. } => rand::random_range(0..connector.nodes()),
-            Behavior::Storm => connector.nodes() - 1,
+            Behavior::Storm | Behavior::Idle => connector.nodes() - 1,
         };
         Device { connector, behavior, recorder, node, hello: None }
     }
 
-    /// Keeps the device online forever. With `permits`, it holds one until it is first online.
+    /// Keeps the device online, as its behavior says. With `permits`, it holds one until it is first online.
     pub(super) async fn run(mut self, permits: Option<Arc<Semaphore>>) {
         let mut client = match permits {
             Some(permits) => {
@@ -110,8 +117,10 @@ impl Device {
             let Err(error) = self.serve(client).await;
             self.record_end(&error);
             self.change_node();
-            if let Behavior::Fleet { .. } = self.behavior {
-                sleep(self.backoff()).await;
+            match self.behavior {
+                Behavior::Fleet { .. } => sleep(self.backoff()).await,
+                Behavior::Storm => {}
+                Behavior::Idle => return,
             }
             client = self.connect().await;
         }
@@ -143,7 +152,7 @@ impl Device {
     fn backoff(&self) -> Duration {
         Duration::from_millis(match self.behavior {
             Behavior::Fleet { backoff_ms, .. } => rand::random_range(backoff_ms / 5..=backoff_ms),
-            Behavior::Storm => rand::random_range(500..1_500),
+            Behavior::Storm | Behavior::Idle => rand::random_range(500..1_500),
         })
     }
 
@@ -152,6 +161,7 @@ impl Device {
         self.node = match self.behavior {
             Behavior::Fleet { .. } => (self.node + rand::random_range(1..nodes.max(2))) % nodes,
             Behavior::Storm => self.connector.number % (nodes - 1),
+            Behavior::Idle => self.node,
         };
     }
 
@@ -181,6 +191,7 @@ impl Device {
         let (limit, filter) = match self.behavior {
             Behavior::Fleet { .. } => (RESPONSE_TIMEOUT, format!("command/{number}/#")),
             Behavior::Storm => (STORM_RESPONSE_TIMEOUT, format!("commands/{number}")),
+            Behavior::Idle => (STORM_RESPONSE_TIMEOUT, BROADCAST_TOPIC.to_owned()),
         };
         let opened = timeout(limit, self.connector.open(self.node, connect, &mut self.hello)).await;
         let (mut client, ack) = opened.context("no CONNACK in time")??;
@@ -189,7 +200,10 @@ impl Device {
             self.recorder.lock().report.activity.dropped.add(cause.clone(), 1);
             anyhow!(cause)
         };
-        timeout(limit, client.subscribe(&filter)).await.context("no SUBACK in time")?.map_err(dropped)?;
+        // A broadcast that is sent again would come before SUBACK.
+        if !(ack.session_present && matches!(self.behavior, Behavior::Idle)) {
+            timeout(limit, client.subscribe(&filter)).await.context("no SUBACK in time")?.map_err(dropped)?;
+        }
         if let Behavior::Fleet { .. } = self.behavior {
             let status =
                 Publish { retain: true, ..message(format!("{STATUS_PREFIX}{number}").parse()?, ONLINE) };
@@ -208,7 +222,7 @@ impl Device {
                 true,
                 period_s.saturating_add(60),
             ),
-            Behavior::Storm => {
+            Behavior::Storm | Behavior::Idle => {
                 (format!("wills/{number}"), (number as u64).to_be_bytes().to_vec().into(), false, 0)
             }
         };
@@ -219,8 +233,13 @@ impl Device {
 
     /// Publishes telemetry until the connection ends. The random phase keeps the fleet's rate constant.
     async fn serve(&self, mut client: MqttClient) -> Result<Infallible> {
-        let Behavior::Fleet { period_s, .. } = self.behavior else {
-            return Err(unexpected(client.read().await?));
+        let period_s = match self.behavior {
+            Behavior::Fleet { period_s, .. } => period_s,
+            Behavior::Storm => return Err(unexpected(client.read().await?)),
+            Behavior::Idle => loop {
+                let messages = client.receive().await?;
+                self.recorder.lock().report.activity.received += messages.len();
+            },
         };
         let (number, period) = (self.connector.number, Duration::from_secs(period_s.into()));
         let (mut due, mut overdue_ns) = (Instant::now() + period.mul_f64(rand::random()), 0);
@@ -232,7 +251,9 @@ impl Device {
             let mut payload = id.to_be_bytes().to_vec();
             payload.resize(PAYLOAD_BYTES, 0);
             let telemetry = message(format!("telemetry/{number}").parse()?, payload);
-            let response = Arrival::watch(&client.stream.socket, id)?;
+            // The first datagram to arrive over QUIC need not have the PUBACK.
+            let is_tcp = !self.connector.network.is_quic;
+            let response = is_tcp.then(|| Arrival::watch(&client.stream.socket, id)).transpose()?;
             self.recorder
                 .lock()
                 .in_flight

@@ -16,7 +16,7 @@ use serde::{Deserialize, Serialize};
 
 pub(crate) use backend::{Backend, count_online_statuses};
 pub(crate) use connector::{BrokerAddress, Connector, Credential, Network};
-pub(crate) use device::{Device, TELEMETRY_FILTER, WILL_FILTER};
+pub(crate) use device::{BROADCAST_TOPIC, Device, TELEMETRY_FILTER, WILL_FILTER};
 pub(crate) use pool::DevicePool;
 pub(crate) use worker::worker;
 
@@ -27,6 +27,8 @@ pub(crate) enum Behavior {
     Fleet { period_s: u16, backoff_ms: u64 },
     /// Publishes nothing. Starts on the last node, and moves to another as soon as that connection ends.
     Storm,
+    /// Publishes nothing, receives [`BROADCAST_TOPIC`], and stays offline once its connection has ended.
+    Idle,
 }
 
 /// The pace at which devices begin to connect.
@@ -74,6 +76,8 @@ pub(crate) struct Activity {
     pub(crate) arrivals_ns: Vec<u64>,
     /// Arrivals whose CONNACK had Session Present.
     pub(crate) resumed: usize,
+    /// The messages that devices have received.
+    pub(crate) received: usize,
     pub(crate) failed_attempts: Causes,
     /// Connections that ended after a successful CONNACK, other than by the client's timeout.
     pub(crate) dropped: Causes,
@@ -87,6 +91,7 @@ impl Activity {
     fn merge(&mut self, other: Activity) {
         self.arrivals_ns.extend(other.arrivals_ns);
         self.resumed += other.resumed;
+        self.received += other.received;
         self.failed_attempts.merge(other.failed_attempts);
         self.dropped.merge(other.dropped);
         self.puback_ns.extend(other.puback_ns);

@@ -8,11 +8,11 @@ use anyhow::{Context, Result};
 use futures_util::FutureExt as _;
 use revoq_mqtt::{Connect, PacketType, Version};
 use rustls::ClientConfig;
-use socket2::{Domain, Protocol, Socket, Type};
+use socket2::{Domain, Protocol, Type};
 
 use super::ServerTarget;
 use crate::client::tls::to_localhost;
-use crate::client::{BufferedStream, MqttClient};
+use crate::client::{BufferedStream, MqttClient, QuicStream, Socket, Waiting};
 
 /// The read timeout of the socket while it is blocking.
 const READ_TIMEOUT: Duration = Duration::from_secs(20);
@@ -24,8 +24,6 @@ const DISCONNECT: [u8; 2] = [(PacketType::Disconnect as u8) << 4, 0];
 const PER_ADDRESS: usize = 4_000;
 /// The number of clients that connect at once while a job is set up.
 pub(crate) const CONNECTS_IN_FLIGHT: usize = 32;
-
-pub(super) type LoadClient = MqttClient<TcpStream>;
 
 /// Completes an operation on a blocking socket, which is pending only after a timeout.
 pub(super) fn blocking<T, E: Into<anyhow::Error>>(
@@ -41,17 +39,15 @@ pub(super) fn connect(
     tls: Option<&Arc<ClientConfig>>,
     source: Option<IpAddr>,
     client_id: &str,
-) -> Result<LoadClient> {
-    let socket = Socket::new(Domain::for_address(target.address), Type::STREAM, Some(Protocol::TCP))?;
-    if let Some(source) = source {
-        socket.bind(&SocketAddr::new(source, 0).into()).with_context(|| format!("binding to {source}"))?;
-    }
-    socket.connect(&target.address.into()).with_context(|| format!("connecting to {}", target.address))?;
-    let socket = TcpStream::from(socket);
-    socket.set_nodelay(true)?;
-    socket.set_read_timeout(Some(READ_TIMEOUT))?;
-    let tls = tls.cloned().map(to_localhost).transpose()?;
-    let stream = blocking(BufferedStream::open(socket, tls)).context("TLS handshake")?;
+) -> Result<MqttClient> {
+    let stream = match tls {
+        Some(tls) if target.is_quic => {
+            let source = source.unwrap_or(Ipv4Addr::LOCALHOST.into());
+            let stream = QuicStream::connect(source, target.address, tls, Waiting::Block(READ_TIMEOUT))?;
+            blocking(BufferedStream::open(Socket::Quic(stream), None))?
+        }
+        _ => connect_tcp(target.address, tls, source)?,
+    };
     let version = if target.is_v5 { Version::V5 } else { Version::V311 };
     let mut connect = Connect { keepalive_s: KEEPALIVE_S, ..Connect::new(version, client_id.parse()?) };
     connect.clean_start = !target.is_kept;
@@ -62,8 +58,25 @@ pub(super) fn connect(
     Ok(blocking(MqttClient::over(stream, connect))?.0)
 }
 
+fn connect_tcp(
+    address: SocketAddr,
+    tls: Option<&Arc<ClientConfig>>,
+    source: Option<IpAddr>,
+) -> Result<BufferedStream> {
+    let socket = socket2::Socket::new(Domain::for_address(address), Type::STREAM, Some(Protocol::TCP))?;
+    if let Some(source) = source {
+        socket.bind(&SocketAddr::new(source, 0).into()).with_context(|| format!("binding to {source}"))?;
+    }
+    socket.connect(&address.into()).with_context(|| format!("connecting to {}", address))?;
+    let socket = TcpStream::from(socket);
+    socket.set_nodelay(true)?;
+    socket.set_read_timeout(Some(READ_TIMEOUT))?;
+    let tls = tls.cloned().map(to_localhost).transpose()?;
+    blocking(BufferedStream::open(Socket::Plain(socket), tls)).context("TLS handshake")
+}
+
 /// Sends DISCONNECT, `close_notify` and FIN. Errors are ignored, because the server may close first.
-pub(super) fn disconnect(client: LoadClient) {
+pub(super) fn disconnect(client: MqttClient) {
     let mut stream = client.stream;
     stream.output.extend_from_slice(&DISCONNECT);
     if let (Ok(()), Some(tls)) = (blocking(stream.flush()), &mut stream.tls) {
@@ -84,8 +97,8 @@ pub(super) fn open_spread(
     targets: &[ServerTarget],
     name: &str,
     (count, in_flight): (usize, usize),
-    prepare: impl Fn(usize, &mut LoadClient) -> Result<()> + Sync,
-) -> Result<Vec<LoadClient>> {
+    prepare: impl Fn(usize, &mut MqttClient) -> Result<()> + Sync,
+) -> Result<Vec<MqttClient>> {
     let configs = targets.iter().map(|target| target.tls.as_ref().map(|own| own.config(false)).transpose());
     let configs = configs.collect::<Result<Vec<_>>>()?;
     let threads = in_flight.min(count);
@@ -104,8 +117,8 @@ pub(super) fn open_spread(
 pub(super) fn open_in_parallel(
     threads: usize,
     count: usize,
-    open: impl Fn(usize, usize) -> Result<LoadClient> + Sync,
-) -> Result<Vec<Vec<LoadClient>>> {
+    open: impl Fn(usize, usize) -> Result<MqttClient> + Sync,
+) -> Result<Vec<Vec<MqttClient>>> {
     let open = &open;
     std::thread::scope(|scope| {
         let threads: Vec<_> = (0..threads)

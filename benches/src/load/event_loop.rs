@@ -1,6 +1,5 @@
 //! The event loop: reads input, publishes as the window and rate allow, and flushes output.
 
-use std::net::TcpStream;
 use std::ops::Range;
 use std::time::Duration;
 
@@ -14,11 +13,11 @@ use rustix::fd::OwnedFd;
 use rustix::time::{Itimerspec, TimerfdClockId, TimerfdFlags, TimerfdTimerFlags, Timespec};
 
 use super::clients::{LoadPublisher, LoadSubscriber, read_stamp};
-use super::connection::{CONNECTS_IN_FLIGHT, LoadClient, blocking, open_spread};
+use super::connection::{CONNECTS_IN_FLIGHT, blocking, open_spread};
 use super::order::SequenceTracker;
 use super::wire::frame;
 use super::{DeliveryCounts, DeliveryResults, MessagesJob, TrafficShape};
-use crate::client::{BufferedStream, READ_BYTES};
+use crate::client::{BufferedStream, MqttClient, READ_BYTES, Socket, Waiting};
 use crate::report::statistics::LatencySummary;
 use crate::system::clock::now_ns;
 use crate::system::usage::UsageMeter;
@@ -39,7 +38,7 @@ struct LoadEventLoop<'a> {
     timer: Option<OwnedFd>,
     events: Vec<epoll::Event>,
     /// Publishers, then subscribers.
-    links: Vec<BufferedStream<TcpStream>>,
+    links: Vec<BufferedStream>,
     /// For each link, whether the socket's send buffer is full.
     blocked: Vec<bool>,
     publishers: Vec<LoadPublisher>,
@@ -139,9 +138,9 @@ impl<'a> LoadEventLoop<'a> {
         )?;
         let (name, count) = (format!("{}-to", job.name), job.shared.unwrap_or(subscribers));
         let options = SubscribeOptions { qos, ..SubscribeOptions::default() };
-        let subscribe = |n, link: &mut LoadClient| blocking(link.subscribe_all(&[filter(n)], options));
+        let subscribe = |n, link: &mut MqttClient| blocking(link.subscribe_all(&[filter(n)], options));
         links.extend(open_spread(&job.to, &name, (count, CONNECTS_IN_FLIGHT), subscribe)?);
-        let links: Vec<_> = links.into_iter().map(|client| client.stream).collect();
+        let mut links: Vec<_> = links.into_iter().map(|client| client.stream).collect();
         let subscribers = (0..subscribers).map(|n| match job.shape {
             TrafficShape::FanOut => LoadSubscriber::new(0, 1),
             TrafficShape::FanIn => LoadSubscriber::new(0, job.clients),
@@ -151,8 +150,11 @@ impl<'a> LoadEventLoop<'a> {
         let publishers = (0..publishers).map(|n| LoadPublisher::new(&topic(n), qos, job.payload));
         let publishers = publishers.collect::<Result<_>>()?;
         let epoll = epoll::create(epoll::CreateFlags::CLOEXEC)?;
-        for (n, link) in links.iter().enumerate() {
-            link.socket.set_nonblocking(true)?;
+        for (n, link) in links.iter_mut().enumerate() {
+            match &mut link.socket {
+                Socket::Quic(stream) => stream.waiting = Waiting::Fail,
+                socket => rustix::io::ioctl_fionbio(socket, true)?,
+            }
             epoll::add(&epoll, &link.socket, epoll::EventData::new_u64(n as u64), epoll::EventFlags::IN)?;
         }
         let mut event_loop = LoadEventLoop {
@@ -222,10 +224,7 @@ impl<'a> LoadEventLoop<'a> {
     /// Runs one iteration: writes, waits for events, and reads.
     fn poll_once(&mut self) -> Result<()> {
         for n in 0..self.links.len() {
-            let link = &mut self.links[n];
-            if link.has_output() && !self.blocked[n] && link.flush().now_or_never().transpose()?.is_none() {
-                self.set_blocked(n, true)?;
-            }
+            self.send(n).with_context(|| self.name(n))?;
         }
         let mut events = std::mem::take(&mut self.events);
         epoll::wait(&self.epoll, rustix::buffer::spare_capacity(&mut events), Some(&POLL_TIMEOUT))?;
@@ -245,6 +244,22 @@ impl<'a> LoadEventLoop<'a> {
             }
         }
         self.events = events;
+        Ok(())
+    }
+
+    fn send(&mut self, n: usize) -> Result<()> {
+        if let Socket::Quic(stream) = &mut self.links[n].socket
+            && stream.is_due()
+        {
+            self.receive(n)?;
+        }
+        let link = &mut self.links[n];
+        let is_full =
+            link.has_output() && !self.blocked[n] && link.flush().now_or_never().transpose()?.is_none();
+        // A QUIC stream gets room by receiving, although its socket is always writable.
+        if is_full && !matches!(link.socket, Socket::Quic(_)) {
+            self.set_blocked(n, true)?;
+        }
         Ok(())
     }
 
@@ -270,6 +285,9 @@ impl<'a> LoadEventLoop<'a> {
             if count < READ_BYTES {
                 break;
             }
+        }
+        if link.input.is_empty() {
+            return Ok(());
         }
         self.last_input_ns = now_ns();
         let input = &link.input[..];

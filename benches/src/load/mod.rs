@@ -23,6 +23,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, to_value};
 
+use crate::client::MqttClient;
 use crate::client::tls::ClientTlsCredentials;
 use crate::report::statistics::LatencySummary;
 use crate::system::process::{ParentRequestReader, WorkerProcess, respond};
@@ -40,6 +41,8 @@ pub(crate) struct ServerTarget {
     pub(crate) address: SocketAddr,
     /// `None` for plain TCP.
     pub(crate) tls: Option<ClientTlsCredentials>,
+    /// Whether `address` is that of a QUIC listener, which needs `tls`.
+    pub(crate) is_quic: bool,
     /// Username and password of every client.
     pub(crate) login: Option<Box<(String, String)>>,
     /// Whether clients request persistent sessions.
@@ -247,7 +250,7 @@ pub(crate) async fn worker() -> Result<()> {
     std::process::exit(0)
 }
 
-fn execute(job: LoadJob) -> Result<(Value, Vec<connection::LoadClient>)> {
+fn execute(job: LoadJob) -> Result<(Value, Vec<MqttClient>)> {
     Ok(match job {
         LoadJob::Messages(job) => (to_value(event_loop::run(&job)?)?, Vec::new()),
         LoadJob::Connects(job) => (to_value(connects::run(&job)?)?, Vec::new()),

@@ -7,8 +7,9 @@ use bytes::{Buf as _, Bytes};
 use revoq_mqtt::{Packet, PacketId, PacketType, Publish};
 
 use super::ServerTarget;
-use super::connection::{LoadClient, blocking, connect, disconnect};
+use super::connection::{blocking, connect, disconnect};
 use super::wire::{ParsedPacket, frame, put_ack};
+use crate::client::MqttClient;
 use crate::client::message;
 
 /// The number of messages that are published before their acknowledgements are awaited.
@@ -43,7 +44,7 @@ pub(crate) fn receive(target: &ServerTarget, client_id: &str, count: usize) -> R
 }
 
 /// Writes the pending output and reads `count` packets. Acknowledges each PUBLISH.
-fn exchange(link: &mut LoadClient, count: usize) -> Result<()> {
+fn exchange(link: &mut MqttClient, count: usize) -> Result<()> {
     let (link, mut received) = (&mut link.stream, 0);
     loop {
         let (input, mut taken) = (&link.input[..], 0);

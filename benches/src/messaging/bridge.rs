@@ -21,7 +21,7 @@ use crate::load::ServerTarget;
 use crate::report::{Figures, Thresholds, repeat};
 use crate::servers::admin::{TENANT, set};
 use crate::servers::{
-    BenchAuthority, ClusterSize, ReleaseCluster, ServerKind, ServerProcess, TcpOrTls, broker_binary,
+    BenchAuthority, ClusterSize, ReleaseCluster, ServerKind, ServerProcess, Transport, broker_binary,
     mosquitto,
 };
 use crate::system::clock::within;
@@ -63,10 +63,10 @@ pub(crate) async fn run(arguments: &BridgeArguments) -> Result<()> {
     let size = ClusterSize { replicas: arguments.replicas.into(), nodes: 1 };
     let binary = broker_binary(arguments.binaries.as_deref())?;
     let cluster = ReleaseCluster::start_with_message_log(&binary, size).await?;
-    let peer = peer_process.target(TcpOrTls::Tls);
+    let peer = peer_process.target(Transport::Tls);
     let rival = start_bridges(&cluster, &authority, peer.address.port()).await?;
     let brokers =
-        [("revoq", cluster.nodes[0].target(TcpOrTls::Tls)), ("mosquitto", rival.target(TcpOrTls::Tls))];
+        [("revoq", cluster.nodes[0].target(Transport::Tls)), ("mosquitto", rival.target(Transport::Tls))];
     for (name, broker) in &brokers {
         within(RUN_TIMEOUT, "connecting the bridge", wait_for_bridge(name, broker, &peer)).await?;
     }

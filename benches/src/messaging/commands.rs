@@ -23,7 +23,7 @@ use crate::client::MqttClient;
 use crate::report::statistics::LatencySummary;
 use crate::report::{Figures, repeat};
 use crate::servers::admin::{TENANT, set};
-use crate::servers::{ClusterOptions, ClusterSize, ReleaseCluster, TcpOrTls, broker_binary};
+use crate::servers::{ClusterOptions, ClusterSize, ReleaseCluster, Transport, broker_binary};
 use crate::system::clock::{now_ns, within};
 
 const RUN_TIMEOUT: Duration = Duration::from_secs(600);
@@ -71,7 +71,7 @@ async fn measure(arguments: &CommandsArguments) -> Result<Figures> {
     let (mut devices, mut figures) = (JoinSet::new(), Figures::default());
     for n in 0..usize::from(arguments.devices) {
         let mut device =
-            connect(&cluster.nodes[n % 2].target(TcpOrTls::Tls), &format!("device-{n}"), None).await?;
+            connect(&cluster.nodes[n % 2].target(Transport::Tls), &format!("device-{n}"), None).await?;
         device.subscribe(&format!("devices/{n}/command")).await?;
         devices.spawn(reply(device));
     }

@@ -9,7 +9,7 @@ use serde::Serialize;
 
 use crate::messaging::traffic::{MessageRoute, TrafficOptions, TrafficReport};
 use crate::report::{Thresholds, print_json};
-use crate::servers::{ClusterSize, ReleaseCluster, TcpOrTls, broker_binary};
+use crate::servers::{ClusterSize, ReleaseCluster, Transport, broker_binary};
 use crate::system::machine::MachineInfo;
 
 /// Options of `revoq-bench mesh`.
@@ -118,7 +118,7 @@ impl MeshFixture {
             .collect()
     }
 
-    fn route(&self, place: SubscriberLocation, transport: TcpOrTls) -> MessageRoute {
+    fn route(&self, place: SubscriberLocation, transport: Transport) -> MessageRoute {
         let beside = self.beside.as_ref().filter(|_| place == SubscriberLocation::Beside);
         let nodes = beside.map_or(&self.linked.nodes, |beside| &beside.nodes);
         let targets: Vec<_> = nodes.iter().map(|node| node.target(transport)).collect();

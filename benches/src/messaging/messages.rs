@@ -5,7 +5,7 @@ use clap::Args;
 use serde::Serialize;
 
 use crate::messaging::traffic::{MessageRoute, TrafficOptions, TrafficReport};
-use crate::servers::{ComparedServers, ServerKind, ServerProcess, TcpOrTls};
+use crate::servers::{ComparedServers, ServerKind, ServerProcess, Transport};
 use crate::system::machine::MachineInfo;
 
 /// Options of `revoq-bench messages`.
@@ -30,7 +30,7 @@ pub(crate) async fn run(arguments: &MessagesArguments) -> Result<()> {
     let mut runs = Vec::new();
     for round in 0..traffic.runs {
         for cell in traffic.cases() {
-            for server in &servers.running {
+            for server in servers.running.iter().filter(|server| server.kind.supports(cell.transport)) {
                 match traffic.measure(cell, server.kind, route(server, cell.transport), round).await {
                     Ok(measured) => runs.push(measured),
                     // Another server's failure is a result too, so continue with the rest.
@@ -50,7 +50,7 @@ pub(crate) async fn run(arguments: &MessagesArguments) -> Result<()> {
     servers.stop().await
 }
 
-fn route(server: &ServerProcess, transport: TcpOrTls) -> MessageRoute {
+fn route(server: &ServerProcess, transport: Transport) -> MessageRoute {
     let target = server.target(transport);
     MessageRoute { processes: vec![target.process], from: target.clone(), to: target }
 }

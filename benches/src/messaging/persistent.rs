@@ -55,6 +55,8 @@ enum PersistentWorkload {
     Shared,
     /// 20 pairs with payloads of 16 KiB, at saturation.
     Large,
+    /// 20 pairs with payloads of 256 KiB, at saturation.
+    Huge,
 }
 
 #[derive(Clone, Copy, Debug, Serialize, ValueEnum)]
@@ -113,6 +115,9 @@ impl PersistentWorkload {
             PersistentWorkload::Shared => Traffic { shared: Some(4), ..fan_in },
             PersistentWorkload::Large => {
                 Traffic { clients: 20, payload: 16 * 1024, window: options.window_or(16), ..pairs }
+            }
+            PersistentWorkload::Huge => {
+                Traffic { clients: 20, payload: 256 * 1024, window: options.window_or(2), ..pairs }
             }
         })
     }

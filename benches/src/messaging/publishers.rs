@@ -15,7 +15,7 @@ use crate::load::{DeliveryResults, LoadProcess, MessagesJob, ServerTarget, Traff
 use crate::report::statistics::MedianAndRange;
 use crate::report::{Limit, Thresholds, best_run, print_json};
 use crate::servers::admin::{fence, set};
-use crate::servers::{ClusterSize, ReleaseCluster, TcpOrTls, WorkCounts, broker_binary};
+use crate::servers::{ClusterSize, ReleaseCluster, Transport, WorkCounts, broker_binary};
 use crate::system::machine::MachineInfo;
 
 const SIZE: ClusterSize = ClusterSize { replicas: 3, nodes: 2 };
@@ -148,7 +148,7 @@ impl Case<'_> {
     }
 
     async fn measure(&self, cluster: &ReleaseCluster, step: usize) -> Result<(f64, WorkCounts)> {
-        let (nodes, is) = (cluster.targets(TcpOrTls::Tls), |workload| self.workload == workload);
+        let (nodes, is) = (cluster.targets(Transport::Tls), |workload| self.workload == workload);
         let to = nodes[usize::from(!is(Workload::Local))].clone();
         let job = MessagesJob {
             from: vec![nodes[0].clone()],

@@ -9,7 +9,7 @@ use clap::{Args, ValueEnum};
 use serde::Serialize;
 
 use crate::messaging::suite::{Placement, ServerPlan, Suite, SuiteOptions, Traffic, Workload, value_name};
-use crate::servers::{ClusterSize, TcpOrTls, broker_binary};
+use crate::servers::{ClusterSize, Transport, broker_binary};
 use crate::system::machine::raise_file_limit;
 
 /// Options of `revoq-bench scale`.
@@ -32,8 +32,8 @@ pub(crate) struct ScaleArguments {
     #[arg(long, default_value_t = 1_000)]
     connects: usize,
     /// The transport of the connect workloads. TLS clients share one certificate, and do full handshakes.
-    #[arg(long, value_enum, default_value_t = TcpOrTls::Tls)]
-    connect_transport: TcpOrTls,
+    #[arg(long, value_enum, default_value_t = Transport::Tls)]
+    connect_transport: Transport,
     #[command(flatten)]
     #[serde(flatten)]
     options: SuiteOptions,

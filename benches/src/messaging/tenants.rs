@@ -21,7 +21,7 @@ use crate::client::{MqttClient, message};
 use crate::report::statistics::LatencySummary;
 use crate::report::{Figures, Thresholds, best_run, repeat};
 use crate::servers::admin::{AUTHORITY, fence, issue_certificate_in, set};
-use crate::servers::{ClusterSize, ReleaseCluster, TcpOrTls, broker_binary};
+use crate::servers::{ClusterSize, ReleaseCluster, Transport, broker_binary};
 use crate::system::clock::{now_ns, within};
 
 /// The limit on the median latency beside a tenant with a quota, relative to the quiet median.
@@ -73,7 +73,7 @@ async fn measure(arguments: &TenantsArguments) -> Result<Figures> {
     let creations = stream::iter(0..arguments.tenants).map(|n| create_tenant(&cluster, n));
     let tenants: Vec<_> = creations.buffered(CALLS_IN_FLIGHT).try_collect().await?;
     set_quota(&cluster, &arguments.quota.to_string()).await?;
-    let nodes = cluster.addresses(TcpOrTls::Tls);
+    let nodes = cluster.addresses(Transport::Tls);
     let mut probe = Probe::connect(&nodes, &tenants[0]).await?;
     let load = Load::new()?;
     load.connect(&nodes, &tenants[1..], arguments.fan_out).await?;

@@ -13,7 +13,7 @@ use tokio::time::timeout;
 
 use crate::client::{MqttClient, clean, message};
 use crate::report::{Thresholds, print_json, row};
-use crate::servers::{ClusterOptions, ClusterSize, ReleaseCluster, TcpOrTls, broker_binary, free_addresses};
+use crate::servers::{ClusterOptions, ClusterSize, ReleaseCluster, Transport, broker_binary, free_addresses};
 use crate::system::clock::within;
 use crate::system::machine::MachineInfo;
 
@@ -56,7 +56,7 @@ pub(crate) async fn run(arguments: &PartitionArguments) -> Result<()> {
         command.env("REVOQ_BROKER_ADVERTISE", relays[n].to_string());
     });
     let cluster = starting.await?;
-    let (nodes, mut runs) = (cluster.addresses(TcpOrTls::Tcp), Vec::new());
+    let (nodes, mut runs) = (cluster.addresses(Transport::Tcp), Vec::new());
     let mut publisher = MqttClient::open(nodes[0], None, clean("publisher")?).await?;
     let mut subscriber = MqttClient::open(nodes[1], None, clean("subscriber")?).await?;
     subscriber.subscribe(TOPIC).await?;

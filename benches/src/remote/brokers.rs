@@ -16,7 +16,7 @@ use tokio::time::{Instant, timeout};
 use super::arguments::ClusterArguments;
 use super::tenant::Device;
 use crate::client::tls::{self, with_certificate};
-use crate::client::{BufferedStream, MqttClient};
+use crate::client::{BufferedStream, MqttClient, Socket};
 
 /// How long a broker may take to accept a connection or subscription, or to cut a session.
 pub(super) const RESPONSE_TIMEOUT: Duration = Duration::from_secs(60);
@@ -97,7 +97,7 @@ async fn open(listener: &Listener, tls: Arc<ClientConfig>, connect: Connect) -> 
     let tcp = TcpStream::connect(listener.addresses.as_slice()).await?;
     tcp.set_nodelay(true)?;
     let tls = Box::new(ClientConnection::new(tls, listener.server_name.clone())?);
-    let stream = BufferedStream::open(tcp, Some(tls)).await;
+    let stream = BufferedStream::open(Socket::Tokio(tcp), Some(tls)).await;
     let stream = stream.context("the TLS handshake failed; check --broker, --ca and --server-name")?;
     Ok(MqttClient::over(stream, connect).await.context("not accepted; see `revoqctl session refused`")?.0)
 }

@@ -59,13 +59,15 @@ pub(crate) enum ServerKind {
     Rumqttd,
 }
 
-/// Plain TCP or TLS.
+/// How clients connect.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, ValueEnum)]
 #[serde(rename_all = "lowercase")]
-pub(crate) enum TcpOrTls {
+pub(crate) enum Transport {
     Tcp,
     /// Mutual TLS 1.3.
     Tls,
+    /// QUIC with a client certificate. Only Revoq supports it.
+    Quic,
 }
 
 /// A running server, killed on drop.
@@ -76,18 +78,20 @@ pub(crate) struct ServerProcess {
     process: Child,
     id: u32,
     tcp: SocketAddr,
+    /// A broker node serves QUIC on the same port.
     tls: SocketAddr,
     credentials: ClientTlsCredentials,
 }
 
 impl ServerProcess {
     /// Returns the connection parameters for `transport`.
-    pub(crate) fn target(&self, transport: TcpOrTls) -> ServerTarget {
+    pub(crate) fn target(&self, transport: Transport) -> ServerTarget {
         let (address, tls) = match transport {
-            TcpOrTls::Tcp => (self.tcp, None),
-            TcpOrTls::Tls => (self.tls, Some(self.credentials.clone())),
+            Transport::Tcp => (self.tcp, None),
+            Transport::Tls | Transport::Quic => (self.tls, Some(self.credentials.clone())),
         };
-        ServerTarget { address, tls, login: None, is_v5: false, is_kept: false, process: self.id }
+        let is_quic = transport == Transport::Quic;
+        ServerTarget { address, tls, is_quic, login: None, is_v5: false, is_kept: false, process: self.id }
     }
 
     /// Returns the private resident memory in KiB.
@@ -213,6 +217,12 @@ impl ComparedServers {
     }
 }
 
+impl ServerKind {
+    pub(crate) fn supports(self, transport: Transport) -> bool {
+        transport != Transport::Quic || matches!(self, ServerKind::Revoq | ServerKind::RevoqPolicies)
+    }
+}
+
 impl std::fmt::Display for ServerKind {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.pad(match self {
@@ -225,11 +235,12 @@ impl std::fmt::Display for ServerKind {
     }
 }
 
-impl std::fmt::Display for TcpOrTls {
+impl std::fmt::Display for Transport {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.pad(match self {
-            TcpOrTls::Tcp => "TCP",
-            TcpOrTls::Tls => "TLS",
+            Transport::Tcp => "TCP",
+            Transport::Tls => "TLS",
+            Transport::Quic => "QUIC",
         })
     }
 }

@@ -61,6 +61,7 @@ impl NatsCluster {
             targets.push(ServerTarget {
                 address: *mqtt,
                 tls: None,
+                is_quic: false,
                 login: None,
                 is_v5: false,
                 is_kept: false,

@@ -94,6 +94,7 @@ impl RabbitMqCluster {
             self.targets.push(ServerTarget {
                 address: mqtt,
                 tls: None,
+                is_quic: false,
                 login: None,
                 is_v5: false,
                 is_kept: false,

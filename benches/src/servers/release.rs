@@ -18,7 +18,7 @@ use tokio::process::{Child, Command};
 use tonic::transport::{Channel, Endpoint};
 
 use super::revoq::{DEVICE, credentials};
-use super::{POLL_INTERVAL, ProcessRoles, ServerKind, ServerProcess, TcpOrTls, first_line, free_addresses};
+use super::{POLL_INTERVAL, ProcessRoles, ServerKind, ServerProcess, Transport, first_line, free_addresses};
 use crate::load::{LoadProcess, ServerTarget};
 use crate::report::statistics::LatencySummary;
 use crate::servers::admin::{AUTHORITY, TENANT, create_authority, join_token};
@@ -206,6 +206,7 @@ impl ReleaseCluster {
             .args(["--http-listen", &http.to_string(), "--tls-names", "localhost"])
             .env("REVOQ_BROKER_JOIN_TOKEN", join_token(&self.channel, v1::NodeKind::Broker).await?)
             .env("REVOQ_BROKER_LOG", "warn")
+            .env("REVOQ_BROKER_QUIC_LISTEN", tls.to_string())
             // Not a flag, which a release without a mesh would reject.
             .env("REVOQ_BROKER_MESH_LISTEN", "127.0.0.1:0")
             .envs(log.map(|_| ("REVOQ_BROKER_RUNTIME_DIRECTORY", self.temporary.path().join(name))));
@@ -238,7 +239,7 @@ impl ReleaseCluster {
         }
         let leader = self.replicas[self.message_log_leader().await?].http;
         until_metric(leader, "revoq_control_messages_streams", self.nodes.len() as f64).await?;
-        for target in self.targets(TcpOrTls::Tcp) {
+        for target in self.targets(Transport::Tcp) {
             LoadProcess::until_accepted(&ServerTarget { is_kept: true, ..target }, RESPONSE_TIMEOUT).await?;
         }
         Ok(())
@@ -274,11 +275,11 @@ impl ReleaseCluster {
         self.replica_processes().into_iter().map(ResourceUsage::of).collect()
     }
 
-    pub(crate) fn targets(&self, transport: TcpOrTls) -> Vec<ServerTarget> {
+    pub(crate) fn targets(&self, transport: Transport) -> Vec<ServerTarget> {
         self.nodes.iter().map(|node| node.target(transport)).collect()
     }
 
-    pub(crate) fn addresses(&self, transport: TcpOrTls) -> Vec<SocketAddr> {
+    pub(crate) fn addresses(&self, transport: Transport) -> Vec<SocketAddr> {
         self.nodes.iter().map(|node| node.target(transport).address).collect()
     }
 

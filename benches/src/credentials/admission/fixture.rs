@@ -15,7 +15,7 @@ use crate::client::message;
 use crate::client::tls::{ClientCertificate, named};
 use crate::devices::{Connector, Credential, Network};
 use crate::servers::admin::{AUTHORITY, TENANT, fence, issue_many, trust_hierarchy};
-use crate::servers::{ClusterSize, ReleaseCluster, TcpOrTls};
+use crate::servers::{ClusterSize, ReleaseCluster, Transport};
 use crate::system::clock::within;
 
 /// The broker node on which devices renew and first connect.
@@ -104,7 +104,7 @@ impl AdmissionCluster {
     }
 
     fn device(&self, number: usize, leaf: ClientCertificate) -> Result<BenchDevice> {
-        let (fingerprint, nodes) = (Fingerprint::of(&leaf.chain[0]), self.cluster.addresses(TcpOrTls::Tls));
+        let (fingerprint, nodes) = (Fingerprint::of(&leaf.chain[0]), self.cluster.addresses(Transport::Tls));
         let connector = Network::local(nodes).connector(number, Credential::Certificate(leaf))?;
         Ok(BenchDevice { number, fingerprint, connector })
     }

@@ -17,7 +17,7 @@ use super::suspensions::SuspensionLoad;
 use crate::client::tls::{ClientCertificate, ExternalCa, external_ca, named};
 use crate::observers::{ClientFleetJob, ClientFleetReport, FleetProcess};
 use crate::report::Figures;
-use crate::servers::{ClusterSize, ReleaseCluster, TcpOrTls, broker_binary};
+use crate::servers::{ClusterSize, ReleaseCluster, Transport, broker_binary};
 use crate::system::clock::within;
 use crate::system::usage::{UsageMeter, peak_memory};
 
@@ -134,7 +134,7 @@ impl<'a> LifecycleCluster<'a> {
         let job = ClientFleetJob {
             name: "last".to_owned(),
             root: self.cluster.root.clone(),
-            brokers: self.cluster.addresses(TcpOrTls::Tls),
+            brokers: self.cluster.addresses(Transport::Tls),
             leaves: vec![self.fleet.last.clone(); self.cluster.nodes.len()],
             sessions: self.cluster.nodes.len(),
             flows: 0,

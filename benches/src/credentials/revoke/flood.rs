@@ -29,6 +29,7 @@ pub(super) async fn during<T>(
     let target = |address| ServerTarget {
         address,
         tls: tls.clone(),
+        is_quic: false,
         login: None,
         is_v5: false,
         is_kept: true,

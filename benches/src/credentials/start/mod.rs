@@ -15,13 +15,14 @@ use clap::Args;
 use serde::Serialize;
 use serde_json::json;
 
-use crate::report::{Thresholds, print_runs, row};
+use crate::report::{Thresholds, best_run, print_runs, row};
 use crate::system::machine::MachineInfo;
 pub(crate) use certificates::{FleetSize, fingerprint};
 pub(crate) use directory::prepare;
 use run::{BrokerStart, StartRun};
 
 const READY_MS_MAX: f64 = 5_000.0;
+const PAGE_MS_MAX: f64 = 1_000.0;
 
 /// Options of `revoq-bench start`.
 #[derive(Args, Clone, Debug, Serialize)]
@@ -94,7 +95,13 @@ pub(crate) async fn run(arguments: &StartArguments) -> Result<()> {
     let details = json!({"filled": filled, "fill_method": fill::METHOD, "store_bytes": store_bytes, "baseline": baseline});
     print_runs("start", &machine, arguments, details, &results)?;
     let slowest = results.iter().map(|run| run.broker.ready_ms).fold(0.0, f64::max);
-    arguments.thresholds.check(&[("slowest start of a broker node, ms", slowest, READY_MS_MAX)])
+    let slowest_page = |run: &StartRun| {
+        let first_pages = run.pages.iter().filter(|page| !page.name.ends_with(pages::WHOLE_SCAN));
+        first_pages.map(|page| page.ms).fold(0.0, f64::max)
+    };
+    let mut limits = vec![("slowest start of a broker node, ms".to_owned(), slowest, READY_MS_MAX)];
+    limits.extend(best_run("slowest first page, ms", results.iter().map(slowest_page), PAGE_MS_MAX));
+    arguments.thresholds.check(&limits)
 }
 
 fn print_table(runs: &[StartRun], baseline: &BrokerStart) {

@@ -15,6 +15,8 @@ use crate::servers::admin::{AUTHORITY, TENANT};
 
 /// The largest page, which `revoqctl` requests.
 pub(super) const PAGE_SIZE: u32 = 1_000;
+/// The only request that is not a first page: it follows one that shows progress.
+pub(super) const WHOLE_SCAN: &str = "all devices sorted";
 /// A name that matches nothing.
 const ABSENT: &str = "absent";
 
@@ -82,6 +84,14 @@ impl PageTimer {
             let request = v1::ListDevicesRequest { tenant: tenant(), label, page_size, ..Default::default() };
             self.time(name, client.list(request)).await?;
         }
+        let mut client = v1::diagnostics_client::DiagnosticsClient::new(self.channel.clone());
+        let request = v1::ListPresenceRequest {
+            tenant: tenant(),
+            presence: "offline".into(),
+            page_size,
+            ..Default::default()
+        };
+        self.time("devices, offline", client.list_presence(request)).await?;
         let mut client = v1::passwords_client::PasswordsClient::new(self.channel.clone());
         let request = v1::ListPasswordsRequest { tenant: tenant(), page_size, ..Default::default() };
         self.time("passwords (empty)", client.list(request)).await?;
@@ -131,6 +141,10 @@ impl PageTimer {
         for (name, path) in [
             ("overview", "/"),
             ("devices", "/devices"),
+            ("devices, offline", "/devices?presence=offline"),
+            ("devices, newest first", "/devices?sort=newest"),
+            ("devices by name, no match", "/devices?text=absent"),
+            ("devices awaiting approval", "/devices?attention=approval"),
             ("certificates", "/credentials"),
             ("search by prefix", "/find?q=device-"),
             ("search by device", &format!("/find?q={}", device(n))),
@@ -138,6 +152,7 @@ impl PageTimer {
             ("search, no match", "/find?q=absent"),
             ("audit", "/audit"),
             ("audit search, no match", "/audit?text=absent"),
+            (WHOLE_SCAN, "/devices?sort=newest&wait=true"),
         ] {
             self.time(&format!("console: {name}"), console.request("GET", path, "")).await?;
         }

@@ -14,7 +14,7 @@ use super::SessionsArguments;
 use crate::load::{DeliveryCounts, DeliveryResults, LoadProcess, MessagesJob, retained};
 use crate::messaging::suite::{RunningServer, Traffic};
 use crate::report::{print_json, row};
-use crate::servers::{ComparedServers, ReleaseCluster, ServerKind, TcpOrTls};
+use crate::servers::{ComparedServers, ReleaseCluster, ServerKind, Transport};
 use crate::system::machine::MachineInfo;
 
 type NamedServer = (&'static str, RunningServer);
@@ -60,11 +60,11 @@ pub(super) async fn retained(arguments: &SessionsArguments, machine: &MachineInf
     );
     let (servers, mut all) = (start(arguments).await?, Vec::new());
     for (_, server) in &servers {
-        block_in_place(|| retained::publish(&server.targets(TcpOrTls::Tcp, false)?[0], count, payload))?;
+        block_in_place(|| retained::publish(&server.targets(Transport::Tcp, false)?[0], count, payload))?;
     }
     for round in 0..runs {
         for (name, server) in &servers {
-            let last = server.targets(TcpOrTls::Tcp, true)?.pop().expect("a server has a node");
+            let last = server.targets(Transport::Tcp, true)?.pop().expect("a server has a node");
             let time = block_in_place(|| retained::receive(&last, &format!("retained-{round}"), count))?;
             all.push((*name, round, time.as_secs_f64() * 1e3));
         }

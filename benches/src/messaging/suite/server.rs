@@ -7,7 +7,7 @@ use anyhow::{Result, ensure};
 use crate::load::ServerTarget;
 use crate::servers::{
     ClusterOptions, ClusterSize, ComparedServers, NatsCluster, ProcessRoles, RabbitMqCluster, ReleaseCluster,
-    ServerKind, TcpOrTls,
+    ServerKind, Transport,
 };
 
 /// A server to start.
@@ -69,16 +69,16 @@ impl ServerPlan {
 
 impl RunningServer {
     /// Returns one target per node that serves clients.
-    pub(crate) fn targets(&self, transport: TcpOrTls, is_kept: bool) -> Result<Vec<ServerTarget>> {
+    pub(crate) fn targets(&self, transport: Transport, is_kept: bool) -> Result<Vec<ServerTarget>> {
         let targets = match self {
             RunningServer::Revoq(cluster) => cluster.targets(transport),
             RunningServer::Mosquitto(servers) => vec![servers.running[0].target(transport)],
             RunningServer::Nats(cluster) => {
-                ensure!(transport == TcpOrTls::Tcp, "nats-server is configured without TLS");
+                ensure!(transport == Transport::Tcp, "nats-server is configured without TLS");
                 cluster.targets.clone()
             }
             RunningServer::RabbitMq(cluster) => {
-                ensure!(transport == TcpOrTls::Tcp, "RabbitMQ is configured without TLS");
+                ensure!(transport == Transport::Tcp, "RabbitMQ is configured without TLS");
                 cluster.targets.clone()
             }
         };
@@ -88,7 +88,7 @@ impl RunningServer {
     pub(super) fn processes(&self) -> Result<Vec<u32>> {
         Ok(match self {
             RunningServer::Revoq(cluster) => cluster.processes(),
-            _ => self.targets(TcpOrTls::Tcp, false)?.iter().map(|target| target.process).collect(),
+            _ => self.targets(Transport::Tcp, false)?.iter().map(|target| target.process).collect(),
         })
     }
 

@@ -9,7 +9,7 @@ use super::SuiteOptions;
 use super::report::{CostUnit, WorkloadCost};
 use super::server::RunningServer;
 use crate::load::{CONNECTS_IN_FLIGHT, ConnectsJob, LoadProcess, MessagesJob, TrafficShape};
-use crate::servers::{NatsCluster, TcpOrTls, WorkCounts};
+use crate::servers::{NatsCluster, Transport, WorkCounts};
 use crate::system::usage::UsageMeter;
 
 /// The load on a server during one measurement.
@@ -21,7 +21,7 @@ pub(crate) enum Workload {
     /// Clients connect to all nodes in turn. A persistent client also subscribes.
     Connects {
         count: usize,
-        transport: TcpOrTls,
+        transport: Transport,
         is_persistent: bool,
     },
 }
@@ -125,8 +125,8 @@ impl Traffic {
         warm: Duration,
         measured: Duration,
     ) -> Result<MessagesJob> {
-        let publishers = server.targets(TcpOrTls::Tcp, false)?;
-        let subscribers = server.targets(TcpOrTls::Tcp, self.is_persistent)?;
+        let publishers = server.targets(Transport::Tcp, false)?;
+        let subscribers = server.targets(Transport::Tcp, self.is_persistent)?;
         let (from, to) = self.placement.nodes(publishers.len());
         Ok(MessagesJob {
             from: from.into_iter().map(|node| publishers[node].clone()).collect(),

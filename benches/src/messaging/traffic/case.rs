@@ -5,7 +5,7 @@ use serde::Serialize;
 
 use super::TrafficOptions;
 use crate::load::TrafficShape;
-use crate::servers::TcpOrTls;
+use crate::servers::Transport;
 
 /// How fast the publishers send.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, ValueEnum)]
@@ -22,7 +22,7 @@ pub(crate) enum LoadMode {
 pub(crate) struct TrafficCase {
     pub(crate) shape: TrafficShape,
     pub(super) qos: u8,
-    pub(crate) transport: TcpOrTls,
+    pub(crate) transport: Transport,
     pub(super) pressure: LoadMode,
 }
 

@@ -10,7 +10,7 @@ use clap::Args;
 use serde::Serialize;
 
 use crate::load::{DeliveryResults, LoadProcess, MessagesJob, ServerTarget, TrafficShape};
-use crate::servers::TcpOrTls;
+use crate::servers::Transport;
 pub(crate) use case::{LoadMode, TrafficCase};
 pub(crate) use report::TrafficReport;
 
@@ -30,9 +30,9 @@ pub(crate) struct TrafficOptions {
     /// QoS levels: 0, 1 or 2.
     #[arg(long, value_delimiter = ',', default_values_t = [0, 1])]
     qos: Vec<u8>,
-    /// TCP, or mutual TLS 1.3.
-    #[arg(long, value_enum, value_delimiter = ',', default_values_t = [TcpOrTls::Tcp, TcpOrTls::Tls])]
-    transports: Vec<TcpOrTls>,
+    /// TCP, mutual TLS 1.3, or QUIC.
+    #[arg(long, value_enum, value_delimiter = ',', default_values_t = [Transport::Tcp, Transport::Tls])]
+    transports: Vec<Transport>,
     /// Send as fast as the window allows, or at a fixed rate.
     #[arg(long, value_enum, value_delimiter = ',', default_values_t = [LoadMode::Saturation, LoadMode::Rate])]
     pressures: Vec<LoadMode>,

@@ -6,7 +6,7 @@ use super::{LoadMode, TrafficCase, TrafficOptions, TrafficRun};
 use crate::load::DeliveryCounts;
 use crate::report::statistics::MedianAndRange;
 use crate::report::{CPU_RATIO_MAX, Limit, best_run};
-use crate::servers::TcpOrTls;
+use crate::servers::Transport;
 
 const BYTES_RATIO_MAX: f64 = 1.1;
 /// The limit on CPU time per delivery over TLS, relative to another release.
@@ -82,7 +82,7 @@ impl<S: Copy + PartialEq + Display> TrafficReport<'_, S> {
         let bytes =
             |run: &TrafficRun<S>| run.delivered.usage.loopback_bytes as f64 / run.delivered.deliveries as f64;
         let bytes = limit("network bytes", bytes, BYTES_RATIO_MAX);
-        let cpu_max = if cell.transport == TcpOrTls::Tls { TLS_CPU_RATIO_MAX } else { CPU_RATIO_MAX };
+        let cpu_max = if cell.transport == Transport::Tls { TLS_CPU_RATIO_MAX } else { CPU_RATIO_MAX };
         bytes.into_iter().chain(limit("CPU", |run| run.cpu_us, cpu_max)).collect()
     }
 }

@@ -15,7 +15,7 @@ use serde::Serialize;
 use crate::report::print_json;
 use crate::report::statistics::MedianAndRange;
 use crate::servers::admin::{TENANT, set};
-use crate::servers::{ClusterSize, ReleaseCluster, TcpOrTls, broker_binary};
+use crate::servers::{ClusterSize, ReleaseCluster, Transport, broker_binary};
 use crate::system::clock::within;
 use crate::system::machine::MachineInfo;
 use clients::{Receiver, WINDOW};
@@ -59,7 +59,7 @@ pub(crate) async fn run(arguments: &WebhooksArguments) -> Result<()> {
     let cluster = ReleaseCluster::start_with_message_log(&binary, size).await?;
     let mut receiver = Receiver::start().await?;
     create_webhook(&cluster, receiver.url.clone()).await?;
-    let mut subscriber = clients::subscribe(&cluster.nodes[1].target(TcpOrTls::Tls), "mqtt/#").await?;
+    let mut subscriber = clients::subscribe(&cluster.nodes[1].target(Transport::Tls), "mqtt/#").await?;
     let mut rounds = Vec::new();
     for round in 0..=arguments.runs {
         let mut rates = RoundRates::default();
@@ -98,7 +98,7 @@ impl WebhooksArguments {
         prefix: &str,
         consume: impl Future<Output = Result<()>>,
     ) -> Result<f64> {
-        let (target, mut publishers) = (cluster.nodes[0].target(TcpOrTls::Tls), Vec::new());
+        let (target, mut publishers) = (cluster.nodes[0].target(Transport::Tls), Vec::new());
         for n in 0..self.publishers {
             let topic = format!("{prefix}/{n}");
             let client = clients::connect(&target, &format!("{prefix}-{n}"), None).await?;

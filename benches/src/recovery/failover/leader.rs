@@ -19,7 +19,7 @@ use crate::client::{MqttClient, message, persistent};
 use crate::report::statistics::MedianAndRange;
 use crate::report::{Limit, best_run};
 use crate::servers::admin::{AUTHORITY, issue_certificate};
-use crate::servers::{ClusterSize, ReleaseCluster, TcpOrTls};
+use crate::servers::{ClusterSize, ReleaseCluster, Transport};
 use crate::system::clock::within;
 
 const CRASH_RATIO_MAX: f64 = 1.2;
@@ -87,7 +87,7 @@ async fn measure(release: &'static str, broker: &Path, disks: Option<&Path>) -> 
     let (follower, tls) =
         (&cluster.bundle.endpoints[(leader + 1) % 3], Tls::Mutual(cluster.bundle.identity()));
     let channel = endpoint(follower, &tls, Options::default())?.connect().await?;
-    let (node, mut client, mut devices) = (cluster.addresses(TcpOrTls::Tcp)[0], None, 0_u64);
+    let (node, mut client, mut devices) = (cluster.addresses(Transport::Tcp)[0], None, 0_u64);
     within(OUTAGE_TIMEOUT, "publishing before the fault", publish(node, &mut client)).await?;
     sleep(SETTLE_TIME).await;
     let failed = Instant::now();

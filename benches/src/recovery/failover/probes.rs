@@ -20,7 +20,7 @@ use tonic::transport::Channel;
 
 use crate::client::{MqttClient, message, persistent, tls};
 use crate::servers::admin::{AUTHORITY, TENANT, issue_many};
-use crate::servers::{ReleaseCluster, TcpOrTls};
+use crate::servers::{ReleaseCluster, Transport};
 use crate::system::clock::within;
 
 /// A suspension begins at this interval, whether or not the earlier ones have ended.
@@ -95,7 +95,7 @@ impl Probes {
         let newcomers: Vec<_> = (0..count).map(|n| format!("newcomer-{n}")).collect();
         set_passwords(&cluster.channel, &newcomers).await?;
         let shared = tls::config(std::slice::from_ref(&cluster.root))?;
-        let addresses = cluster.addresses(TcpOrTls::Tls);
+        let addresses = cluster.addresses(Transport::Tls);
         let mut suspects = Vec::new();
         for (n, certificate) in issued.into_iter().enumerate() {
             let config = tls::with_certificate(&shared, certificate.leaf)?;
@@ -106,7 +106,7 @@ impl Probes {
             let sessions = try_join_all(addresses.iter().map(connect)).await?;
             suspects.push(Suspect { selector: certificate.selector, sessions });
         }
-        let nodes = cluster.addresses(TcpOrTls::Tcp);
+        let nodes = cluster.addresses(Transport::Tcp);
         Ok(Probes { bundle: cluster.bundle.clone(), duration, nodes, suspects, newcomers })
     }
 

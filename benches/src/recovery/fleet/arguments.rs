@@ -27,6 +27,9 @@ pub(crate) struct FleetArguments {
     /// How the devices authenticate.
     #[arg(long, value_enum, default_value = "issued")]
     pub(super) credentials: CredentialKind,
+    /// Connect over QUIC instead of TLS.
+    #[arg(long, conflicts_with = "context")]
+    pub(super) quic: bool,
     /// The events, in order. Begin with `first` or `steady` [default: all that are possible, except failover and ceiling].
     #[arg(long, value_enum, value_delimiter = ',')]
     events: Vec<Event>,
@@ -188,6 +191,13 @@ impl FleetArguments {
         }
         ensure!(self.sessions.is_sorted_by(|a, b| a < b), "--sessions must be in ascending order");
         OutputArguments { json: None, html: self.html.clone() }.check(self.ca.as_slice())?;
+        if self.quic {
+            ensure!(
+                self.credentials != CredentialKind::Anonymous,
+                "--quic needs other --credentials than anonymous"
+            );
+            return Ok(());
+        }
         if self.context.is_none() {
             return raise_file_limit(self.devices.div_ceil(self.nodes()), "--devices, or raise --brokers");
         }

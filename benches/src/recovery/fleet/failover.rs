@@ -15,7 +15,7 @@ use crate::client::persistent;
 use crate::devices::{Connector, Credential, Device, Network};
 use crate::report::progress::note;
 use crate::report::statistics::MedianAndRange;
-use crate::servers::{ReleaseCluster, TcpOrTls};
+use crate::servers::{ReleaseCluster, Transport};
 use crate::system::clock::within;
 use crate::system::usage::UsageMeter;
 
@@ -29,7 +29,7 @@ pub(super) async fn measure(
     first: usize,
     results: &mut EventResults,
 ) -> Result<()> {
-    let network = Network::local(cluster.addresses(TcpOrTls::Tcp));
+    let network = Network::local(cluster.addresses(Transport::Tcp));
     let mut devices = network.connectors(first, vec![Credential::Anonymous; 2 * arguments.failovers])?;
     let before = kill_leaders(arguments, cluster, devices.split_off(arguments.failovers)).await?;
     let started = Instant::now();

@@ -22,7 +22,7 @@ use crate::remote::{self, BenchTenant, ControlArguments, ControlPlane, Listener,
 use crate::report::print_json;
 use crate::report::progress::note;
 use crate::servers::admin::TENANT;
-use crate::servers::{ClusterOptions, ClusterSize, ReleaseCluster, TcpOrTls, broker_binary};
+use crate::servers::{ClusterOptions, ClusterSize, ReleaseCluster, Transport, broker_binary};
 use crate::system::machine::MachineInfo;
 use arguments::CredentialKind;
 pub(crate) use arguments::FleetArguments;
@@ -99,14 +99,15 @@ async fn run_release(
     let control = ControlPlane::with_bundle(cluster.bundle.clone())?;
     // Anonymous clients cannot choose their tenant.
     let (name, transport) = if arguments.credentials == CredentialKind::Anonymous {
-        (TENANT, TcpOrTls::Tcp)
+        (TENANT, Transport::Tcp)
     } else {
         control.create_tenant("fleet").await?;
-        ("fleet", TcpOrTls::Tls)
+        ("fleet", Transport::Tls)
     };
     let tenant = FleetTenant { control, name: name.to_owned() };
-    let [devices, tls] = [transport, TcpOrTls::Tls].map(|kind| Network {
+    let [devices, tls] = [transport, Transport::Tls].map(|kind| Network {
         spares_cpu: !arguments.fresh_handshakes,
+        is_quic: arguments.quic,
         ..Network::local(cluster.addresses(kind))
     });
     let mut run = FleetRun::prepare(arguments, tenant, [&devices, &tls], Some(&mut cluster)).await?;
@@ -119,8 +120,12 @@ async fn run_existing(arguments: &FleetArguments, context: &str) -> Result<Vec<R
     let flags = ControlArguments { context: context.to_owned(), endpoints: arguments.endpoints.clone() };
     let control = ControlPlane::new(&flags)?;
     let roots = remote::read_roots(arguments.ca.as_deref(), &control.bundle().authority)?;
-    let mut network =
-        Network { brokers: Vec::new(), roots: Some(roots), spares_cpu: !arguments.fresh_handshakes };
+    let mut network = Network {
+        brokers: Vec::new(),
+        roots: Some(roots),
+        spares_cpu: !arguments.fresh_handshakes,
+        is_quic: false,
+    };
     for given in &arguments.listeners {
         let Listener { addresses, server_name, .. } =
             Listener::resolve(given, arguments.server_name.as_deref()).await?;

@@ -13,7 +13,7 @@ use crate::devices::{Backend, Behavior, Credential, DevicePool, Network, Pace, W
 use crate::report::progress::Progress;
 use crate::report::statistics::LatencySummary;
 use crate::servers::admin::{AUTHORITY, issue_many};
-use crate::servers::{ByRole, ReleaseCluster, TcpOrTls};
+use crate::servers::{ByRole, ReleaseCluster, Transport};
 use crate::system::clock::{now_ns, within};
 use crate::system::usage::UsageMeter;
 
@@ -94,7 +94,7 @@ async fn prepare(
     cluster: &ReleaseCluster,
 ) -> Result<(DevicePool, Backend, SuspensionTargets)> {
     let (started, timeout, sessions) = (Instant::now(), arguments.timeout(), arguments.sessions);
-    let nodes = cluster.addresses(TcpOrTls::Tls);
+    let nodes = cluster.addresses(Transport::Tls);
     let (_victim, live) = nodes.split_last().context("no broker node")?;
     let count = arguments.certificates() + arguments.suspensions;
     let mut issued =
