@@ -56,6 +56,7 @@ const EDGES: &[(&str, &[&str])] = &[
         &[
             "access",
             "clock",
+            "config",
             "gate",
             "history",
             "log_client",

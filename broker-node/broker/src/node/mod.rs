@@ -82,16 +82,7 @@ impl NodeComponents {
         let outboxes =
             OutboxLimit { bytes_max: limits.mesh_queue_bytes_max, tenancy: access.tenancy.clone() };
         let mesh = Arc::new(Mesh::new(id, shared_strategy, outboxes, epoch.clone(), metrics.clone()));
-        let router = NodeMessageRouter::new(
-            &limits,
-            session_config.clone(),
-            shared_strategy,
-            access.view.clone(),
-            mesh.clone(),
-            access.registry.wakeups.clone(),
-            metrics.clone(),
-        );
-        let router = Arc::new(router);
+        let router = router(&limits, &session_config, shared_strategy, &access, &mesh, &metrics);
         let log_client = Arc::new(LogClient::new(log_client::LogClientDependencies {
             channel: channel.clone(),
             node: id.0,
@@ -111,14 +102,9 @@ impl NodeComponents {
         let sessions = Arc::new(sessions);
         let trust = trust_store(&limits);
         let weight_max = connection_weight_max(&limits, memory);
+        let refusals = access.refusals.clone();
         let server = MqttServer {
-            limiter: ConnectionLimiter::new(
-                &limits,
-                weight_max,
-                shedder,
-                access.refusals.clone(),
-                metrics.clone(),
-            ),
+            limiter: ConnectionLimiter::new(&limits, weight_max, shedder, refusals, metrics.clone()),
             shares: ConnectionShares::new(limits.connections_max, weight_max, &access.tenancy),
             handshaker: handshaker(&limits, &trust, &access, &metrics),
             renewals: RenewalClient::new(channel, metrics.limits.renewals.clone()),
@@ -228,6 +214,25 @@ fn trust_store(limits: &Limits) -> Arc<ClientTrustStore> {
     Arc::new(ClientTrustStore::new(
         provider().signature_verification_algorithms,
         limits.identities_cached_max,
+    ))
+}
+
+fn router(
+    limits: &Limits,
+    session_config: &Arc<revoq_session::Config>,
+    strategy: SharedSubscriptionStrategy,
+    access: &AccessControl,
+    mesh: &Arc<Mesh>,
+    metrics: &Arc<Metrics>,
+) -> Arc<NodeMessageRouter> {
+    Arc::new(NodeMessageRouter::new(
+        limits,
+        session_config.clone(),
+        strategy,
+        access.view.clone(),
+        mesh.clone(),
+        access.registry.wakeups.clone(),
+        metrics.clone(),
     ))
 }
 

@@ -96,9 +96,10 @@ impl WakeQueue {
                 entry.gate.wake_for_turn();
             }
             tokio::task::yield_now().await;
-            // A task that yields can overtake ready tasks. The round also causes further work, such as its clients'
-            // responses, which must not pile up either.
-            let end = Instant::now() + CATCH_UP_TIME;
+            // A task that yields can overtake ready tasks. Deliveries also cause further work, such as their clients'
+            // responses, which must not pile up. Closing does not wait for that, because it reduces the load.
+            let is_closing = round.iter().all(|entry| !entry.gate.is_open());
+            let end = Instant::now() + if is_closing { Duration::ZERO } else { CATCH_UP_TIME };
             while round.iter().any(|entry| entry.gate.has_turn())
                 || (overload::is_behind() && Instant::now() < end)
             {

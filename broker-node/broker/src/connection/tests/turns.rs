@@ -1,12 +1,13 @@
 //! However many connections are woken together, only a round of them runs ahead of a live client.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use revoq_credentials::State;
 use rustls::version::TLS13;
+use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
 
-use super::harness::{TestBroker, TestClient, broker, optional};
+use super::harness::{TEST_TIMEOUT, TestBroker, TestClient, broker, optional, packet};
 use crate::clock::simulated::FrozenClock;
 use crate::config::Limits;
 use crate::gate::DisconnectCause;
@@ -27,11 +28,19 @@ async fn connect_many(broker: &TestBroker, count: usize) -> Vec<TestClient<TcpSt
     clients
 }
 
+/// Connects with an assigned client identifier, and with no timer but that of its credential.
+async fn connect_without_keep_alive(client: &mut TestClient<impl AsyncRead + AsyncWrite + Unpin>) {
+    client.send(&packet(0x10, b"\0\x04MQTT\x05\x02\0\0\0\0\0")).await;
+    assert_eq!(client.receive().await.map(|(first, body)| (first, body[1])), Some((0x20, 0)));
+}
+
 /// Pings until all other connections have closed, and checks how many did so during each ping.
 async fn expect_closing_in_turns(broker: &TestBroker, mut bystander: TestClient<TcpStream>) {
     let registry = &broker.node.access.registry;
     let mut before = CLIENTS + 1;
+    let started = Instant::now();
     while before > 1 {
+        assert!(started.elapsed() < TEST_TIMEOUT, "{before} connections are still open");
         bystander.ping().await;
         let ahead = before - registry.len();
         assert!(ahead <= AHEAD_MAX, "{ahead} connections closed ahead of a PINGREQ");
@@ -58,20 +67,23 @@ async fn a_mass_disconnect_takes_turns_with_a_live_client() {
 #[tokio::test]
 async fn the_expiry_of_a_whole_fleet_takes_turns_with_a_live_client() {
     revoq_resources::open_files::raise_limit();
-    let clock = FrozenClock::new();
     let authority = TestAuthority::new("devices");
     let broker =
         TestBroker::new(Limits::default(), [authority.change("devices", State::Active, true), optional()]);
     let config =
-        client(Some(&authority.issue_for("urn:revoq:default:meter", Duration::from_secs(20))), &TLS13);
+        client(Some(&authority.issue_for("urn:revoq:default:meter", Duration::from_mins(30))), &TLS13);
     let mut clients = Vec::new();
-    for number in 0..CLIENTS {
+    for _ in 0..CLIENTS {
         let mut session = broker.handshake(&config).await.expect("handshake failed");
-        assert_eq!(session.connect(&format!("device-{number}")).await, 0);
+        session.stream.get_ref().0.set_nodelay(true).expect("a socket");
+        connect_without_keep_alive(&mut session).await;
         clients.push(session);
     }
-    let bystander = broker.tcp("bystander").await;
-    clock.advance(Duration::from_secs(40)).await;
+    let mut bystander = broker.socket().await;
+    connect_without_keep_alive(&mut bystander).await;
+    // Only now, because admission control needs a running clock.
+    let clock = FrozenClock::new();
+    clock.advance(Duration::from_mins(31)).await;
     expect_closing_in_turns(&broker, bystander).await;
 }
 
