@@ -174,7 +174,7 @@ async fn device_can_be_found_suspended_reactivated_and_revoked() -> Result<()> {
         let (_, page) = browser.request("/devices/default/pump-7", &[]).await?;
         ensure!(page.contains(&format!("<dt>State</dt><dd><span class=\"state {}", tone(state))), "{page}");
         ensure!(page.contains(&format!(">{state}</span>")), "{page}");
-        let denied = format!("bad\">{state}</span>, denied by device default/pump-7");
+        let denied = format!("bad\">{state}</span><div class=\"hint\">denied by device default/pump-7");
         for (path, credentials) in
             [("/devices/default/pump-7", 2), ("/credentials", 1), ("/expiring?days=36500", 1)]
         {
