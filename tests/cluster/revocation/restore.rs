@@ -2,7 +2,7 @@
 //! release.
 
 use anyhow::{Context, Result, ensure};
-use revoq_credentials::Fingerprint;
+use revoq_credentials::{Feature, Fingerprint};
 use revoq_tests::external::ExternalAuthority;
 use revoq_tests::process::{ProcessOutput, binary, run_with};
 use revoq_tests::released::{SECOND, THIRD, UnpackedRelease};
@@ -338,6 +338,8 @@ async fn a_released_audit_log_fails_closed_and_names_the_devices_with_releases()
     until("a certificate that no denial may affect is accepted", TIMEOUT, || connect(&fleet, &later)).await?;
     ensure!(is_rejected(&fleet, &revoked[0]).await? && is_rejected(&fleet, &revoked[1]).await?);
 
+    // A denial that is committed just before the upgrade completes gets no fence.
+    fleet.wait_feature(Feature::LATEST.name()).await?;
     // A later denial also fails closed, until the certificate is registered again.
     let suspended = succeed(&fleet, "authority suspend other --wait").await?;
     ensure!(suspended.err.contains("later") && is_rejected(&fleet, &later).await?, "{suspended:?}");

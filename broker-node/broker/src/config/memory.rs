@@ -3,17 +3,15 @@
 use super::Limits;
 
 const GIB: usize = 1024 * 1024 * 1024;
-/// The memory that the default of `connections_max` assumes.
-const CONNECTIONS_MEMORY: usize = 32 * GIB;
 
 /// How many connections over TCP fit into the memory of one over QUIC.
 pub(crate) const QUIC_WEIGHT: usize = 3; // limit: connections
 
 /// Returns the limit on the total weight of all connections, in a process that may use `memory` bytes. A connection over
 /// TCP weighs 1, and `connections_max` of those always fit.
-pub(crate) fn connection_weight_max(limits: &Limits, memory: usize) -> usize {
-    let fitting = Limits::default().connections_max as u128 * memory as u128 / CONNECTIONS_MEMORY as u128;
-    usize::try_from(fitting).unwrap_or(usize::MAX).max(limits.connections_max)
+pub(crate) fn connection_weight_max(configured: &Limits, memory: usize) -> usize {
+    let fitting = limits(GIB).connections_max as u128 * memory as u128 / GIB as u128;
+    usize::try_from(fitting).unwrap_or(usize::MAX).max(configured.connections_max)
 }
 
 /// Returns the default limits for a process that may use `memory` bytes. Each default assumes a certain
@@ -27,7 +25,7 @@ pub(super) fn limits(memory: usize) -> Limits {
     };
     let limits = Limits::default();
     Limits {
-        connections_max: part(limits.connections_max, CONNECTIONS_MEMORY),
+        connections_max: part(limits.connections_max, 32 * GIB),
         sessions_away_max: part(limits.sessions_away_max, 32 * GIB),
         handshakes_max: part(limits.handshakes_max, 2 * GIB),
         outbound_bytes_max: part(limits.outbound_bytes_max, 16 * GIB),
