@@ -23,7 +23,7 @@ const IDLE_MAX: Duration = Duration::from_secs(60);
 const DATAGRAM_BYTES_MAX: usize = 2_048;
 const RECEIVE_BUFFER_BYTES: usize = 1024 * 1024;
 
-/// What an operation does if it cannot complete yet.
+/// The blocking mode of reads and writes.
 pub(crate) enum Waiting {
     /// Blocks the thread, for at most this long.
     Block(Duration),

@@ -181,7 +181,7 @@ impl ConnectionGate {
         self.waker.register(waker);
     }
 
-    /// Forgets the waker, because the task may no longer register whenever it runs.
+    /// Removes the waker and ends the turn. A closing task does not call `register` on every poll.
     pub(crate) fn unregister(&self) {
         self.waker.take();
         self.has_turn.store(false, Ordering::SeqCst);

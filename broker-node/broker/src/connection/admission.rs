@@ -51,7 +51,7 @@ pub(super) struct AdmittedClient {
     pub(super) accept: AcceptOptions,
 }
 
-/// What is known of a client even if it is rejected.
+/// The client's identity for the refusal log, which admission fills in even if it fails.
 pub(super) struct KnownClient {
     pub(super) owner: Option<(TenantName, DeviceName)>,
     /// The client ID to show instead of one that has a token. It is updated once the credentials are verified.

@@ -58,7 +58,7 @@ impl quinn::Runtime for QuicRuntime {
     }
 }
 
-/// Polls an endpoint until its socket is empty.
+/// Polls an endpoint until its socket is empty, or the turn reaches [`POLLS_PER_TURN`] or [`BACKLOG_BYTES_MAX`].
 ///
 /// By itself, quinn yields after one read. Between two rounds of handshakes or wakeups, it would then read far fewer datagrams than
 /// arrive, and the kernel would drop those of connected clients too. Every lost acknowledgement then causes
