@@ -8,11 +8,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 
+use bytes::Bytes;
 use openraft::raft::{
     AppendEntriesRequest, AppendError, AppendResult, ConflictHint, SnapshotResponse, TransferLeaderError,
     TransferLeaderRequest, TransferLeaderResponse, VoteRequest, VoteResponse,
 };
 use openraft::{BasicNode, EntryPayload};
+use revoq_rows::share_if_large;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
@@ -36,6 +38,11 @@ pub(crate) trait Format: Sized {
 
     fn decode(bytes: &[u8]) -> io::Result<Self> {
         Self::from_layout(decode(bytes)?)
+    }
+
+    /// Like [`Format::decode`], but large commands may remain in `bytes`.
+    fn decode_shared(bytes: &Bytes) -> io::Result<Self> {
+        Self::decode(bytes)
     }
 }
 
@@ -150,16 +157,27 @@ impl Format for Membership {
 }
 
 #[derive(Serialize, Deserialize)]
-pub(crate) struct EntryLayout {
+pub(crate) struct EntryLayout<Command = OpaquePayload> {
     log_id: LogIdLayout,
-    payload: PayloadLayout,
+    payload: PayloadLayout<Command>,
 }
 
 #[derive(Serialize, Deserialize)]
-enum PayloadLayout {
+enum PayloadLayout<Command> {
     Blank,
-    Normal(OpaquePayload),
+    Normal(Command),
     Membership(MembersLayout),
+}
+
+impl<Command> EntryLayout<Command> {
+    fn into_entry(self, own: impl FnOnce(Command) -> OpaquePayload) -> io::Result<LogEntry> {
+        let payload = match self.payload {
+            PayloadLayout::Blank => EntryPayload::Blank,
+            PayloadLayout::Normal(command) => EntryPayload::Normal(own(command)),
+            PayloadLayout::Membership(members) => EntryPayload::Membership(Format::from_layout(members)?),
+        };
+        Ok(LogEntry { log_id: Format::from_layout(self.log_id)?, payload })
+    }
 }
 
 impl Format for LogEntry {
@@ -175,27 +193,40 @@ impl Format for LogEntry {
     }
 
     fn from_layout(layout: EntryLayout) -> io::Result<Self> {
-        let payload = match layout.payload {
-            PayloadLayout::Blank => EntryPayload::Blank,
-            PayloadLayout::Normal(command) => EntryPayload::Normal(command),
-            PayloadLayout::Membership(members) => EntryPayload::Membership(Format::from_layout(members)?),
-        };
-        Ok(Self { log_id: Format::from_layout(layout.log_id)?, payload })
+        layout.into_entry(|command| command)
     }
 }
 
 #[derive(Serialize, Deserialize)]
-pub(crate) struct AppendRequestLayout {
+pub(crate) struct AppendRequestLayout<Command> {
     vote: VoteLayout,
     previous: Option<LogIdLayout>,
-    entries: Vec<EntryLayout>,
+    entries: Vec<EntryLayout<Command>>,
     committed: Option<LogIdLayout>,
 }
 
-impl Format for AppendEntriesRequest<TypeConfig> {
-    type Layout = AppendRequestLayout;
+impl<Command> AppendRequestLayout<Command> {
+    fn into_request(
+        self,
+        own: impl Fn(Command) -> OpaquePayload,
+    ) -> io::Result<AppendEntriesRequest<TypeConfig>> {
+        Ok(AppendEntriesRequest {
+            vote: Format::from_layout(self.vote)?,
+            prev_log_id: Format::from_layout(self.previous)?,
+            entries: self
+                .entries
+                .into_iter()
+                .map(|entry| entry.into_entry(&own))
+                .collect::<io::Result<_>>()?,
+            leader_commit: Format::from_layout(self.committed)?,
+        })
+    }
+}
 
-    fn to_layout(&self) -> AppendRequestLayout {
+impl Format for AppendEntriesRequest<TypeConfig> {
+    type Layout = AppendRequestLayout<OpaquePayload>;
+
+    fn to_layout(&self) -> Self::Layout {
         AppendRequestLayout {
             vote: self.vote.to_layout(),
             previous: self.prev_log_id.to_layout(),
@@ -204,13 +235,13 @@ impl Format for AppendEntriesRequest<TypeConfig> {
         }
     }
 
-    fn from_layout(layout: AppendRequestLayout) -> io::Result<Self> {
-        Ok(Self {
-            vote: Format::from_layout(layout.vote)?,
-            prev_log_id: Format::from_layout(layout.previous)?,
-            entries: layout.entries.into_iter().map(LogEntry::from_layout).collect::<io::Result<_>>()?,
-            leader_commit: Format::from_layout(layout.committed)?,
-        })
+    fn from_layout(layout: Self::Layout) -> io::Result<Self> {
+        layout.into_request(|command| command)
+    }
+
+    fn decode_shared(bytes: &Bytes) -> io::Result<Self> {
+        let layout: AppendRequestLayout<&[u8]> = rmp_serde::from_slice(bytes).map_err(io::Error::other)?;
+        layout.into_request(|command| OpaquePayload(share_if_large(bytes, command)))
     }
 }
 

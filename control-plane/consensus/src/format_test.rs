@@ -122,6 +122,26 @@ fn appends_keep_their_bytes() {
 }
 
 #[test]
+fn a_large_command_remains_in_its_append_request() -> io::Result<()> {
+    for (size, is_shared) in [(100, false), (100_000, true)] {
+        let payload = EntryPayload::Normal(OpaquePayload(vec![7; size].into()));
+        let entries = vec![LogEntry { log_id: log_id(), payload }];
+        let sent = AppendEntriesRequest::<TypeConfig> {
+            vote: leader(),
+            prev_log_id: None,
+            entries,
+            leader_commit: None,
+        };
+        let bytes = sent.encode()?.into();
+        let received = AppendEntriesRequest::<TypeConfig>::decode_shared(&bytes)?;
+        assert_eq!(received.encode()?, bytes);
+        let EntryPayload::Normal(command) = &received.entries[0].payload else { panic!("not a command") };
+        assert_eq!(bytes.as_ptr_range().contains(&command.0.as_ptr()), is_shared);
+    }
+    Ok(())
+}
+
+#[test]
 fn a_conflict_hint_is_optional_and_can_be_ignored() -> io::Result<()> {
     let hint = ConflictHint::new(vec![log_id()]);
     for (hint, extension) in [(None, Vec::new()), (Some(hint), [b"\x91", LOG_ID].concat())] {

@@ -293,8 +293,8 @@ fn decode_request<T: serde::de::DeserializeOwned>(payload: &[u8]) -> Result<T, S
     decode(payload).map_err(|e| Status::invalid_argument(e.to_string()))
 }
 
-fn decode_raft<T: Format>(payload: &[u8]) -> Result<T, Status> {
-    T::decode(payload).map_err(|e| Status::invalid_argument(e.to_string()))
+fn decode_raft<T: Format>(payload: &Bytes) -> Result<T, Status> {
+    T::decode_shared(payload).map_err(|e| Status::invalid_argument(e.to_string()))
 }
 
 fn stalled(stall: &DiskStall) -> Status {

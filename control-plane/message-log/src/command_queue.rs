@@ -1,5 +1,6 @@
 //! A broker node's side of its stream to the leader.
 
+use std::borrow::Cow;
 use std::collections::VecDeque;
 use std::time::Duration;
 
@@ -15,6 +16,8 @@ const BYTES_MAX: usize = 8 * 1024 * 1024; // limit: waiting
 /// The maximum number of commands per frame. The leader does not split a frame, and an entry has a limited
 /// number of positions.
 const FRAME_COMMANDS_MAX: u64 = 500;
+/// More than [`NodeToLeader::Commands`] adds to its commands.
+const ITEM_HEADER_BYTES: usize = 48;
 
 /// The number of concurrent commands that one message can cause: at QoS 2, one each for its publisher and its
 /// subscriber. Up to this load, commands are not held back for batching.
@@ -272,7 +275,7 @@ impl CommandQueue {
             return Some(frame);
         }
         let begin = self.unanswered.partition_point(|command| command.number <= self.sent);
-        let mut commands = Vec::with_capacity(self.unsent.bytes.min(FRAME_BYTES));
+        let mut commands = Cow::Borrowed(&[][..]);
         let (mut first, mut count, mut deferrable, mut has_more) = (0, 0, 0, false);
         for QueuedCommand { number, bytes, is_deferrable } in self.unanswered.range(begin..) {
             let bytes = match self.command_bytes_max {
@@ -290,8 +293,14 @@ impl CommandQueue {
             }
             if count == 0 {
                 first = *number;
+                commands = bytes.into();
+            } else {
+                if let Cow::Borrowed(earlier) = commands {
+                    commands = Vec::with_capacity(self.unsent.bytes.min(FRAME_BYTES)).into();
+                    commands.to_mut().extend_from_slice(earlier);
+                }
+                commands.to_mut().extend_from_slice(bytes);
             }
-            commands.extend_from_slice(bytes);
             (count, self.sent) = (count + 1, *number);
             deferrable += u64::from(*is_deferrable);
         }
@@ -303,6 +312,7 @@ impl CommandQueue {
         if count > 0 {
             debug_assert_eq!(first + count - 1, self.sent, "a frame's commands are consecutive");
             let deferrable = (deferrable > 0).then_some(deferrable);
+            frame.reserve(ITEM_HEADER_BYTES + commands.len());
             wire::put(&NodeToLeader::Commands { first, count, commands: &commands, deferrable }, &mut frame);
         }
         (!frame.is_empty()).then_some(frame)

@@ -2,6 +2,7 @@
 
 use std::convert::Infallible;
 
+use bytes::Bytes;
 use minicbor::decode::Error;
 use minicbor::{Decode, Encode};
 
@@ -9,6 +10,8 @@ use crate::ReadError;
 
 /// The initial capacity of an encoded value, in bytes.
 const SMALL_VALUE_BYTES: usize = 64;
+/// The size from which copying costs more than keeping a receive buffer in use.
+const SHARED_BYTES_MIN: usize = 16 * 1024;
 
 /// Encodes a value. This cannot fail, because the output is a `Vec`.
 pub fn encode<T: Encode<()>>(value: &T) -> Vec<u8> {
@@ -55,4 +58,11 @@ pub fn decode<'b, T: Decode<'b, ()>>(bytes: &'b [u8]) -> Result<T, Error> {
 /// Fails if the row is corrupt or was written in a newer format. The error includes the key.
 pub fn decode_row<'b, T: Decode<'b, ()>>(key: &[u8], bytes: &'b [u8]) -> Result<T, ReadError> {
     decode(bytes).map_err(|error| ReadError(format!("row {} cannot be decoded: {error}", key.escape_ascii())))
+}
+
+/// Returns `part`, which was decoded from `received`. A small part is copied, so that it does not keep a large buffer
+/// in memory.
+#[must_use]
+pub fn share_if_large(received: &Bytes, part: &[u8]) -> Bytes {
+    if part.len() >= SHARED_BYTES_MIN { received.slice_ref(part) } else { Bytes::copy_from_slice(part) }
 }

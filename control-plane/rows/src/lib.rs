@@ -11,7 +11,7 @@ mod memory;
 mod pending;
 
 pub use cached::CachedReader;
-pub use codec::{decode, decode_row, encode, encode_into};
+pub use codec::{decode, decode_row, encode, encode_into, share_if_large};
 pub use entry::{Digest, Entry, EntryHasher};
 pub use memory::MemoryStore;
 pub use pending::{WriteBuffer, scan_with_changes};

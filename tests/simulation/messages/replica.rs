@@ -201,7 +201,10 @@ impl SimulatedReplica {
             }
         }
         if let Some((node, _)) = leading.connections.iter().find(|(_, known)| **known == connection) {
-            leading.log_leader.handle_frame(now, *node, frame).expect("broker nodes send frames");
+            leading
+                .log_leader
+                .handle_frame(now, *node, &frame.to_vec().into())
+                .expect("broker nodes send frames");
         }
     }
 

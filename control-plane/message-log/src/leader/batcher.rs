@@ -12,6 +12,7 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
+use bytes::Bytes;
 use revoq_lease::MonotonicTime;
 
 use crate::command_queue::{FLUSH_BYTES, FLUSH_COMMANDS, LONE_COMMANDS_MAX};
@@ -51,7 +52,7 @@ pub(super) struct EntryBatcher {
     /// The number of entries submitted.
     entries: u64,
     /// The leader's own unapplied commands, by sequence number. Some take several steps.
-    own: BTreeMap<u64, Vec<u8>>,
+    own: BTreeMap<u64, Bytes>,
     last_own: u64,
 }
 
@@ -63,7 +64,17 @@ struct QueuedBatch {
     awaited: u64,
     /// When the batch needs an entry even if no client waits for it.
     deadline: MonotonicTime,
-    commands: Vec<u8>,
+    commands: Bytes,
+}
+
+/// Consecutive commands of a broker node.
+pub(super) struct ReceivedBatch {
+    pub(super) from: Process,
+    pub(super) first: u64,
+    pub(super) count: u64,
+    /// The number of commands that no client waits for.
+    pub(super) deferrable: u64,
+    pub(super) commands: Bytes,
 }
 
 impl EntryBatcher {
@@ -83,23 +94,16 @@ impl EntryBatcher {
         }
     }
 
-    /// Enqueues `count` commands of a broker node, of which `deferrable` have no client waiting for them.
-    pub(super) fn push(
-        &mut self,
-        now: MonotonicTime,
-        from: Process,
-        first: u64,
-        (count, deferrable): (u64, u64),
-        commands: &[u8],
-    ) {
-        let (awaited, deadline) = (count.saturating_sub(deferrable), now + DEFERRAL_MAX);
+    pub(super) fn push(&mut self, now: MonotonicTime, batch: ReceivedBatch) {
+        let ReceivedBatch { from, first, count, deferrable, commands } = batch;
+        let awaited = count.saturating_sub(deferrable);
         self.add(QueuedBatch {
             from: Some(from),
             first,
             count,
             awaited,
-            deadline,
-            commands: commands.to_vec(),
+            deadline: now + DEFERRAL_MAX,
+            commands,
         });
     }
 
@@ -107,11 +111,11 @@ impl EntryBatcher {
     pub(super) fn push_own(&mut self, command: &LogCommand<'_>) -> u64 {
         let mut commands = Vec::new();
         command.encode(&mut commands);
-        self.step(commands);
+        self.step(commands.into());
         self.last_own
     }
 
-    fn step(&mut self, commands: Vec<u8>) {
+    fn step(&mut self, commands: Bytes) {
         self.last_own += 1;
         self.own.insert(self.last_own, commands.clone());
         let (first, deadline) = (self.last_own, MonotonicTime::ZERO);
@@ -251,10 +255,14 @@ mod tests {
     const FROM: Process = Process { node: 1, incarnation: [1; 16] };
     const NOW: MonotonicTime = MonotonicTime::ZERO;
 
+    fn batch(first: u64, count: u64, bytes: usize) -> ReceivedBatch {
+        ReceivedBatch { from: FROM, first, count, deferrable: 0, commands: vec![0; bytes].into() }
+    }
+
     #[test]
     fn entries_in_flight_are_limited_in_bytes() {
         let mut batcher = EntryBatcher::new(1);
-        (1..=2).for_each(|first| batcher.push(NOW, FROM, first, (1, 0), &vec![0; IN_FLIGHT_BYTES_MAX]));
+        (1..=2).for_each(|first| batcher.push(NOW, batch(first, 1, IN_FLIGHT_BYTES_MAX)));
         assert!(batcher.next_entry(NOW, 0, LIMITS).is_some());
         assert!(batcher.next_entry(NOW, 0, LIMITS).is_none());
         batcher.entry_completed();
@@ -265,7 +273,7 @@ mod tests {
     fn only_a_full_entry_joins_those_in_flight() {
         let mut batcher = EntryBatcher::new(1);
         let is_submitted = |batcher: &mut EntryBatcher, count| {
-            batcher.push(NOW, FROM, 1, (count, 0), &[0]);
+            batcher.push(NOW, batch(1, count, 1));
             batcher.next_entry(NOW, 0, LIMITS).is_some()
         };
         assert!(is_submitted(&mut batcher, 100), "an idle leader submits at once");

@@ -17,6 +17,7 @@ mod stream;
 use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
 use std::time::Duration;
 
+use bytes::Bytes;
 use revoq_credentials::LeaseGracePeriod;
 use revoq_lease::{
     BrokerNodeRow, IncarnationId, LeadershipProof, LeaseGrant, LeaseRenewal, LeaseTerms, LeaseTracker,
@@ -30,7 +31,7 @@ use crate::{
     COMMAND_BYTES_PORTABLE, ChangeHistory, ClientKey, Effect, LogCommand, Outcome, Position, Process,
     Takeover, TenantLimits,
 };
-use batcher::EntryBatcher;
+use batcher::{EntryBatcher, ReceivedBatch};
 use budget::CommandBudget;
 use handovers::PendingHandovers;
 use stream::NodeStream;
@@ -278,7 +279,7 @@ impl LogLeader {
         &mut self,
         now: MonotonicTime,
         node: u64,
-        frame: &[u8],
+        frame: &Bytes,
     ) -> Result<(), minicbor::decode::Error> {
         self.advance(now);
         let Some(stream) = self.streams.get_mut(&node) else { return Ok(()) };
@@ -288,7 +289,10 @@ impl LogLeader {
         while let Some(item) = items.take::<NodeToLeader<'_>>()? {
             match item {
                 NodeToLeader::Commands { first, count, commands, deferrable } => {
-                    self.batcher.push(self.now, process, first, (count, deferrable.unwrap_or(0)), commands);
+                    let commands = revoq_rows::share_if_large(frame, commands);
+                    let deferrable = deferrable.unwrap_or(0);
+                    self.batcher
+                        .push(self.now, ReceivedBatch { from: process, first, count, deferrable, commands });
                 }
                 NodeToLeader::StartDelivery(filters) => self.start_delivery(node, &filters),
                 NodeToLeader::StopDelivery(filters) => self.stop_delivery(node, &filters),

@@ -11,6 +11,7 @@ use crate::{Position, Process, ResumePoint};
 /// The backlog in bytes beyond which messages for a node are skipped. The node reads them once it has caught
 /// up.
 const BACKLOG_BYTES: usize = 8 * 1024 * 1024;
+const LARGE_MESSAGE_BYTES: usize = FRAME_BYTES / 16;
 /// The maximum number of queues in one [`LeaderToNode::QueuesChanged`].
 const QUEUES_PER_ITEM_MAX: usize = 4096;
 
@@ -77,9 +78,18 @@ impl NodeStream {
     /// Sends a message, unless the node has fallen too far behind.
     pub(super) fn deliver(&mut self, item: &LeaderToNode<'_>) {
         self.has_missed |= self.bytes > BACKLOG_BYTES;
-        if !self.has_missed {
-            self.send(item);
+        if self.has_missed {
+            return;
         }
+        self.append(|frame| {
+            // Otherwise, the frame's messages would be copied whenever it grows.
+            if let LeaderToNode::Message { message, .. } = item
+                && message.len() >= LARGE_MESSAGE_BYTES
+            {
+                frame.reserve(FRAME_BYTES + message.len() - frame.len());
+            }
+            wire::put(item, frame);
+        });
     }
 
     /// Asks the node to publish a will or an event, once the initial announcement is complete.

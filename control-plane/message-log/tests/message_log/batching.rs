@@ -80,7 +80,7 @@ impl Pipeline {
                 && let Some(frame) = queue.poll_frame(now)
             {
                 self.frames += 1;
-                self.leader.handle_frame(now, node, &frame).expect("the frame is valid");
+                self.leader.handle_frame(now, node, &frame.into()).expect("the frame is valid");
             }
         }
         if self.leader.next_timeout().is_some_and(|due| due <= now) {

@@ -19,7 +19,7 @@ fn elected() -> LogLeader {
 
 /// Handles an item from a process, and returns the numbers of the commands of node A that are answered.
 fn send(leader: &mut LogLeader, from: Process, item: &NodeToLeader<'_>) -> Vec<u64> {
-    leader.handle_frame(NOW, from.node, &revoq_rows::encode(item)).expect("the frame is valid");
+    leader.handle_frame(NOW, from.node, &revoq_rows::encode(item).into()).expect("the frame is valid");
     while let Some(action) = leader.poll() {
         match action {
             LeaderAction::Announce(node) => leader.announce(node, PROOF.commit, [], true),

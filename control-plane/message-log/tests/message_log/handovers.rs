@@ -138,7 +138,10 @@ fn a_handover_times_out_without_a_final_report() {
 fn a_handover_waits_longer_for_a_node_that_is_responsive() {
     let mut leader = TestLeader::with_ordering();
     leader.move_client();
-    leader.state.handle_frame(Duration::from_millis(100), A.node, &[]).expect("the frame is valid");
+    leader
+        .state
+        .handle_frame(Duration::from_millis(100), A.node, &Vec::new().into())
+        .expect("the frame is valid");
     leader.run_until(999);
     assert_eq!(leader.claim_response(), None);
     leader.run_until(1_000);

@@ -22,7 +22,7 @@ fn elected(nodes: impl IntoIterator<Item = BrokerNodeRow>) -> LogLeader {
 
 fn send(leader: &mut LogLeader, from: Process, item: &NodeToLeader<'_>) {
     let frame = minicbor::to_vec(item).expect("an item");
-    leader.handle_frame(NOW, from.node, &frame).expect("a frame");
+    leader.handle_frame(NOW, from.node, &frame.into()).expect("a frame");
 }
 
 /// Performs the leader's actions, and counts the selected items that it sends to a process.

@@ -48,7 +48,7 @@ impl LeaderAndNode {
     }
 
     fn send(&mut self, item: &NodeToLeader<'_>) {
-        self.leader.handle_frame(NOW, A.node, &item.to_frame()).expect("a frame");
+        self.leader.handle_frame(NOW, A.node, &item.to_frame().into()).expect("a frame");
     }
 
     fn receive(&mut self) -> Vec<String> {

@@ -142,7 +142,7 @@ impl Storm {
         }
         for (id, node) in (0..).zip(&mut self.nodes) {
             while let Some(frame) = node.queue.poll_frame(self.now) {
-                self.leader.handle_frame(self.now, id, &frame).expect("the frame is valid");
+                self.leader.handle_frame(self.now, id, &frame.clone().into()).expect("the frame is valid");
                 let mut items = FrameDecoder::new(&frame);
                 while let Some(item) = items.take::<NodeToLeader<'_>>().expect("an item") {
                     if let NodeToLeader::Commands { first, count, .. } = item {

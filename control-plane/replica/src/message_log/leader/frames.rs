@@ -1,7 +1,6 @@
 //! Enforces the size limit for commands from broker nodes.
 
-use std::borrow::Cow;
-
+use bytes::Bytes;
 use minicbor::decode::Error;
 use revoq_consensus::{COMMAND_SIZE_MAX, COMMAND_SIZE_PORTABLE};
 use revoq_credentials::Feature;
@@ -22,20 +21,18 @@ const _: () = assert!(COMMAND_BYTES_PORTABLE + OVERHEAD <= COMMAND_SIZE_PORTABLE
 ///
 /// # Errors
 /// The frame is malformed, or has an oversized batch of several commands, which no node sends.
-pub(super) fn enforce_size_limit<'a>(
-    frame: &'a [u8],
-    state: &CredentialState,
-) -> Result<Cow<'a, [u8]>, Error> {
+pub(super) fn enforce_size_limit(frame: Bytes, state: &CredentialState) -> Result<Bytes, Error> {
     // Replicas of earlier releases cannot receive larger entries.
     let is_large = frame.len() > COMMAND_BYTES_PORTABLE && state.is_in_use(Feature::Quotas);
     limit_to(frame, if is_large { COMMAND_BYTES_MAX } else { COMMAND_BYTES_PORTABLE })
 }
 
-fn limit_to(frame: &[u8], bytes_max: usize) -> Result<Cow<'_, [u8]>, Error> {
+fn limit_to(frame: Bytes, bytes_max: usize) -> Result<Bytes, Error> {
     if frame.len() <= bytes_max {
-        return Ok(Cow::Borrowed(frame));
+        return Ok(frame);
     }
-    let (mut items, mut fitting) = (FrameDecoder::new(frame), Vec::new());
+    let mut items = FrameDecoder::new(&frame);
+    let mut fitting = Vec::new();
     while let Some(item) = items.take::<NodeToLeader<'_>>()? {
         let item = match item {
             NodeToLeader::Commands { first, count: 1, commands, deferrable }
@@ -50,7 +47,7 @@ fn limit_to(frame: &[u8], bytes_max: usize) -> Result<Cow<'_, [u8]>, Error> {
         };
         minicbor::encode(&item, &mut fitting).expect("writing to memory does not fail");
     }
-    Ok(Cow::Owned(fitting))
+    Ok(fitting.into())
 }
 
 #[cfg(test)]
@@ -59,8 +56,8 @@ mod tests {
 
     const LIMIT: usize = 1000;
 
-    fn frame(commands: &[u8], count: u64) -> Vec<u8> {
-        revoq_rows::encode(&NodeToLeader::Commands { first: 1, count, commands, deferrable: None })
+    fn frame(commands: &[u8], count: u64) -> Bytes {
+        revoq_rows::encode(&NodeToLeader::Commands { first: 1, count, commands, deferrable: None }).into()
     }
 
     #[test]
@@ -68,12 +65,12 @@ mod tests {
         for (size, fits) in [(10, true), (LIMIT, true), (LIMIT + 1, false)] {
             let sent = frame(&vec![7; size], 1);
             let expected = if fits { sent.clone() } else { frame(PLACEHOLDER_COMMAND, 1) };
-            assert_eq!(limit_to(&sent, LIMIT).expect("a frame").into_owned(), expected, "{size} bytes");
+            assert_eq!(limit_to(sent, LIMIT).expect("a frame"), expected, "{size} bytes");
         }
     }
 
     #[test]
     fn an_oversized_batch_is_rejected() {
-        assert!(limit_to(&frame(&[0xf6; LIMIT + 1], 2), LIMIT).is_err());
+        assert!(limit_to(frame(&[0xf6; LIMIT + 1], 2), LIMIT).is_err());
     }
 }
