@@ -35,6 +35,8 @@ const PAGE_SIZE: u32 = 1_000;
 /// The drain asks for this many disconnects a second, which is more than a node can carry out.
 const DRAIN_RATE: u64 = 50_000;
 const PING_MS_MAX: f64 = 500.0;
+/// The target of `revoq-bench fleet` for bystanders in a storm.
+const STORM_PING_MS_MAX: f64 = 1_000.0;
 const PAGE_MS_MAX: f64 = 1_000.0;
 const FENCE_MS_MAX: f64 = 1_000.0;
 
@@ -66,6 +68,7 @@ pub(crate) async fn run(arguments: &NodeArguments) -> Result<()> {
     let runs = repeat("node", arguments, arguments.runs, async || measure(arguments).await).await?;
     let limits = runs[0].0.iter().filter_map(|(name, _)| {
         let limit = match name.split_once('.')?.1 {
+            "slowest_ping_ms" if name.contains("connect.") => STORM_PING_MS_MAX,
             "slowest_ping_ms" => PING_MS_MAX,
             "first_page_ms" => PAGE_MS_MAX,
             "fence_ms" => FENCE_MS_MAX,

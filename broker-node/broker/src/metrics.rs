@@ -196,6 +196,8 @@ pub(crate) struct LimitCounters {
     pub(crate) connect_rate_per_address: Counter,
     /// Connections closed at `handshakes_max`.
     pub(crate) handshakes: Counter,
+    /// Times that a QUIC listener stopped reading ahead, because the node was too far behind.
+    pub(crate) quic_backlog: Counter,
     /// Clients rejected at `lookups_max`, or because a replica was too busy for their lookup.
     pub(crate) lookups: Counter,
     /// Attempts that the brute-force protection rejected.
@@ -521,6 +523,7 @@ impl LimitCounters {
             connect_rate: limits.of("connect_rate"),
             connect_rate_per_address: limits.of("connect_rate_per_address"),
             handshakes: limits.of("handshakes"),
+            quic_backlog: limits.of("quic_backlog"),
             lookups: limits.of("lookups"),
             guesses: limits.of("guesses"),
             jwt_size: limits.of("jwt_size"),

@@ -252,7 +252,11 @@ impl Drop for QueuePlace<'_> {
 
 /// Whether many ready tasks wait in the runtime's shared queue. Must be called within a tokio runtime.
 pub(crate) fn is_behind() -> bool {
-    Handle::current().metrics().global_queue_depth() > READY_TASKS_MAX
+    is_runtime_behind(&Handle::current())
+}
+
+pub(crate) fn is_runtime_behind(runtime: &Handle) -> bool {
+    runtime.metrics().global_queue_depth() > READY_TASKS_MAX
 }
 
 /// Describes why a connection was shed, for its client and the operator.

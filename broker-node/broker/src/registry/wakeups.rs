@@ -14,10 +14,14 @@ use crate::overload;
 
 /// The most connections that a round wakes, per worker thread.
 pub(crate) const WAKEUPS_PER_ROUND: usize = 128;
+/// A connection that closes takes as much of a round as this many others, because it causes that much more work.
+const CLOSING_WEIGHT: usize = 4;
 /// The connections that one message wakes at once. Any further ones wait for a round.
 pub(crate) const IMMEDIATE_WAKEUPS_MAX: usize = 1_024;
 /// How long a round waits for other ready tasks. A node that is always behind must still make progress.
 const CATCH_UP_TIME: Duration = Duration::from_millis(500);
+/// The same for a round that only closes connections, which reduces the load.
+const CLOSING_CATCH_UP_TIME: Duration = Duration::from_millis(20);
 const POLL_INTERVAL: Duration = Duration::from_millis(1);
 
 /// The connections that wait to be woken.
@@ -96,10 +100,10 @@ impl WakeQueue {
                 entry.gate.wake_for_turn();
             }
             tokio::task::yield_now().await;
-            // A task that yields can overtake ready tasks. Deliveries also cause further work, such as their clients'
-            // responses, which must not pile up. Closing does not wait for that, because it reduces the load.
+            // A task that yields can overtake ready tasks. A round also causes further work, such as its clients'
+            // responses, which must not pile up.
             let is_closing = round.iter().all(|entry| !entry.gate.is_open());
-            let end = Instant::now() + if is_closing { Duration::ZERO } else { CATCH_UP_TIME };
+            let end = Instant::now() + if is_closing { CLOSING_CATCH_UP_TIME } else { CATCH_UP_TIME };
             while round.iter().any(|entry| entry.gate.has_turn())
                 || (overload::is_behind() && Instant::now() < end)
             {
@@ -110,10 +114,19 @@ impl WakeQueue {
 
     fn take_round(&self, size: usize) -> Option<Vec<Arc<ConnectionEntry>>> {
         let mut state = self.state.lock();
-        let small = state.small.len().min(size / 2);
-        let mut round: Vec<_> = state.small.drain(..small).collect();
+        let mut round = Vec::new();
+        let mut used = 0;
+        let mut fill = |entries: &mut dyn Iterator<Item = Arc<ConnectionEntry>>, until: usize| {
+            while used < until
+                && let Some(entry) = entries.next()
+            {
+                used += if entry.gate.is_open() { 1 } else { CLOSING_WEIGHT };
+                round.push(entry);
+            }
+        };
+        fill(&mut std::iter::from_fn(|| state.small.pop_front()), size / 2);
         if let Some(mut request) = state.large.pop_front() {
-            round.extend(request.by_ref().take(size - small));
+            fill(&mut request, size);
             if request.len() > 0 {
                 state.large.push_back(request);
             }

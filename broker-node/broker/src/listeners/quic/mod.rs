@@ -9,6 +9,7 @@
 mod counting_socket;
 mod runtime;
 mod stateless_reset;
+mod timers;
 
 use std::future::Future;
 use std::net::{SocketAddr, UdpSocket};
@@ -20,6 +21,7 @@ use quinn::{Endpoint, Incoming, TransportConfig, VarInt};
 
 use crate::connection::MqttServer;
 use crate::error::Error;
+use crate::metrics::Metrics;
 use crate::transport::quic::WINDOW;
 use crate::transport::{IncomingConnection, ListenerRules, canonical};
 use runtime::QuicRuntime;
@@ -41,6 +43,7 @@ pub(crate) fn endpoint(
     tls: Arc<rustls::ServerConfig>,
     data_streams_max: u32,
     secret: &StatelessResetSecret,
+    metrics: &Metrics,
 ) -> Result<Endpoint, Error> {
     let crypto =
         QuicServerConfig::try_from(tls).map_err(|error| rustls::Error::General(error.to_string()))?;
@@ -50,7 +53,8 @@ pub(crate) fn endpoint(
     let address = socket.local_addr().unwrap_or_else(|_| SocketAddr::from(([0; 4], 0)));
     let endpoint_config = secret.endpoint_config(address);
     let no_endpoint = |source| Error::Listen { what: "MQTT over QUIC", address, source };
-    Endpoint::new(endpoint_config, Some(config), socket, Arc::<QuicRuntime>::default()).map_err(no_endpoint)
+    let runtime = Arc::new(QuicRuntime::new(metrics.limits.quic_backlog.clone()));
+    Endpoint::new(endpoint_config, Some(config), socket, runtime).map_err(no_endpoint)
 }
 
 fn transport(data_streams_max: u32) -> TransportConfig {
