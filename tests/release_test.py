@@ -17,9 +17,9 @@ class ReleaseTests(unittest.TestCase):
     def setUp(self):
         self.root = Path(tempfile.mkdtemp())
         self.addCleanup(shutil.rmtree, self.root)
-        copied = [".gitignore", "tests/release", "tests/adapter.sh", "tests/fuzz/main.rs", "tests/differential/generated.rs"]
+        copied = [".gitignore", "tests/release", "tests/adapter.sh", "tests/nextest.toml"]
         files = {name: (ROOT / name).read_text() for name in copied}
-        files |= dict.fromkeys(["tests/run", "tests/kubernetes/suite", "benches/run"], SUITE)
+        files |= dict.fromkeys(["tests/run", "tests/explore", "tests/kubernetes/suite", "benches/run"], SUITE)
         for name, text in files.items():
             path = self.root / name
             path.parent.mkdir(parents=True, exist_ok=True)
@@ -61,7 +61,7 @@ class ReleaseTests(unittest.TestCase):
     def test_skipped_and_shortened_parts_do_not_pass(self):
         self.expect("skipped", part="kubernetes/one")
         self.expect("incomplete", ACTION='echo a step >>"$REVOQ_SKIPPED"')
-        self.expect("incomplete", part="long/fuzz-01", REVOQ_FUZZ_SECONDS="1")
+        self.expect("incomplete", part="scale/soak", REVOQ_SOAK_SECONDS="1")
         self.shell("rm benches/run")
         self.expect("skipped", part="benches")
 
@@ -72,6 +72,10 @@ class ReleaseTests(unittest.TestCase):
         self.expect("passed")
         self.shell(f"tests/release --again {PART}", ACTION="kill -KILL $PPID")
         self.expect("unfinished", "--status")
+
+    def test_long_names_both_tiers(self):
+        names = self.shell("tests/release --list long").stdout.split()
+        self.assertEqual({name.split("/")[0] for name in names}, {"scale", "exploration"})
 
     def test_an_unknown_part_is_an_error(self):
         self.assertIn("no part matches 'typo'", self.shell(f"tests/release {PART} typo").stderr)

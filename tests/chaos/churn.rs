@@ -20,7 +20,7 @@ use revoq_mqtt::{
     Ack, Connect, Disconnect, Packet, PacketId, Publish, QoS, ReasonCode, Unsubscribe, Version,
 };
 use revoq_tests::mqtt::RESPONSE_TIMEOUT;
-use revoq_tests::oracle::{DeliveryOracle, InjectedFault, RunLength, rounds};
+use revoq_tests::oracle::{DeliveryOracle, InjectedFault, RunLength, seeded_round};
 use revoq_tests::{DeviceWithCertificate, FleetConfig, MqttTestClient, ProcessFleet, packets, until};
 use tokio::time::{Instant, sleep, timeout_at};
 use tokio_util::sync::CancellationToken;
@@ -73,7 +73,7 @@ async fn no_acknowledged_message_is_lost_while_subscribers_join_and_leave() -> R
     stranger.subscribe(PERSISTENT).await?;
     stranger.subscribe("#").await?;
 
-    rounds(async |seed| {
+    seeded_round(async |seed| {
         let (over, received) = (CancellationToken::new(), Mutex::default());
         Round { fleet: &fleet, device: &device, seed, over, received }.run().await
     })

@@ -3,7 +3,7 @@
 //! Randomized clients with persistent sessions connect to any of three nodes, while nodes, replicas, a disk
 //! and the network fail at random. The cluster must behave like a single node that never fails.
 //!
-//! With `REVOQ_LONG`, each test runs for ten minutes. `REVOQ_ORACLE_SEED` reproduces the faults and clients,
+//! With `REVOQ_LONG`, faults are injected for 40 seconds. `REVOQ_ORACLE_SEED` reproduces the faults and clients,
 //! but not thread scheduling.
 
 use std::time::{Duration, Instant};
@@ -13,7 +13,7 @@ use rand::SeedableRng as _;
 use rand::rngs::SmallRng;
 use revoq_broker::ListenerKind;
 use revoq_credentials::SessionStorageMode;
-use revoq_tests::oracle::{DeliveryOracle, FaultReporter, InjectedFault, RunLength, rounds};
+use revoq_tests::oracle::{DeliveryOracle, FaultReporter, InjectedFault, RunLength, seeded_round};
 use revoq_tests::{DeviceWithCertificate, FleetConfig, ProcessFleet, is_long, until};
 use tokio_util::sync::CancellationToken;
 
@@ -48,8 +48,8 @@ async fn run(small_disk: Option<usize>) -> Result<()> {
     })
     .await?;
     let device = fleet.issue("oracle").await?;
-    if is_long() || std::env::var_os("REVOQ_ORACLE_SEED").is_some() {
-        return rounds(async |seed| run_round(&fleet, &device, seed).await).await;
+    if std::env::var_os("REVOQ_ORACLE_SEED").is_some() {
+        return seeded_round(async |seed| run_round(&fleet, &device, seed).await).await;
     }
     run_round(&fleet, &device, SEED).await
 }

@@ -12,7 +12,7 @@ use rand::{RngExt as _, SeedableRng as _};
 use revoq_broker::ListenerKind;
 use revoq_credentials::SessionStorageMode;
 use revoq_mqtt::{Packet, QoS};
-use revoq_tests::oracle::{DeliveryOracle, FaultReporter, InjectedFault, RunLength, rounds};
+use revoq_tests::oracle::{DeliveryOracle, FaultReporter, InjectedFault, RunLength, seeded_round};
 use revoq_tests::{DeviceWithCertificate, FleetConfig, ProcessFleet, TestClusterHost, until};
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
@@ -47,7 +47,7 @@ async fn run(kinds: &[MeshFaultKind]) -> Result<()> {
         ProcessFleet::start(FleetConfig { settings, other_listeners: also, ..FleetConfig::sized(1, NODES) })
             .await?;
     let device = fleet.issue("oracle").await?;
-    rounds(async |seed| run_round(&fleet, &device, kinds, seed).await).await
+    seeded_round(async |seed| run_round(&fleet, &device, kinds, seed).await).await
 }
 
 async fn run_round(

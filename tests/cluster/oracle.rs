@@ -3,7 +3,7 @@
 use anyhow::{Result, ensure};
 use revoq_broker::ListenerKind;
 use revoq_credentials::SessionStorageMode;
-use revoq_tests::oracle::{DeliveryOracle, RunLength, rounds};
+use revoq_tests::oracle::{DeliveryOracle, RunLength, seeded_round};
 use revoq_tests::{DeviceWithCertificate, FleetConfig, ProcessFleet};
 
 const STEPS: usize = 200;
@@ -14,7 +14,7 @@ async fn ordering_duplicates_and_losses_conform_to_the_standard() -> Result<()> 
     plan.settings.push(("sessions", "node"));
     let fleet = ProcessFleet::start(plan).await?;
     let device = fleet.issue("oracle").await?;
-    rounds(async |seed| play(&fleet, &device, seed).await).await
+    seeded_round(async |seed| play(&fleet, &device, seed).await).await
 }
 
 async fn play(fleet: &ProcessFleet, device: &DeviceWithCertificate, seed: u64) -> Result<()> {

@@ -16,9 +16,7 @@ use crate::shrinker::{FailingScript, shrink};
 use crate::{determinism, large};
 
 const SCRIPTS: u64 = 300;
-const SCRIPTS_LONG: u64 = 20_000;
 const LARGE_SCRIPTS: u64 = 10;
-const LARGE_SCRIPTS_LONG: u64 = 500;
 /// The test stops after this many failures, and shrinks them.
 const FAILURES_MAX: usize = 4;
 /// The step timeout while shrinking. It is short because each missing message costs a whole timeout.
@@ -26,13 +24,11 @@ const SEARCH_TIMEOUT: Duration = Duration::from_secs(2);
 const SHRINK_TIME: Duration = Duration::from_secs(90);
 
 pub(crate) async fn scripts_match_mosquitto(target: BrokerUnderTest) -> Result<()> {
-    let seeds = if revoq_tests::is_long() { 0..SCRIPTS_LONG } else { default_seeds(target) };
-    check_all(target, selected_scripts(seeds, generate)?).await
+    check_all(target, selected_scripts(default_seeds(target), generate)?).await
 }
 
 pub(crate) async fn large_counts_match_mosquitto(target: BrokerUnderTest) -> Result<()> {
-    let scripts = if revoq_tests::is_long() { LARGE_SCRIPTS_LONG } else { LARGE_SCRIPTS };
-    check_all(target, selected_scripts(0..scripts, large::generate)?).await
+    check_all(target, selected_scripts(0..LARGE_SCRIPTS, large::generate)?).await
 }
 
 async fn check_all(target: BrokerUnderTest, scripts: NamedScripts) -> Result<()> {

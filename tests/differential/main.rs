@@ -4,7 +4,6 @@
 //!
 //! | Variable | Effect |
 //! |---|---|
-//! | `REVOQ_LONG` | Generates 20,000 scripts per target instead of 100, and 500 with large counts instead of 10, and doubles the runs of each fixed sequence |
 //! | `REVOQ_DIFFERENTIAL_SEED` | Runs the script of one seed, or of a range such as `0..50` |
 //! | `REVOQ_DIFFERENTIAL_SCRIPT` | Runs this script repeatedly, instead of generated ones |
 //! | `REVOQ_DIFFERENTIAL_TARGET` | Replaces the target of the selected tests: `mosquitto`, `node`, `single` or `cluster` |
@@ -63,12 +62,6 @@ macro_rules! suite {
     };
 }
 
-// Comparing mosquitto with itself shows that the generated scripts are deterministic.
-suite!(
-    mosquitto,
-    BrokerUnderTest::Mosquitto(""),
-    [generated::scripts_match_mosquitto, generated::large_counts_match_mosquitto]
-);
 suite!(node, BrokerUnderTest::Node);
 suite!(single, BrokerUnderTest::Single);
 suite!(cluster, BrokerUnderTest::Cluster);

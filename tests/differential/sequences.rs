@@ -36,7 +36,7 @@ impl ScriptTestCase {
             received.as_ref() == Some(last),
             "mosquitto's last message to {client} is {received:?}, not {last}"
         );
-        let runs = if revoq_tests::is_long() { 2 * self.runs } else { self.runs };
+        let runs = self.runs;
         let results = join_all((0..runs).map(|_| pair.compare(&script, &expected, STEP_TIMEOUT))).await;
         let differences: Vec<String> = results.into_iter().flatten().collect();
         let Some(first) = differences.first() else { return Ok(()) };

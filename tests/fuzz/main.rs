@@ -1,7 +1,7 @@
 //! Runs the fuzz targets without libFuzzer.
 //!
-//! Each corpus is replayed, then mutated from a seed for a second, or for an hour with `REVOQ_LONG`.
-//! `REVOQ_FUZZ_SECONDS` and `REVOQ_FUZZ_SEED` override the duration and the seed.
+//! Each corpus is replayed, then mutated from a seed for a second. `REVOQ_FUZZ_SECONDS` and `REVOQ_FUZZ_SEED` override
+//! the duration and the seed. `tests/explore fuzz` searches further, guided by coverage.
 //!
 //! An input that violates an invariant is printed in hexadecimal and saved in `target/fuzz`. Fix the code and
 //! add the input to the corpus. With `REVOQ_FUZZ_GROW`, inputs that trigger new behaviour are added to the
@@ -23,10 +23,10 @@ const INPUT_MAX: usize = 1024;
 const POPULATION_MAX: usize = 20_000;
 /// The maximum number of inputs per corpus, which is checked into the repository.
 const CORPUS_MAX: usize = 250;
+const CORPUS_BYTES_MAX: usize = 75 * 1024;
 /// The minimum number of mutations, however busy the machine is.
 const RUNS_MIN: u64 = 1_000;
 const SHORT: Duration = Duration::from_secs(1);
-const LONG: Duration = Duration::from_secs(3600);
 
 /// Prints and saves the input when the target panics.
 struct SaveInputOnPanic<'a> {
@@ -74,17 +74,21 @@ fn number(variable: &str) -> Option<u64> {
 }
 
 fn fuzz(target: &FuzzTarget) {
-    let is_long = revoq_tests::is_long();
-    let seed = number("REVOQ_FUZZ_SEED").unwrap_or_else(|| if is_long { rand::random() } else { 1 });
-    let given = number("REVOQ_FUZZ_SECONDS").map(Duration::from_secs);
-    let time = given.unwrap_or(if is_long { LONG } else { SHORT });
+    let seed = number("REVOQ_FUZZ_SEED").unwrap_or(1);
+    let time = number("REVOQ_FUZZ_SECONDS").map_or(SHORT, Duration::from_secs);
     let grows = std::env::var_os("REVOQ_FUZZ_GROW").is_some();
     let directory = corpus(target);
     let mut population = read_corpus(&directory);
     let mut seen = HashSet::new();
     let replayed = population.iter().filter(|input| is_new(target, input, &mut seen)).count();
     let (mut kept, known) = (population.len(), seen.len());
-    assert!(replayed > 10 && known > 20, "the corpus in {} covers too little", directory.display());
+    assert!(
+        grows || (replayed > 10 && known > 20),
+        "the corpus in {} covers too little",
+        directory.display()
+    );
+    let bytes: usize = population.iter().map(Vec::len).sum();
+    assert!(kept <= CORPUS_MAX && bytes <= CORPUS_BYTES_MAX, "{} is too large", directory.display());
     let mut mutator = FuzzInputMutator::new(seed);
     let (start, mut runs) = (Instant::now(), 0_u64);
     while runs < RUNS_MIN || start.elapsed() < time {
@@ -108,73 +112,30 @@ fn fuzz(target: &FuzzTarget) {
     );
 }
 
-#[test]
-fn crl() {
-    fuzz(&targets::CRL);
+macro_rules! fuzz_tests {
+    ($($name:ident),+) => {
+        $(
+            #[test]
+            fn $name() {
+                fuzz(targets::named(stringify!($name)));
+            }
+        )+
+    };
 }
 
-#[test]
-fn keyring() {
-    fuzz(&targets::KEYRING);
-}
-
-#[test]
-fn segment() {
-    fuzz(&targets::SEGMENT);
-}
-
-#[test]
-fn decode() {
-    fuzz(&targets::DECODE);
-}
-
-#[test]
-fn round_trip() {
-    fuzz(&targets::ROUND_TRIP);
-}
-
-#[test]
-fn matching() {
-    fuzz(&targets::MATCHING);
-}
-
-#[test]
-fn bulk_list() {
-    fuzz(&targets::BULK_LIST);
-}
-
-#[test]
-fn configuration() {
-    fuzz(&targets::CONFIGURATION);
-}
-
-#[test]
-fn wire() {
-    fuzz(&targets::WIRE);
-}
-
-#[test]
-fn session() {
-    fuzz(&targets::SESSION);
-}
-
-#[test]
-fn each_corpus_is_within_its_size_limit() {
-    let all = [
-        targets::DECODE,
-        targets::ROUND_TRIP,
-        targets::MATCHING,
-        targets::WIRE,
-        targets::BULK_LIST,
-        targets::CONFIGURATION,
-        targets::CRL,
-        targets::KEYRING,
-        targets::SEGMENT,
-        targets::SESSION,
-    ];
-    for target in all {
-        let inputs = read_corpus(&corpus(&target));
-        let bytes: usize = inputs.iter().map(Vec::len).sum();
-        assert!(inputs.len() <= CORPUS_MAX && bytes <= 75 * 1024, "{}: {bytes} bytes", target.name);
-    }
-}
+fuzz_tests!(
+    bulk_list,
+    configuration,
+    crl,
+    decode,
+    keyring,
+    matching,
+    pkcs7,
+    policy,
+    proxy,
+    round_trip,
+    segment,
+    session,
+    websocket,
+    wire
+);

@@ -30,8 +30,13 @@ type Simulation<F, T> = fn(u64, Option<F>, bool) -> RunReport<T>;
 /// Asserts that no seed violates an invariant, and that every counted kind of event happens. Lists the
 /// failing seeds, and traces the first.
 pub(crate) fn run_seeds<F, T: AddAssign + Default + Display>(run: Simulation<F, T>, seeds: Range<u64>) {
+    // Other seeds may miss a rare event.
+    let is_default = seeds.start == 0;
     let text = totals_of(run, seeds).to_string();
-    assert!(!text.split(", ").any(|part| part.starts_with("0 ")), "an event count is zero: {text}");
+    assert!(
+        !is_default || !text.split(", ").any(|part| part.starts_with("0 ")),
+        "an event count is zero: {text}"
+    );
 }
 
 /// Like [`run_seeds`], but returns the counts instead of checking them.
@@ -59,6 +64,13 @@ pub(crate) fn totals_of<F, T: AddAssign + Default + Display>(run: Simulation<F, 
     assert!(failed.is_empty(), "seeds {failed:?} failed; to reproduce one, run one_seed with REVOQ_SEED set");
     println!("seeds {seeds:?} in {:.1?}: {totals}", begun.elapsed());
     totals
+}
+
+/// Returns `count` seeds, which begin at `REVOQ_FIRST_SEED` or 0.
+pub(crate) fn seeds(count: u64) -> Range<u64> {
+    let first = std::env::var("REVOQ_FIRST_SEED")
+        .map_or(0, |seed| seed.parse().expect("REVOQ_FIRST_SEED is a number"));
+    first..first + count
 }
 
 /// The seed in `REVOQ_SEED`.

@@ -28,8 +28,9 @@ fn no_process_serves_a_view_older_than_a_completed_fence() {
     let completed = Cell::new(0_u32);
     let noticed = Cell::new(0);
     let spared = Cell::new(0);
-    let walks = if std::env::var_os("REVOQ_LONG").is_some() { 400_000 } else { 6_000 };
-    let outcome = runner(Config::with_cases(walks)).run(&actions(), |actions| {
+    // Unlike `runner`, this uses the seed in `PROPTEST_RNG_SEED`.
+    let config = Config { failure_persistence: None, ..Config::with_cases(6_000) };
+    let outcome = TestRunner::new(config).run(&actions(), |actions| {
         let world = walk(InjectedFault::None, &actions)?;
         completed.set(completed.get() + u32::from(world.fenced > 0));
         noticed.set(noticed.get() + world.noticed);

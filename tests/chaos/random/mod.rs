@@ -1,7 +1,7 @@
 //! Injects random faults into a cluster under load, and checks the history of all responses. No acknowledged
 //! change may be lost, and every guarantee that `--wait` reports must hold.
 //!
-//! The test runs for 12 seconds, or 30 minutes with `REVOQ_LONG`. `REVOQ_CHAOS_SECONDS` overrides the
+//! The test runs for 12 seconds. `REVOQ_CHAOS_SECONDS` overrides the
 //! duration. `REVOQ_CHAOS_SEED` reproduces the faults and the workload, but not thread scheduling.
 
 mod administrators;
@@ -16,7 +16,6 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result};
 use rand::SeedableRng as _;
 use rand::rngs::SmallRng;
-use revoq_tests::is_long;
 use tokio::task::JoinSet;
 
 use crate::nemesis::{BROKER_NODES, CONTROL_PLANE, FaultInjector, FaultRate};
@@ -81,7 +80,7 @@ async fn spawn_workers(workload: &Arc<ChaosWorkload>, seed: u64) -> Result<JoinS
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn every_response_is_truthful_under_random_faults() -> Result<()> {
-    let seconds = from_environment("REVOQ_CHAOS_SECONDS", if is_long() { 30 * 60 } else { 12 })?;
+    let seconds = from_environment("REVOQ_CHAOS_SECONDS", 12)?;
     let seed = from_environment("REVOQ_CHAOS_SEED", 1)?;
     eprintln!("seed {seed}, {seconds} s");
     let workload = Arc::new(ChaosWorkload::start().await?);

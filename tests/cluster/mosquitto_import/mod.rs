@@ -50,7 +50,7 @@ async fn the_same_clients_connect_and_receive_the_same_messages() -> Result<()> 
     let attempts = attempts(source.write_certificates().await?);
     let first = std::env::var("REVOQ_IMPORT_SEED").map_or(Ok(0), |seed| seed.parse::<u64>())?;
     let mut rounds = Vec::new();
-    for seed in first..first + if is_long() { 200 } else { 8 } {
+    for seed in first..first + 8 {
         source.write_access(seed).await?;
         let mut mosquitto = source.start_mosquitto(LISTENERS.len()).await?;
         rounds.push((seed, observe(&source, &attempts, seed).await.context("mosquitto")?));

@@ -1,5 +1,4 @@
-//! Random, truncated and mutated byte streams: 4,000 by default, and a million if `REVOQ_LONG` is set. Set
-//! `REVOQ_STREAMS_SEED` to reproduce a run.
+//! Random, truncated and mutated byte streams. Set `REVOQ_STREAMS_SEED` to reproduce a run.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -13,8 +12,8 @@ use revoq_mqtt::{
     Ack, Connect, Disconnect, Packet, PacketId, QoS, ReasonCode, Subscribe, SubscribeOptions, Subscription,
     Unsubscribe, Version, Will, encode,
 };
+use revoq_tests::ProcessFleet;
 use revoq_tests::link::{BrokerRoute, PacketConnection};
-use revoq_tests::{ProcessFleet, is_long};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::task::JoinSet;
@@ -23,7 +22,6 @@ use tokio::time::timeout;
 use super::{TIMEOUT, WellBehavedClient, expect_healthy, fleet, publish, tls};
 
 const STREAMS: u64 = 4_000;
-const STREAMS_LONG: u64 = 1_000_000;
 /// The number of concurrent streams.
 const WORKERS: u64 = 32;
 /// Sampling intervals. One stream in 40 is sent over TLS. One stream in 10 is sent as plaintext to the TLS
@@ -219,7 +217,7 @@ async fn the_broker_survives_random_truncated_and_mutated_streams() -> Result<()
         .await?,
     );
     let bystander = WellBehavedClient::start(&fleet).await?;
-    let streams = if is_long() { STREAMS_LONG } else { STREAMS };
+    let streams = STREAMS;
     send_all(&fleet, 0, streams / 10, seed).await?;
     let before = fleet.broker_process(0).resident_kib().await?;
     send_all(&fleet, streams / 10, streams, seed).await?;

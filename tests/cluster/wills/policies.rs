@@ -189,13 +189,29 @@ async fn a_will_that_awaits_authorization_precedes_the_next_connection() -> Resu
         connect(&fleet, 0, &device, with_will(topic, NEVER, NEVER)?).await?;
     }
     wait_connected(&fleet, 0).await?;
+    let mut subscriber = connect(&fleet, 1, &device, without_will("subscriber", NEVER)?).await?;
+    subscriber.subscribe("wills/#").await?;
     for topic in &topics {
-        let mut client = connect(&fleet, 1, &device, without_will(topic, 0)?).await?;
         let Packet::Publish(online) = mqtt::message(topic, "online", PacketId::new(1))? else {
             unreachable!()
         };
-        client.send(&Packet::Publish(Publish { retain: true, ..online })).await?;
+        // In one write, so that the node has the message before the CONNECT fires the will.
+        let packets = [
+            Packet::Connect(without_will(topic, 0)?.into()),
+            Packet::Publish(Publish { retain: true, ..online }),
+        ];
+        let stream = mqtt::connect_tls(fleet.broker(1), fleet.tls(Some(&device.leaf))?).await?;
+        let mut client = MqttTestClient::over(stream, Version::V5);
+        client.send_all(&packets).await?;
+        ensure!(matches!(client.receive().await?, Packet::ConnAck(_)));
         ensure!(matches!(client.receive().await?, Packet::PubAck(_)));
+        for expected in ["offline", "online"] {
+            let message = subscriber.next_message().await?;
+            ensure!(
+                message.topic.as_str() == topic && message.payload == expected,
+                "not {expected}: {message:?}"
+            );
+        }
     }
     let mut reader = fleet.connect(0, &device, "reader").await?;
     reader.subscribe("wills/#").await?;

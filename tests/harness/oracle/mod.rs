@@ -41,7 +41,6 @@ pub use faults::{FaultReporter, InjectedFault};
 use ledger::{ClientHistory, DeliveryLedger};
 use retained::BrokerEndpoint;
 
-const LONG_DURATION: Duration = Duration::from_secs(600);
 /// Time limit for a round, even under heavy load.
 const ROUND_TIMEOUT: Duration = Duration::from_secs(240);
 const CLIENTS: usize = 14;
@@ -55,18 +54,12 @@ const VIOLATIONS_SHOWN: usize = 25;
 /// slow on a busy machine.
 const RECEIVE_MAX_MIN: u16 = 7;
 
-/// Runs one round or, if `REVOQ_LONG` is set, rounds with consecutive seeds for ten minutes.
-pub async fn rounds(round: impl AsyncFn(u64) -> Result<()>) -> Result<()> {
-    let end = Instant::now() + if crate::is_long() { LONG_DURATION } else { Duration::ZERO };
-    for seed in seed()?.. {
-        eprintln!("REVOQ_ORACLE_SEED={seed}");
-        let context = || format!("to replay: REVOQ_ORACLE_SEED={seed}");
-        timeout(ROUND_TIMEOUT, round(seed)).await.with_context(context)?.with_context(context)?;
-        if Instant::now() >= end {
-            break;
-        }
-    }
-    Ok(())
+/// Runs a round with the seed in `REVOQ_ORACLE_SEED`, or else a random one.
+pub async fn seeded_round(round: impl AsyncFn(u64) -> Result<()>) -> Result<()> {
+    let seed = seed()?;
+    eprintln!("REVOQ_ORACLE_SEED={seed}");
+    let context = || format!("to replay: REVOQ_ORACLE_SEED={seed}");
+    timeout(ROUND_TIMEOUT, round(seed)).await.with_context(context)?.with_context(context)
 }
 
 fn seed() -> Result<u64> {

@@ -3,23 +3,11 @@
 use super::world::run;
 use crate::runner;
 
-/// The number of seeds in each of the two halves.
 const SEEDS: u64 = 80;
-const SEEDS_LONG: u64 = 10_000;
-
-fn run_half(half: u64) {
-    let seeds = if std::env::var_os("REVOQ_LONG").is_some() { SEEDS_LONG } else { SEEDS };
-    runner::run_seeds(run, half * seeds..(half + 1) * seeds);
-}
 
 #[test]
-fn the_first_half_of_the_seeds_violates_no_invariant() {
-    run_half(0);
-}
-
-#[test]
-fn the_second_half_of_the_seeds_violates_no_invariant() {
-    run_half(1);
+fn no_seed_violates_an_invariant() {
+    runner::run_seeds(run, runner::seeds(SEEDS));
 }
 
 /// Runs the seed in `REVOQ_SEED` (1 by default) and prints its trace.

@@ -31,8 +31,8 @@ fn is_long() -> bool {
 
 /// Every run tries the same cases.
 fn seeded() -> proptest::test_runner::Config {
-    let (cases, rng_seed) = (if is_long() { 10_000 } else { 100 }, proptest::test_runner::RngSeed::Fixed(1));
-    proptest::test_runner::Config { cases, rng_seed, failure_persistence: None, ..Default::default() }
+    let rng_seed = proptest::test_runner::RngSeed::Fixed(1);
+    proptest::test_runner::Config { cases: 100, rng_seed, failure_persistence: None, ..Default::default() }
 }
 
 /// The entries that follow the first revision of an epoch.

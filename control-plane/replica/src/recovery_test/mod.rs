@@ -4,7 +4,7 @@
 //! original had there. The recovered cluster then continues the run. The seed chooses operations and faults, but
 //! not the timing of elections and segments.
 //!
-//! `REVOQ_RECOVERY_SEED` runs one seed, and `REVOQ_LONG` runs many more.
+//! `REVOQ_RECOVERY_SEED` selects one seed, or a range such as `0..50`.
 
 #[path = "../../../state/src/model/fixtures.rs"]
 mod fixtures;
@@ -53,8 +53,12 @@ async fn random_operations_are_restored_exactly_after_a_loss_at_any_point() -> R
 
 fn seeds(count: u64) -> Vec<u64> {
     match std::env::var("REVOQ_RECOVERY_SEED") {
-        Ok(seed) => vec![seed.parse().expect("the seed is a number")],
-        Err(_) if std::env::var("REVOQ_LONG").is_ok() => (0..30 * count).collect(),
+        Ok(seeds) => {
+            let number = |text: &str| text.parse::<u64>().expect("a seed is a number");
+            seeds
+                .split_once("..")
+                .map_or_else(|| vec![number(&seeds)], |(from, to)| (number(from)..number(to)).collect())
+        }
         Err(_) => (0..count).collect(),
     }
 }

@@ -6,7 +6,7 @@
 //! naive [`reference`] that knows the true hierarchy. Where a recovery or a doubtful issuer allows no exact
 //! verdict, a [`history`] must still keep the [`promises`].
 //!
-//! `REVOQ_MODEL_SEED` runs one seed, and `REVOQ_LONG` runs many more.
+//! `REVOQ_MODEL_SEED` selects one seed, or a range such as `0..50`.
 
 mod broker;
 mod clocks;
@@ -79,13 +79,19 @@ fn run_steps(world: &mut ModelTestRun, seed: u64, steps: usize) -> Result<(), St
 }
 
 #[expect(clippy::disallowed_methods, reason = "the environment chooses the seeds")]
+fn chosen_seeds() -> Option<Vec<u64>> {
+    let seeds = std::env::var("REVOQ_MODEL_SEED").ok()?;
+    let number = |text: &str| text.parse::<u64>().expect("a seed is a number");
+    Some(
+        seeds
+            .split_once("..")
+            .map_or_else(|| vec![number(&seeds)], |(from, to)| (number(from)..number(to)).collect()),
+    )
+}
+
 fn seeds() -> Vec<u64> {
-    match std::env::var("REVOQ_MODEL_SEED").map(|seed| seed.parse::<u64>().expect("the seed is a number")) {
-        Ok(seed) => vec![seed],
-        Err(_) if std::env::var("REVOQ_LONG").is_ok() => (0..2_000).collect(),
-        // The later seeds reach rare states after a restore, or with wrong clocks.
-        Err(_) => (0..80).chain([346, 367, 379, 535, 786, 1_440]).collect(),
-    }
+    // The later seeds reach rare states after a restore, or with wrong clocks.
+    chosen_seeds().unwrap_or_else(|| (0..80).chain([346, 367, 379, 535, 786, 1_440]).collect())
 }
 
 #[test]
@@ -111,7 +117,7 @@ fn admission_with_lists_and_renewals_matches_the_reference() {
         run_steps(&mut world, seed, 2 * STEPS).unwrap_or_else(|violation| panic!("{violation}"));
         unreached.retain(|event| !world.trace().iter().any(|line| line.contains(event)));
     }
-    assert!(unreached.is_empty() || seeds().len() == 1, "no run reached {unreached:?}");
+    assert!(unreached.is_empty() || chosen_seeds().is_some(), "no run reached {unreached:?}");
 }
 
 #[test]
@@ -132,7 +138,7 @@ fn admission_with_jwts_matches_the_reference() {
         run_steps(&mut world, seed, 2 * STEPS).unwrap_or_else(|violation| panic!("{violation}"));
         unreached.retain(|event| !world.trace().iter().any(|line| line.contains(event)));
     }
-    assert!(unreached.is_empty() || seeds().len() == 1, "no run reached {unreached:?}");
+    assert!(unreached.is_empty() || chosen_seeds().is_some(), "no run reached {unreached:?}");
 }
 
 #[test]
@@ -208,7 +214,7 @@ fn run_histories(script: fn(u64) -> Script, chosen: impl Iterator<Item = u64>, m
         let trace = script.run().unwrap_or_else(|trace| panic!("seed {seed}:\n{}", script.shrink(trace)));
         unreached.retain(|event| !trace.contains(event));
     }
-    assert!(unreached.is_empty() || seeds().len() == 1, "no run reached {unreached:?}");
+    assert!(unreached.is_empty() || chosen_seeds().is_some(), "no run reached {unreached:?}");
 }
 
 fn assert_found(reverted: DisabledBugFix, violation: &str) {
