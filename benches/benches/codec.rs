@@ -125,7 +125,8 @@ fn packets(version: Version) -> Vec<(&'static str, Packet)> {
     packets.push(("UNSUBACK", Packet::UnsubAck(UnsubAck { packet_id, reasons, properties: properties() })));
     if version.is_v5() {
         let method = Authentication { method: "SCRAM".parse().expect("valid text"), data: Some(PAYLOAD) };
-        let (reason, authentication) = (ReasonCode::ContinueAuthentication, Some(method));
+        let reason = ReasonCode::ContinueAuthentication;
+        let authentication = Some(method);
         packets.push(("AUTH", Packet::Auth(Auth { reason, authentication, properties: properties() })));
     }
     packets

@@ -70,7 +70,8 @@ fn matching(c: &mut Criterion) {
     for (kind, text) in FILTER_KINDS {
         let mut group = c.benchmark_group(format!("match/{kind}"));
         for size in SIZES {
-            let (table, topics) = (table(size, text), topics(size));
+            let table = table(size, text);
+            let topics = topics(size);
             let mut next = (0..topics.len()).cycle();
             group.bench_function(BenchmarkId::from_parameter(size), |b| {
                 b.iter(|| {
@@ -89,7 +90,8 @@ fn interest(c: &mut Criterion) {
     for (kind, text) in FILTER_KINDS {
         let mut group = c.benchmark_group(format!("interest/{kind}"));
         for size in SIZES {
-            let (mut own, mut others) = (OwnInterest::new(keys()), PeerInterest::new(keys(), usize::MAX));
+            let mut own = OwnInterest::new(keys());
+            let mut others = PeerInterest::new(keys(), usize::MAX);
             for (n, node) in (0..size).zip([1, 2, 3].into_iter().cycle()) {
                 let notice = own.add(1, &filter(&text(n)), QosClasses::EVERYTHING);
                 others.apply(node, &notice.expect("each filter is new"));
@@ -248,8 +250,8 @@ fn contended(table: &impl LockedTable, topics: &[Topic], each: u64, pause: Optio
 
 fn contention(c: &mut Criterion) {
     let topics = topics(100_000);
-    let (one, sharded) =
-        (RwLock::new(table(100_000, FILTER_KINDS[0].1)), ShardedLock::new(table(100_000, FILTER_KINDS[0].1)));
+    let one = RwLock::new(table(100_000, FILTER_KINDS[0].1));
+    let sharded = ShardedLock::new(table(100_000, FILTER_KINDS[0].1));
     let pauses = [("no subscribes", None), ("5,000 subscribes per second", Some(Duration::from_micros(150)))];
     for (name, pause) in pauses {
         let mut group = c.benchmark_group(format!("two publishers/{name}"));

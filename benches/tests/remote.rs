@@ -153,7 +153,8 @@ impl User {
         let context = self.directory.join("data/administrator.toml").display().to_string();
         let cli =
             Cli::try_parse_from(["revoqctl", "--context", &context].into_iter().chain(command.split(' ')))?;
-        let (mut output, mut notes) = (Vec::new(), Vec::new());
+        let mut output = Vec::new();
+        let mut notes = Vec::new();
         let code = Box::pin(revoq_admin::run(cli, &mut output, &mut notes)).await;
         ensure!(code == 0, "{command}: {}", String::from_utf8_lossy(&notes));
         Ok(output)

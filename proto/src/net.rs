@@ -86,7 +86,8 @@ fn refresh(address: &str) -> io::Result<NodeName> {
     } else if names.len() >= NODE_NAMES_MAX {
         names.retain(|_, name| name.latest.borrow().is_none());
     }
-    let ((sender, latest), target) = (watch::channel(None), address.to_owned());
+    let (sender, latest) = watch::channel(None);
+    let target = address.to_owned();
     // A runtime that shuts down would wait for a blocking task, and several runtimes share the result.
     std::thread::Builder::new().name("lookup".to_owned()).spawn(move || {
         sender.send_replace(Some(target.to_socket_addrs().map(Vec::from_iter).map_err(Arc::new)));
@@ -121,7 +122,8 @@ pub async fn connect_node(address: &str, limit: Duration) -> io::Result<TcpStrea
 /// # Errors
 /// The error of the attempt that failed last.
 pub async fn connect(addresses: Vec<SocketAddr>, limit: Duration) -> io::Result<(TcpStream, SocketAddr)> {
-    let (mut untried, mut attempts) = (addresses.into_iter(), JoinSet::new());
+    let mut untried = addresses.into_iter();
+    let mut attempts = JoinSet::new();
     let mut failure = io::Error::new(ErrorKind::NotFound, "the host has no address");
     loop {
         if let Some(address) = untried.next() {

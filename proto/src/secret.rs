@@ -135,7 +135,8 @@ mod tests {
     #[test]
     fn the_same_secret_gives_the_same_key() -> Result<(), Box<dyn std::error::Error>> {
         let text = "0123456789abcdef0123456789abcdef";
-        let (one, same) = (Secret::parse(text)?, Secret::parse(&format!(" {text}\n"))?);
+        let one = Secret::parse(text)?;
+        let same = Secret::parse(&format!(" {text}\n"))?;
         let other = Secret::parse(&text.replace('0', "1"))?;
         let key = |secret: &Secret| secret.server_key(Sharers::Replicas).map(|server| server.key);
         assert_eq!(key(&one)?, key(&same)?);

@@ -103,7 +103,8 @@ impl SessionSearch {
     /// Encodes the search.
     #[must_use]
     pub fn to_filter(&self) -> Filter {
-        let (order, after) = (self.order.name(), PageToken(self.after.clone()));
+        let order = self.order.name();
+        let after = PageToken(self.after.clone());
         let client_id = format!("{PREFIX}{order}\0{after}\0{}", self.text);
         Filter::TenantClient(TenantClient { tenant: self.tenant.clone(), client_id })
     }
@@ -124,7 +125,8 @@ mod tests {
 
     #[test]
     fn a_search_survives_encoding_and_stays_in_its_tenant() {
-        let (tenant, text) = ("acme".to_owned(), "p-007".to_owned());
+        let tenant = "acme".to_owned();
+        let text = "p-007".to_owned();
         let search = SessionSearch { tenant, text, order: SessionOrder::Newest, after: vec![0, 255] };
         assert_eq!(SessionSearch::of(&search.to_filter()).as_ref(), Some(&search));
         assert_eq!(SessionCursor::of(&search.to_filter()), None);

@@ -32,8 +32,8 @@ impl JoinToken {
 
 impl fmt::Display for JoinToken {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (authority, secret) =
-            (URL_SAFE_NO_PAD.encode(&self.authority_der), URL_SAFE_NO_PAD.encode(self.secret));
+        let authority = URL_SAFE_NO_PAD.encode(&self.authority_der);
+        let secret = URL_SAFE_NO_PAD.encode(self.secret);
         write!(f, "{PREFIX}.{authority}.{secret}")
     }
 }

@@ -23,11 +23,17 @@ impl TestCa {
     fn new() -> TestCa {
         let mut params = CertificateParams::default();
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
-        TestCa(CertifiedIssuer::self_signed(params, KeyPair::generate().expect("keys")).expect("a root"))
+        TestCa(
+            CertifiedIssuer::self_signed(
+                params,
+                KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).expect("keys"),
+            )
+            .expect("a root"),
+        )
     }
 
     fn identity(&self, name: &str) -> Identity {
-        let key = KeyPair::generate().expect("keys");
+        let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).expect("keys");
         let params = CertificateParams::new(vec![name.to_owned()]).expect("a DNS name");
         let certificate = params.signed_by(&key, &self.0).expect("signed");
         Identity {
@@ -170,7 +176,8 @@ async fn create(channel: Channel) -> Result<u64, Status> {
 #[tokio::test]
 async fn fails_over_when_a_replica_is_down() {
     let pki = TestCa::new();
-    let (gone, live) = (unused_address(), MockReplica::start(&pki, MockBehavior::Respond));
+    let gone = unused_address();
+    let live = MockReplica::start(&pki, MockBehavior::Respond);
     let channel = channel(&pki, &[&gone, &live.address]);
     assert_eq!(channel.call(Persistence::CHANGE, create).await.expect("answered"), 7);
     assert_eq!(channel.current().0, live.address, "the responding replica stays preferred");
@@ -289,7 +296,8 @@ async fn only_reads_fail_over_after_a_response_timeout() {
 #[tokio::test]
 async fn the_error_lists_all_unreachable_replicas() {
     let pki = TestCa::new();
-    let (one, two) = (unused_address(), unused_address());
+    let one = unused_address();
+    let two = unused_address();
     let channel = channel(&pki, &[&one, &two]);
     let persistence = Persistence::CHANGE.with_patience(Duration::from_millis(200));
     let status = channel.call(persistence, create).await.expect_err("no replica is running");
@@ -302,7 +310,8 @@ async fn the_error_lists_all_unreachable_replicas() {
 
 #[tokio::test]
 async fn a_replica_of_another_cluster_is_not_trusted() {
-    let (ours, theirs) = (TestCa::new(), TestCa::new());
+    let ours = TestCa::new();
+    let theirs = TestCa::new();
     let stranger = MockReplica::start(&theirs, MockBehavior::Respond);
     let status = channel(&ours, &[&stranger.address]).call(Persistence::CHANGE, create).await;
     let status = status.expect_err("an untrusted server");

@@ -74,7 +74,8 @@ async fn no_acknowledged_message_is_lost_while_subscribers_join_and_leave() -> R
     stranger.subscribe("#").await?;
 
     seeded_round(async |seed| {
-        let (over, received) = (CancellationToken::new(), Mutex::default());
+        let over = CancellationToken::new();
+        let received = Mutex::default();
         Round { fleet: &fleet, device: &device, seed, over, received }.run().await
     })
     .await?;
@@ -218,10 +219,12 @@ impl Round<'_> {
     /// Returns the number of acknowledged messages. Each node's messages take another path: routed at once,
     /// retained, and at QoS 2 from a persistent session.
     async fn publish(&self, node: usize) -> Result<u64> {
-        let (qos, retain) = (if node == 2 { QoS::ExactlyOnce } else { QoS::AtLeastOnce }, node == 1);
+        let qos = if node == 2 { QoS::ExactlyOnce } else { QoS::AtLeastOnce };
+        let retain = node == 1;
         let topic = format!("jobs/{node}");
         let connect = connect(&topic, Version::V5, node == 2)?;
-        let (mut publisher, mut count) = (self.connect(node, connect).await?, 0);
+        let mut publisher = self.connect(node, connect).await?;
+        let mut count = 0;
         while !self.over.is_cancelled() {
             for id in 1..=WINDOW {
                 let publish = packets::publish(&topic, count.to_string(), qos)?;
@@ -246,7 +249,8 @@ impl Round<'_> {
     }
 
     async fn visit_repeatedly(&self, node: usize, kind: usize) -> Result<()> {
-        let ((filter, is_persistent), name) = (VISITORS[kind], format!("visitor-{node}-{kind}"));
+        let (filter, is_persistent) = VISITORS[kind];
+        let name = format!("visitor-{node}-{kind}");
         // A connection that is left open is taken over by the next one.
         let mut open: Option<MqttTestClient> = None;
         for visit in 0..VISITS {
@@ -264,7 +268,8 @@ impl Round<'_> {
             match visit % 5 {
                 0 => client.send(&Packet::Disconnect(Disconnect::new(ReasonCode::Success))).await?,
                 1 => {
-                    let (packet_id, filters) = (PacketId::FIRST, vec![filter.parse()?]);
+                    let packet_id = PacketId::FIRST;
+                    let filters = vec![filter.parse()?];
                     let unsubscribe = Unsubscribe { packet_id, user_properties: Default::default(), filters };
                     client.send(&Packet::Unsubscribe(unsubscribe)).await?;
                 }
@@ -278,7 +283,8 @@ impl Round<'_> {
     /// Subscribes, and receives until `STAY` after the SUBACK. Later messages are not acknowledged.
     async fn stay(&self, client: &mut MqttTestClient, filter: &'static str) -> Result<()> {
         client.send(&packets::subscribe(PacketId::FIRST, [filter], QoS::AtLeastOnce)?).await?;
-        let (mut end, mut is_subscribed) = (Instant::now() + RESPONSE_TIMEOUT, false);
+        let mut end = Instant::now() + RESPONSE_TIMEOUT;
+        let mut is_subscribed = false;
         let mut last = BTreeMap::new();
         while let Ok(packet) = timeout_at(end, client.receive()).await {
             match packet? {

@@ -117,7 +117,7 @@ async fn wait_for_warning(fleet: &ProcessFleet, n: usize, text: &str) -> Result<
 }
 
 /// Moves the clock of the only replica, and confirms the jump.
-async fn move_cluster_time(fleet: &ProcessFleet, clock: &FakeClock, (from, to): (i64, i64)) -> Result<()> {
+async fn move_cluster_time(fleet: &ProcessFleet, clock: &FakeClock, from: i64, to: i64) -> Result<()> {
     clock.set(to)?;
     wait_for_skew(fleet, 0, to - from).await?;
     fleet.revoqctl_ok(&["cluster", "accept-clock"]).await?;
@@ -212,13 +212,13 @@ async fn a_single_replica_that_jumps_destroys_nothing_even_after_a_restart() -> 
 async fn a_committed_wrong_time_does_not_block_the_log() -> Result<()> {
     let (fleet, clock) = single_replica().await?;
     let ClockJumpSensitiveState { device, .. } = ClockJumpSensitiveState::create(&fleet).await?;
-    move_cluster_time(&fleet, &clock, (0, JUMP_S)).await?;
+    move_cluster_time(&fleet, &clock, 0, JUMP_S).await?;
     expect_expiry_to_run(&fleet, &device).await?;
     let client = connect(&fleet, &device, persistent("offline", HOUR_S)?).await?;
     ensure!(!client.is_session_present(), "the session survived a confirmed jump");
     drop(client);
 
-    move_cluster_time(&fleet, &clock, (JUMP_S, 0)).await?;
+    move_cluster_time(&fleet, &clock, JUMP_S, 0).await?;
     expect_expiry_to_run(&fleet, &device).await?;
     issue_and_revoke_through(&fleet, 0, "pump").await
 }
@@ -227,9 +227,9 @@ async fn a_committed_wrong_time_does_not_block_the_log() -> Result<()> {
 async fn a_denial_by_time_warns_while_a_certificate_is_dated_in_the_future() -> Result<()> {
     let (fleet, clock) = single_replica().await?;
     fleet.issue("pump").await?;
-    move_cluster_time(&fleet, &clock, (0, DAY_S)).await?;
+    move_cluster_time(&fleet, &clock, 0, DAY_S).await?;
     let misdated = fleet.issue("valve").await?;
-    move_cluster_time(&fleet, &clock, (DAY_S, 0)).await?;
+    move_cluster_time(&fleet, &clock, DAY_S, 0).await?;
     let denial = ["certificate", "revoke", "--issued-before", "now", "--yes", "--wait"];
     let dry = fleet.revoqctl(&[&denial[..4], &["--dry-run"]].concat()).await?;
     ensure!(dry.code == 0 && dry.err.contains("cluster time was ahead"), "{dry:?}");
@@ -244,11 +244,12 @@ async fn a_denial_by_time_warns_while_a_certificate_is_dated_in_the_future() -> 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn messages_of_a_broker_node_whose_clock_is_behind_do_not_expire_early() -> Result<()> {
     let (fleet, clock) = single_replica().await?;
-    let (device, revoked) = (fleet.issue("device").await?, fleet.issue("revoked").await?);
+    let device = fleet.issue("device").await?;
+    let revoked = fleet.issue("revoked").await?;
     fleet.change(0, Transition::Revoke, revoked.selector()).await?;
     // Broker nodes read their clock without libc, so libfaketime moves the clocks of the rest of the cluster
     // instead.
-    move_cluster_time(&fleet, &clock, (0, DAY_S)).await?;
+    move_cluster_time(&fleet, &clock, 0, DAY_S).await?;
     let expirable = ClockJumpSensitiveState { revoked, device };
     expirable.store_messages(&fleet).await?;
     expirable.expect_intact(&fleet).await

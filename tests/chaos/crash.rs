@@ -59,7 +59,8 @@ impl SuspensionRound {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn acknowledged_changes_survive_a_leader_crash() -> Result<()> {
-    let (kills, suspensions) = (rounds(2, 10), rounds(67, 1_000));
+    let kills = rounds(2, 10);
+    let suspensions = rounds(67, 1_000);
     let config = FleetConfig { brokers: 1, settings: Vec::new(), ..FleetConfig::default() };
     let fleet = Arc::new(ProcessFleet::start(config).await?);
     let mut first_commits = Vec::new();

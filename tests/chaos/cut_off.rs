@@ -35,7 +35,8 @@ type SessionEndTask = JoinHandle<Result<SessionEnd>>;
 impl PartitionFixture {
     async fn start(config: FleetConfig) -> Result<PartitionFixture> {
         let fleet = ProcessFleet::start(config).await?;
-        let (denied, bystander) = (fleet.issue("denied").await?, fleet.issue("bystander").await?);
+        let denied = fleet.issue("denied").await?;
+        let bystander = fleet.issue("bystander").await?;
         Ok(PartitionFixture { fleet, denied, bystander })
     }
 
@@ -112,7 +113,8 @@ impl PartitionFixture {
         fenced.expect(PARTITIONED, FenceState::Fenced)?;
         fenced.expect(CONNECTED, FenceState::Confirmed)?;
         fenced.expect_bounded(PARTITIONED, GRACE)?;
-        let (denied, bystander) = (denied.await??, bystander.await??);
+        let denied = denied.await??;
+        let bystander = bystander.await??;
         ensure!(bystander == SessionEnd::Disconnect(ReasonCode::UseAnotherServer), "{bystander:?}");
         let was_cut = can_receive && denied == SessionEnd::Disconnect(ReasonCode::AdministrativeAction);
         ensure!(was_cut || denied == bystander, "{denied:?}");
@@ -163,7 +165,8 @@ async fn a_broker_that_cannot_receive_is_fenced_and_recovers() -> Result<()> {
 /// Forces the broker to watch replica `n`, and returns the traffic directions that connect the broker and
 /// that replica to the other hosts.
 async fn pin_to_replica(fleet: &ProcessFleet, n: usize) -> Result<Vec<TrafficDirection>> {
-    let (broker, replica) = (TestClusterHost::Broker(PARTITIONED), TestClusterHost::Replica(n));
+    let broker = TestClusterHost::Broker(PARTITIONED);
+    let replica = TestClusterHost::Replica(n);
     let others: Vec<_> =
         (0..fleet.replicas()).filter(|other| *other != n).map(TestClusterHost::Replica).collect();
     fleet.hosts().partition(&[broker], &others).await?;

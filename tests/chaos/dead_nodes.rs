@@ -107,7 +107,8 @@ async fn a_fenced_node_stays_fenced_until_it_returns() -> Result<()> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_administrator_can_declare_a_node_dead() -> Result<()> {
     let (fleet, node) = start("1h", FleetConfig::default()).await?;
-    let (id, other) = (node.to_string(), only_node(&fleet, "broker-2", 0).await?.to_string());
+    let id = node.to_string();
+    let other = only_node(&fleet, "broker-2", 0).await?.to_string();
     let running = fleet.revoqctl(&["node", "declare-dead", &other, "--yes"]).await?;
     ensure!(running.code != 0 && running.err.contains("holds a lease"), "{running:?}");
     fleet.broker_process(0).kill().await?;

@@ -63,7 +63,8 @@ impl CredentialChangeLoad {
                 let device = devices[n % devices.len()].selector();
                 let is_even = (n / devices.len()) % 2 == 0;
                 let transition = if is_even { Transition::Suspend } else { Transition::Reactivate };
-                let (channel, counted) = (channel.clone(), Arc::clone(&counted));
+                let channel = channel.clone();
+                let counted = Arc::clone(&counted);
                 in_flight.push_back(tokio::spawn(async move {
                     change_state(channel, transition, device, false).await?;
                     counted.fetch_add(1, Ordering::SeqCst);
@@ -112,7 +113,8 @@ async fn a_wiped_replica_rejoins_from_a_snapshot_under_load() -> Result<()> {
         let wiped = (leader + 1 + round % 2) % 3;
         fleet.replica_process(wiped).kill().await?;
         fleet.wipe_replica(wiped).await?;
-        let (started, log) = (Instant::now(), fleet.replica_process(wiped).log_length());
+        let started = Instant::now();
+        let log = fleet.replica_process(wiped).log_length();
         fleet.start_replica(wiped).await?;
         fleet.wait_ready().await?;
         eprintln!("the replica became a voter {:?} after its start", started.elapsed());
@@ -250,7 +252,8 @@ async fn copy(from: &Path, to: &Path) -> Result<()> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_torn_write_ahead_log_loses_no_acknowledged_change() -> Result<()> {
     let fleet = ProcessFleet::start(FleetConfig::sized(1, 0)).await?;
-    let (state, backup) = (fleet.data(0).join("state"), fleet.directory().join("kept"));
+    let state = fleet.data(0).join("state");
+    let backup = fleet.directory().join("kept");
     let mut acknowledged = suspend(&fleet, 0, 20, "first").await?;
     let mut refused = 0;
     let cuts = rounds(4, 40);

@@ -122,12 +122,14 @@ async fn a_replica_is_replaced_under_a_backlog_in_bounded_memory() -> Result<()>
     resume(&fleet, &backend).await?.subscribe("camera/#").await?;
     let mut camera = fleet.connect(0, &fleet.issue("camera").await?, "camera").await?;
     let bytes = |n: usize| if n.is_multiple_of(2) { LARGE_BYTES } else { 100 };
-    let (queued, total) = (rounds(80, 4_000), rounds(100, 4_800));
+    let queued = rounds(80, 4_000);
+    let total = rounds(100, 4_800);
     for n in 0..queued {
         publish(&mut camera, n, bytes(n), false).await?;
     }
 
-    let (leaders, mut candidates) = ([caught_up(&fleet).await?, fleet.leader().await?], 0..3);
+    let leaders = [caught_up(&fleet).await?, fleet.leader().await?];
+    let mut candidates = 0..3;
     let replaced = candidates.find(|n| !leaders.contains(n)).context("one replica leads neither group")?;
     fleet.replica_process(replaced).kill().await?;
     fleet.wipe_replica(replaced).await?;

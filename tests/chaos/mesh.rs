@@ -223,7 +223,8 @@ async fn a_removed_node_forwards_nothing_once_the_removal_is_confirmed_with_name
     .await?;
     fleet.hosts().require_namespaces()?;
     let row = async |n: usize| {
-        let (name, status) = (TestClusterHost::Broker(n).to_string(), fleet.status(0).await?);
+        let name = TestClusterHost::Broker(n).to_string();
+        let status = fleet.status(0).await?;
         status.nodes.into_iter().find(|node| node.name == name).context(name)
     };
     // Remove the node that initiates the link, so that it tries to reconnect.

@@ -57,7 +57,8 @@ async fn run(small_disk: Option<usize>) -> Result<()> {
 async fn run_round(fleet: &ProcessFleet, device: &DeviceWithCertificate, seed: u64) -> Result<()> {
     wait_until_serving(fleet, device).await?;
     let mut oracle = DeliveryOracle::begin(fleet, device, SessionStorageMode::Replicated, seed).await?;
-    let (faults, over) = (oracle.faults(), CancellationToken::new());
+    let faults = oracle.faults();
+    let over = CancellationToken::new();
     let storm = async {
         let done = storm(fleet, device, &faults, seed).await?;
         over.cancel();

@@ -152,7 +152,8 @@ impl MeshFaultInjector<'_> {
         let cut = Instant::now();
         self.sleep_between(100, 4_000).await;
         self.fleet.hosts().heal().await?;
-        let (cut, healed) = (cut.elapsed(), Instant::now());
+        let cut = cut.elapsed();
+        let healed = Instant::now();
         wait_for_forwarding(self.fleet, self.device).await?;
         self.faults.end();
         let took = healed.elapsed();
@@ -164,14 +165,16 @@ impl MeshFaultInjector<'_> {
     async fn pause(&mut self, node: usize) -> Result<()> {
         let before = self.lost_by_others(node).await?;
         self.faults.begin(InjectedFault::Stopped(node));
-        let (stopped, began) = (Instant::now(), self.faults.now());
+        let stopped = Instant::now();
+        let began = self.faults.now();
         self.fleet.broker_process(node).pause().await?;
         sleep(LEASE + GRACE).await;
         let given_up = if self.random.random() { Some(self.wait_until_gone(node).await?) } else { None };
         self.sleep_between(100, 300).await;
         self.faults.disconnect();
         self.fleet.broker_process(node).resume().await?;
-        let (stood, resumed) = (stopped.elapsed(), Instant::now());
+        let stood = stopped.elapsed();
+        let resumed = Instant::now();
         self.fleet.broker_ready(node, NODE_TIMEOUT).await?;
         // On a busy machine, a pause can last longer than intended.
         let may_be_gone = stopped.elapsed() > LEASE + GRACE + GONE_AFTER_MIN;

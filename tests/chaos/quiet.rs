@@ -23,7 +23,8 @@ async fn a_single_replica_and_an_idle_broker_rarely_wake_up() -> Result<()> {
 /// Repeats the measurement until startup activity has finished.
 async fn wait_until_idle(process: &NodeProcess) -> Result<()> {
     until("the process rarely wakes up", TIMEOUT, || async {
-        let (start, before) = (Instant::now(), process.context_switches().await?);
+        let start = Instant::now();
+        let before = process.context_switches().await?;
         sleep(MEASUREMENT_TIME).await;
         // The sum falls when a thread exits.
         let switches = process.context_switches().await?.saturating_sub(before);

@@ -19,7 +19,8 @@ async fn wait_until_unready(fleet: &ProcessFleet, n: usize, why: &str) -> Result
 /// Kills the leader and a follower. Returns the remaining replica and the killed follower.
 async fn lose_quorum(fleet: &ProcessFleet) -> Result<(usize, usize)> {
     let leader = fleet.leader().await?;
-    let (left, next) = ((leader + 1) % 3, (leader + 2) % 3);
+    let left = (leader + 1) % 3;
+    let next = (leader + 2) % 3;
     tokio::try_join!(fleet.replica_process(leader).kill(), fleet.replica_process(next).kill())?;
     Ok((left, next))
 }
@@ -45,7 +46,8 @@ async fn without_a_quorum_only_existing_sessions_are_served_during_the_grace_per
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn without_a_quorum_changes_fail_and_sessions_end_after_the_grace_period() -> Result<()> {
     let fleet = ProcessFleet::start(FleetConfig::default()).await?;
-    let (device, other) = (fleet.issue("device").await?, fleet.issue("other").await?);
+    let device = fleet.issue("device").await?;
+    let other = fleet.issue("other").await?;
     let sessions =
         [fleet.connect(0, &device, "device").await?, fleet.connect(1, &device, "elsewhere").await?];
     let (left, next) = lose_quorum(&fleet).await?;
@@ -101,7 +103,8 @@ async fn a_fence_meets_its_bound_despite_packet_loss() -> Result<()> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_killed_broker_affects_no_other_and_delays_no_fence_beyond_its_bound() -> Result<()> {
     let fleet = ProcessFleet::start(FleetConfig { replicas: 1, ..FleetConfig::default() }).await?;
-    let (device, other) = (fleet.issue("device").await?, fleet.issue("other").await?);
+    let device = fleet.issue("device").await?;
+    let other = fleet.issue("other").await?;
     let session = fleet.connect(0, &device, "device").await?;
     let mut elsewhere = fleet.connect(1, &other, "other").await?;
     let suspended = fleet.connect(1, &device, "second").await?;

@@ -168,7 +168,8 @@ fn mentions(status: &v1::ClusterStatusResponse, text: &str) -> bool {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn every_disk_is_replaced_in_turn_and_nothing_is_lost() -> Result<()> {
-    let (fixture, count) = (ReplacementFixture::start().await?, rounds(20, 1_200));
+    let fixture = ReplacementFixture::start().await?;
+    let count = rounds(20, 1_200);
     fixture.publish(0..count, PAYLOAD_BYTES).await?;
     for n in 0..3 {
         let index = fixture.applied(n).await?;
@@ -180,7 +181,8 @@ async fn every_disk_is_replaced_in_turn_and_nothing_is_lost() -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_replica_that_is_ready_can_take_the_place_of_another() -> Result<()> {
-    let (fixture, count) = (ReplacementFixture::start().await?, rounds(20, 1_000));
+    let fixture = ReplacementFixture::start().await?;
+    let count = rounds(20, 1_000);
     fixture.publish(0..count, PAYLOAD_BYTES).await?;
     let backlog = fixture.applied(0).await?;
     fixture.replace_disk(0).await?;
@@ -225,7 +227,8 @@ async fn a_replica_that_is_ready_can_take_the_place_of_another() -> Result<()> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_message_log_without_a_quorum_continues_from_its_last_copy() -> Result<()> {
     let fixture = ReplacementFixture::start().await?;
-    let (fleet, copy) = (&fixture.fleet, fixture.fleet.directory().join("copy"));
+    let fleet = &fixture.fleet;
+    let copy = fixture.fleet.directory().join("copy");
     fixture.publish(0..5, 0).await?;
     let index = fixture.applied(0).await?.max(fixture.applied(1).await?).max(fixture.applied(2).await?);
     until("the first replica has the messages", TIMEOUT, || async {

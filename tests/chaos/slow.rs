@@ -82,7 +82,8 @@ async fn elections_succeed_when_every_fsync_takes_400_ms() -> Result<()> {
 #[tokio::test]
 async fn a_leader_whose_fsync_hangs_yields_and_names_the_disk() -> Result<()> {
     let cluster = SlowCluster::start().await?;
-    let (fleet, hung) = (&cluster.fleet, cluster.messages_leader().await?);
+    let fleet = &cluster.fleet;
+    let hung = cluster.messages_leader().await?;
     let mut publisher = fleet.connect(0, &cluster.backend, "publisher").await?;
     cluster.inject(Replica(hung), Fault::Fsync(HANGING_FSYNC)).await?;
     // 3 MB/s. The long run writes more than RocksDB can buffer.
@@ -127,7 +128,8 @@ async fn a_large_message_reaches_the_log_over_a_narrow_link() -> Result<()> {
     let cluster = SlowCluster::with_replicas(1).await?;
     let mut publisher = cluster.fleet.connect(0, &cluster.backend, "publisher").await?;
     cluster.inject(Broker(0), NARROW_LINK).await?;
-    let (node, start) = (cluster.fleet.broker_process(0), cluster.fleet.broker_process(0).log_length());
+    let node = cluster.fleet.broker_process(0);
+    let start = cluster.fleet.broker_process(0).log_length();
     retain(&mut publisher, "bulk", &"x".repeat(LARGE_BYTES)).await?;
     expect_same_log_stream(node, start)
 }
@@ -138,7 +140,8 @@ async fn a_large_message_is_pushed_over_a_narrow_link() -> Result<()> {
     let mut backend = cluster.connect_backend(0).await?;
     let mut publisher = cluster.fleet.connect(1, &cluster.backend, "publisher").await?;
     cluster.inject(Broker(0), NARROW_LINK).await?;
-    let (node, start) = (cluster.fleet.broker_process(0), cluster.fleet.broker_process(0).log_length());
+    let node = cluster.fleet.broker_process(0);
+    let start = cluster.fleet.broker_process(0).log_length();
     publisher.publish_acknowledged("telemetry", &"x".repeat(LARGE_BYTES)).await?;
     expect_message(&mut backend, LARGE_BYTES).await?;
     expect_same_log_stream(node, start)
@@ -185,7 +188,8 @@ async fn a_large_message_crosses_the_mesh_over_a_narrow_link() -> Result<()> {
 #[tokio::test]
 async fn distant_nodes_link_again_after_one_way_loss() -> Result<()> {
     let cluster = SlowCluster::start().await?;
-    let (fleet, mut clients) = (&cluster.fleet, MeshClients::connect(&cluster).await?);
+    let fleet = &cluster.fleet;
+    let mut clients = MeshClients::connect(&cluster).await?;
     fleet.hosts().set_speed(&[Broker(0)], &[Broker(1)], round_trip(600))?;
     for (from, to) in [(0, 1), (1, 0)] {
         fleet.hosts().cut_oneway(Broker(from), Broker(to)).await?;
@@ -305,7 +309,8 @@ impl SlowCluster {
 
     /// Starts a fault. [`Fault::StarvedCpu`] lasts while the future is polled, and never completes.
     async fn inject(&self, host: TestClusterHost, fault: Fault) -> Result<()> {
-        let (hosts, all) = (self.fleet.hosts(), [Replica(0), Replica(1), Replica(2), Broker(0), Broker(1)]);
+        let hosts = self.fleet.hosts();
+        let all = [Replica(0), Replica(1), Replica(2), Broker(0), Broker(1)];
         let process = match host {
             Replica(n) => self.fleet.replica_process(n),
             Broker(n) => self.fleet.broker_process(n),

@@ -93,8 +93,9 @@ impl CountingSubscriber {
             "{who}: {end:?}"
         );
         let count = |of: &AtomicUsize| of.load(Ordering::SeqCst);
-        let (early, woken, late) =
-            (count(&self.received.early), count(&self.received.after_resume), count(&self.received.late));
+        let early = count(&self.received.early);
+        let woken = count(&self.received.after_resume);
+        let late = count(&self.received.late);
         ensure!(late == 0, "{who} received {late} messages that were sent after the fence");
         eprintln!("{who}: {early} early messages arrived before the broker resumed, {woken} afterwards");
         Ok(())
@@ -195,7 +196,8 @@ async fn pause_once(
 async fn a_resumed_broker_passes_no_traffic_for_a_denied_device() -> Result<()> {
     let settings = vec![("lease", "3s"), ("stale_grace", "0s")];
     let fleet = ProcessFleet::start(FleetConfig { settings, ..FleetConfig::sized(1, 1) }).await?;
-    let (denied, bystander) = (fleet.issue("denied").await?, fleet.issue("bystander").await?);
+    let denied = fleet.issue("denied").await?;
+    let bystander = fleet.issue("bystander").await?;
     for round in 0..rounds(3, 60) {
         eprintln!("round {round}");
         pause_once(&fleet, &denied, &bystander).await?;

@@ -148,7 +148,8 @@ fn relay_all(relay: TcpListener, replica: SocketAddr) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_broker_joins_once_although_the_response_is_lost() -> Result<()> {
-    let (lab, directory) = (InProcessTestCluster::start(1, 0).await?, TempDir::new()?);
+    let lab = InProcessTestCluster::start(1, 0).await?;
+    let directory = TempDir::new()?;
     let relay = TcpListener::bind("127.0.0.1:0").await?;
     let mut broker = start_broker(&lab, "new", relay.local_addr()?, directory.path()).await?;
     lose_join_response(&relay, &lab, "new", 1).await?;
@@ -164,7 +165,8 @@ async fn a_broker_joins_once_although_the_response_is_lost() -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_replica_joins_once_although_the_response_is_lost() -> Result<()> {
-    let (lab, directory) = (InProcessTestCluster::start(1, 0).await?, TempDir::new()?);
+    let lab = InProcessTestCluster::start(1, 0).await?;
+    let directory = TempDir::new()?;
     let relay = TcpListener::bind("127.0.0.1:0").await?;
     let mut command = Command::new(binary("revoq-control")?);
     command.args(["--name", "new", "--listen", "127.0.0.1:0", "--data"]).arg(directory.path().join("data"));
@@ -205,7 +207,8 @@ async fn prepare_join(
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn offers_do_not_let_a_token_be_used_twice() -> Result<()> {
-    let (lab, key) = (InProcessTestCluster::start(1, 0).await?, KeyPair::generate()?);
+    let lab = InProcessTestCluster::start(1, 0).await?;
+    let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?;
     let (mut client, request) = prepare_join(&lab, NodeKind::Replica, &key).await?;
     let prepared = client.join(v1::JoinRequest { prepare: true, ..request }).await?.into_inner();
     ensure!(
@@ -238,12 +241,14 @@ async fn only_the_key_of_a_node_can_prove_its_exit() -> Result<()> {
         let (mut client, request) = prepare_join(&lab, NodeKind::Broker, key).await?;
         anyhow::Ok(client.join(request).await?.into_inner())
     };
-    let (old_key, new_key) = (KeyPair::generate()?, KeyPair::generate()?);
-    let (old, new) = (join(&old_key).await?, join(&new_key).await?);
+    let old_key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?;
+    let new_key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?;
+    let old = join(&old_key).await?;
+    let new = join(&new_key).await?;
     let chain = pem::encode_certificates(&new.certificates);
     let mut client = NodeClient::new(lab.channel_as(0, &chain, &new_key.serialize_pem())?);
-    let (forged, own) =
-        (ExitProof::sign(&old.certificates[0], &new_key)?, ExitProof::sign(&new.certificates[0], &new_key)?);
+    let forged = ExitProof::sign(&old.certificates[0], &new_key)?;
+    let own = ExitProof::sign(&new.certificates[0], &new_key)?;
     for proof in [forged, own, ExitProof::default()] {
         let result = client.report_exit(proof).await;
         ensure!(result.as_ref().is_err_and(|status| status.code() == Code::InvalidArgument), "{result:?}");
@@ -300,7 +305,8 @@ async fn no_fence_waits_for_a_crashed_broker_that_has_restarted() -> Result<()> 
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_successor_that_crashes_before_it_reports_is_reported_too() -> Result<()> {
-    let (lab, directory) = (InProcessTestCluster::start(1, 0).await?, TempDir::new()?);
+    let lab = InProcessTestCluster::start(1, 0).await?;
+    let directory = TempDir::new()?;
     let mut first = start_broker(&lab, "chain", lab.replica(0), directory.path()).await?;
     has_status(&lab, "chain", "fresh").await?;
     first.kill().await?;
@@ -326,7 +332,8 @@ async fn is_deleted(file: &Path) -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_paused_or_partitioned_broker_is_waited_for_despite_nodes_of_the_same_name() -> Result<()> {
-    let (directory, copy) = (TempDir::new()?, TempDir::new()?);
+    let directory = TempDir::new()?;
+    let copy = TempDir::new()?;
     let fleet = ProcessFleet::start(fleet_config(1, 1, &directory)).await?;
     let node = only_node(&fleet, "broker-1", 0).await?;
     let file = std::fs::read_dir(directory.path())?.next().context("no exit proof was written")??;

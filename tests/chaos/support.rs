@@ -68,7 +68,8 @@ pub(crate) async fn fence(
     device: &DeviceWithCertificate,
 ) -> Result<TimedFence> {
     let revision = fleet.transition(n, transition, device.selector(), false).await?.revision;
-    let (committed, committed_ms) = (Instant::now(), now_ms()?);
+    let committed = Instant::now();
+    let committed_ms = now_ms()?;
     let update = fleet.fence(n, revision).await?;
     Ok(TimedFence { update, committed_ms, took: committed.elapsed() })
 }

@@ -184,7 +184,8 @@ async fn a_denial_reaches_a_certificate_that_the_lost_cluster_issued_with_a_fast
     clock.set(320)?;
     clock.restart(&fleet, 0).await?;
     succeed(&fleet, "cluster accept-clock").await?;
-    let (denied, other) = (fleet.issue("pump").await?, fleet.issue("valve").await?);
+    let denied = fleet.issue("pump").await?;
+    let other = fleet.issue("valve").await?;
     destroy_all_replicas(&fleet).await?;
     let context = restore(&fleet, &fleet.directory().join("state.backup")).await?;
     succeed(&fleet, &format!("{context} audit replay --finish")).await?;
@@ -220,12 +221,14 @@ async fn a_serving_broker_keeps_its_denials_until_the_replay() -> Result<()> {
 async fn a_restored_cluster_rejects_revoked_devices() -> Result<()> {
     let fleet =
         ProcessFleet::start(FleetConfig { has_static_peers: true, ..FleetConfig::sized(3, 1) }).await?;
-    let (valid, revoked) = (fleet.issue("kept").await?, fleet.issue("revoked").await?);
+    let valid = fleet.issue("kept").await?;
+    let revoked = fleet.issue("revoked").await?;
     let directory = TempDir::new()?;
     let path = directory.path().to_str().context("a path in UTF-8")?;
     back_up(&fleet, path, &[]).await?;
 
-    let (new, new_and_revoked) = (fleet.issue("new").await?, fleet.issue("new and revoked").await?);
+    let new = fleet.issue("new").await?;
+    let new_and_revoked = fleet.issue("new and revoked").await?;
     for device in ["revoked", "new and revoked"] {
         fleet.revoqctl_ok(&["device", "revoke", device, "--yes"]).await?;
     }

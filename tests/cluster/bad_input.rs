@@ -203,7 +203,8 @@ async fn calls_without_the_required_role_are_rejected() -> Result<()> {
 
     // A device certificate is not signed by the cluster authority.
     let directory = lab.write_pem(&device)?;
-    let (chain, key) = (directory.join("chain.pem"), directory.join("key.pem"));
+    let chain = directory.join("chain.pem");
+    let key = directory.join("key.pem");
     let stranger = lab.channel_as(0, &std::fs::read_to_string(chain)?, &std::fs::read_to_string(key)?)?;
     let result = CertificatesClient::new(stranger).show(by_id).await;
     ensure!(result.is_err(), "a device certificate was accepted as an administrator's");

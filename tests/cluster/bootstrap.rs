@@ -224,7 +224,8 @@ async fn a_cluster_shrinks_to_one_replica_and_grows_again() -> Result<()> {
 async fn one_surviving_replica_can_continue_alone() -> Result<()> {
     let fleet = bootstrap(1).await?;
     let root_before = common_root(&fleet).await?;
-    let (device, lost) = (fleet.issue("device").await?, fleet.issue("lost").await?);
+    let device = fleet.issue("device").await?;
+    let lost = fleet.issue("lost").await?;
     fleet.revoqctl_ok(&["device", "suspend", "lost"]).await?;
     fleet.wait_for_agreement(SETTLE_TIMEOUT).await?;
     let directory = fleet.data(2).display().to_string();

@@ -69,7 +69,8 @@ async fn a_repeated_revocation_waits_for_the_fence_and_a_hold_is_warned_about() 
             ["certificate", "revoke", "pump/cert.pem", "--reason", "certificate-hold", "-o", "json"];
         lab.revoqctl(&[&command, options].concat()).await
     };
-    let (dry, first) = (revoke(&["--dry-run"]).await?, revoke(&[]).await?);
+    let dry = revoke(&["--dry-run"]).await?;
+    let first = revoke(&[]).await?;
     for done in [&dry, &first] {
         let is_warned =
             done.err.contains("Warning: a revocation is permanent") && done.err.contains("`suspend`");
@@ -79,8 +80,8 @@ async fn a_repeated_revocation_waits_for_the_fence_and_a_hold_is_warned_about() 
     ensure!(again.code == 4 && again.err.contains("revoqctl cluster fence "), "{again:?}");
     let waited = revoke(&["--wait"]).await?;
     ensure!(waited.code == 4, "{waited:?}");
-    let (first, waited): (Value, Value) =
-        (serde_json::from_str(&first.out)?, serde_json::from_str(&waited.out)?);
+    let first: Value = serde_json::from_str(&first.out)?;
+    let waited: Value = serde_json::from_str(&waited.out)?;
     ensure!(waited["revision"].as_u64() >= first["revision"].as_u64(), "{first} {waited}");
     ensure!(
         waited["fence"]["effective"] == true && waited["fence"]["nodes"][0]["state"] == "confirmed",
@@ -195,7 +196,8 @@ async fn certificate_arguments_accept_the_directory_that_issue_wrote() -> Result
     let imported = json(&lab, "certificate import thermometer --dry-run").await?;
     ensure!(imported["unchanged"] == 1, "{imported:#}");
     let register = async |path| lab.revoqctl(&["certificate", "register", "other", path]).await;
-    let (by_directory, by_file) = (register("thermometer").await?, register("thermometer/chain.pem").await?);
+    let by_directory = register("thermometer").await?;
+    let by_file = register("thermometer/chain.pem").await?;
     ensure!(by_directory.code == 4 && by_directory.err == by_file.err, "{by_directory:?} {by_file:?}");
     let parts = "--authority thermometer --certificate thermometer --key thermometer";
     succeed(&lab, &format!("context add parts {parts} --endpoint {}", lab.replica(0))).await?;

@@ -138,8 +138,10 @@ async fn both_servers_present_a_version_1_certificate() -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_broker_check_finds_errors_without_binding_writing_or_connecting() -> Result<()> {
-    let (site, taken) = (Site::new().await?, TcpListener::bind("127.0.0.1:0")?);
-    let (address, before) = (taken.local_addr()?, entries(site.0.path())?);
+    let site = Site::new().await?;
+    let taken = TcpListener::bind("127.0.0.1:0")?;
+    let address = taken.local_addr()?;
+    let before = entries(site.0.path())?;
     let base = format!("{BROKER} --control-plane {address} --tls-listen {address}");
     let files = "--tls-certificate server.crt --tls-key server.key";
     site.is_valid(&format!("{base} {SECRET} {files} --runtime-directory run")).await?;
@@ -168,13 +170,15 @@ async fn a_broker_check_finds_errors_without_binding_writing_or_connecting() -> 
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_replica_check_finds_errors_without_binding_writing_or_connecting() -> Result<()> {
-    let (site, taken) = (Site::new().await?, TcpListener::bind("127.0.0.1:0")?);
+    let site = Site::new().await?;
+    let taken = TcpListener::bind("127.0.0.1:0")?;
     std::fs::create_dir_all(site.0.path().join("damaged/state"))?;
     std::fs::write(
         site.0.path().join("secret.toml"),
         format!("secret = \"{}\"", revoq_tests::fleet::SECRET),
     )?;
-    let (address, before) = (taken.local_addr()?, entries(site.0.path())?);
+    let address = taken.local_addr()?;
+    let before = entries(site.0.path())?;
     let base = format!("revoq-control --name control --listen {address}");
     let web = "--data data --web-listen 127.0.0.1:0 --web-certificate";
     site.is_valid(&format!("{base} {web} server.crt --web-key server.key")).await?;

@@ -11,7 +11,7 @@ const SCRIPT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/clients/console-day.j
 
 /// Runs a scenario on a new cluster that has default settings, the default listener and no authority.
 async fn run(scenario: &str) -> Result<()> {
-    let lab = InProcessTestCluster::open_with_only(TempDir::new()?, (1, 1), "", Vec::new()).await?;
+    let lab = InProcessTestCluster::open_with_only(TempDir::new()?, 1, 1, "", Vec::new()).await?;
     let link = lab.revoqctl_ok(&["console"]).await?;
     let port = lab.address(0, ListenerKind::Tls)?.port().to_string();
     let done =

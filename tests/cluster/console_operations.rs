@@ -26,7 +26,8 @@ async fn start_with_archive() -> Result<InProcessTestCluster> {
 }
 
 fn script(lab: &InProcessTestCluster, scenario: &str, brokers: usize) -> Result<Command> {
-    let (revoqctl, mut command) = (lab.revoqctl_command(&[])?, node()?);
+    let revoqctl = lab.revoqctl_command(&[])?;
+    let mut command = node()?;
     command.envs(revoqctl.as_std().get_envs().filter_map(|(name, value)| Some((name, value?))));
     command.args([SCRIPT, scenario]).arg(binary("revoqctl")?).current_dir(lab.directory());
     for broker in 0..brokers {
@@ -108,7 +109,8 @@ async fn every_page_works_with_a_large_fleet() -> Result<()> {
     let lab = InProcessTestCluster::start(1, 1).await?;
     let devices = DevicesClient::new(lab.channel(0)?);
     let create = async |number: u32| {
-        let (tenant, name) = ("default".to_owned(), format!("meter-{number:06}"));
+        let tenant = "default".to_owned();
+        let name = format!("meter-{number:06}");
         devices.clone().create(v1::CreateDeviceRequest { tenant, name, ..Default::default() }).await.map(drop)
     };
     stream::iter(0..100_000).map(create).buffer_unordered(64).try_collect::<()>().await?;

@@ -23,7 +23,9 @@ async fn run(scenario: &str, replicas: usize, brokers: usize) -> Result<()> {
         ..FleetConfig::sized(replicas, brokers)
     };
     let fleet = ProcessFleet::start(config).await?;
-    let (revoqctl, mut command, directory) = (fleet.revoqctl_command(&[])?, node()?, fleet.directory());
+    let revoqctl = fleet.revoqctl_command(&[])?;
+    let mut command = node()?;
+    let directory = fleet.directory();
     command.envs(revoqctl.as_std().get_envs().filter_map(|(name, value)| Some((name, value?))));
     command.args([SCRIPT, scenario]).arg(binary("revoqctl")?).arg(SECRET).current_dir(directory);
     let mut script = OutputFollower::start(&mut command)?;

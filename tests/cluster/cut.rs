@@ -104,7 +104,8 @@ async fn clients_before_mqtt_5_are_closed_without_disconnect() -> Result<()> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn nothing_passes_a_shut_gate() -> Result<()> {
     let lab = InProcessTestCluster::start(1, 1).await?;
-    let (sender, listener) = (lab.issue("sender").await?, lab.issue("listener").await?);
+    let sender = lab.issue("sender").await?;
+    let listener = lab.issue("listener").await?;
     let mut listening = lab.connect(0, &listener, "listener").await?;
     listening.subscribe("news/#").await?;
     let mut sending = lab.connect(0, &sender, "sender").await?;

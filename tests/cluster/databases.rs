@@ -168,7 +168,8 @@ async fn prepare(fleet: &ProcessFleet, postgres: &Postgres) -> Result<()> {
         }
     }
     postgres.query(block("sql", 0)?).await?;
-    let (script, shown) = (block("python", 0)?, "db.example.com/iot");
+    let script = block("python", 0)?;
+    let shown = "db.example.com/iot";
     ensure!(script.contains(shown), "the guide no longer has {shown}");
     let script = script.replace(shown, &format!("{}/postgres", postgres.address));
     Ok(std::fs::write(fleet.directory().join("connector.py"), script)?)

@@ -57,7 +57,8 @@ async fn clients_are_disconnected_gradually_after_the_delay() -> Result<()> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn clients_are_accepted_during_the_delay_and_a_second_sigterm_skips_it() -> Result<()> {
     let fleet = fleet("1h").await?;
-    let (device, node) = (fleet.issue("device").await?, fleet.broker_process(0));
+    let device = fleet.issue("device").await?;
+    let node = fleet.broker_process(0);
     let is_unready = || async { Ok((!fleet.readiness(0).await?.0).then_some(())) };
     tokio::select! {
         biased;

@@ -19,7 +19,9 @@ async fn denying_an_external_authority_denies_its_certificates() -> Result<()> {
     let lab = InProcessTestCluster::start(1, 1).await?;
     let factory = ExternalAuthority::root("Factory CA")?;
     let line = factory.intermediate("Line 7")?;
-    let (before, after, below) = (factory.leaf("m1", 1)?, factory.leaf("m2", 2)?, line.leaf("m3", 1)?);
+    let before = factory.leaf("m1", 1)?;
+    let after = factory.leaf("m2", 2)?;
+    let below = line.leaf("m3", 1)?;
     let stranger = ExternalAuthority::root("Factory CA")?.leaf("m4", 1)?;
     // `m1` is registered before the authority is trusted, `m2` afterwards, and `m3` together with its
     // intermediate. `m4` is from a different authority with the same name.

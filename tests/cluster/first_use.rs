@@ -78,14 +78,16 @@ async fn devices_are_registered_on_first_use() -> Result<()> {
     let north = |params: &mut CertificateParams| {
         params.distinguished_name.push(DnType::LocalityName, "north");
     };
-    let (first, second) = (factory.leaf_with("7", north)?, factory.leaf("7", 2)?);
+    let first = factory.leaf_with("7", north)?;
+    let second = factory.leaf("7", 2)?;
     let below = line.leaf("8", 1)?;
     let whole = LeafCertificate { chain: [below.chain, line.chain.clone()].concat(), key: below.key };
     let (here, there) = tokio::join!(
         connect_until_accepted(&lab, 0, &first, "here"),
         connect_until_accepted(&lab, 1, &first, "there")
     );
-    let (mut here, mut there) = (here?, there?);
+    let mut here = here?;
+    let mut there = there?;
     here.ping().await?;
     there.ping().await?;
     connect_until_accepted(&lab, 0, &second, "second").await?.ping().await?;
@@ -194,7 +196,8 @@ async fn a_device_awaiting_approval_is_accepted_once_approved() -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn deleting_a_renewed_authority_cuts_no_session_and_says_so() -> Result<()> {
-    let (lab, factory) = (InProcessTestCluster::start(1, 1).await?, ExternalAuthority::root("Factory")?);
+    let lab = InProcessTestCluster::start(1, 1).await?;
+    let factory = ExternalAuthority::root("Factory")?;
     trust(&lab, "old", &factory, &["--registration", "on-first-use"]).await?;
     let leaf = factory.leaf("pump", 1)?;
     let mut client = connect_until_accepted(&lab, 0, &leaf, "pump").await?;

@@ -16,10 +16,11 @@ fn chain(device: &str) -> Result<(Vec<u8>, String)> {
     let mut issuer = CertificateParams::default();
     issuer.distinguished_name.push(DnType::CommonName, "Factory");
     issuer.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
-    let issuer = CertifiedIssuer::self_signed(issuer, KeyPair::generate()?)?;
+    let issuer =
+        CertifiedIssuer::self_signed(issuer, KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?)?;
     let mut leaf = CertificateParams::default();
     leaf.distinguished_name.push(DnType::CommonName, device);
-    let leaf = leaf.signed_by(&KeyPair::generate()?, &issuer)?;
+    let leaf = leaf.signed_by(&KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?, &issuer)?;
     Ok((leaf.der().to_vec(), leaf.pem() + &issuer.pem()))
 }
 
@@ -51,7 +52,9 @@ async fn a_chain_registers_the_devices_own_certificate() -> Result<()> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn windows_csrs_and_compound_durations_are_accepted() -> Result<()> {
     let lab = InProcessTestCluster::start(3, 0).await?;
-    let request = CertificateParams::default().serialize_request(&KeyPair::generate()?)?.pem()?;
+    let request = CertificateParams::default()
+        .serialize_request(&KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?)?
+        .pem()?;
     let request = request.replace("CERTIFICATE REQUEST", "NEW CERTIFICATE REQUEST");
     std::fs::write(lab.directory().join("request.csr"), utf16(&request))?;
     lab.revoqctl_ok(&["certificate", "sign", "pump", "--csr", "request.csr", "--ttl", "1 week 12h"]).await?;

@@ -18,9 +18,11 @@ async fn a_lost_client_without_keep_alive_is_noticed_with_namespaces() -> Result
         let connect = Connect { keepalive_s: 0, will, ..Connect::new(Version::V311, id.parse()?) };
         fleet.connect_with(n, &device, connect).await
     };
-    let (mut healthy, mut observer) = (connect(1, "healthy").await?, connect(1, "observer").await?);
+    let mut healthy = connect(1, "healthy").await?;
+    let mut observer = connect(1, "observer").await?;
     observer.subscribe("gone").await?;
-    let (_idle, mut addressed) = (connect(0, "idle").await?, connect(0, "addressed").await?);
+    let _idle = connect(0, "idle").await?;
+    let mut addressed = connect(0, "addressed").await?;
     addressed.subscribe("commands").await?;
 
     fleet.hosts().cut(TestClusterHost::Test, TestClusterHost::Broker(0)).await?;

@@ -18,9 +18,9 @@ fn parameters(name: &str, years: [i32; 2]) -> CertificateParams {
 fn device(name: &str, years: [i32; 2]) -> Result<LeafCertificate> {
     let mut above = parameters("Line 7", [2001, 2002]);
     above.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
-    let above_key = KeyPair::generate()?;
+    let above_key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?;
     let intermediate = above.self_signed(&above_key)?;
-    let key = KeyPair::generate()?;
+    let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?;
     let leaf = parameters(name, years).signed_by(&key, &Issuer::new(above, above_key))?;
     let key = PrivateKeyDer::try_from(key.serialize_der()).map_err(anyhow::Error::msg)?;
     Ok(LeafCertificate { chain: vec![leaf.der().clone(), intermediate.der().clone()], key })

@@ -34,7 +34,8 @@ async fn a_message_flood_does_not_block_a_suspension() -> Result<()> {
         &words("--scenario flood --brokers 2 --sessions 20 --certificates 10 --traffic-ms 200"),
     )
     .await?;
-    let (verdict, counts) = (&runs[0]["verdict"], &runs[0]["flood"]["counts"]);
+    let verdict = &runs[0]["verdict"];
+    let counts = &runs[0]["flood"]["counts"];
     ensure!(verdict["cut"] == 20 && verdict["wrongly_cut"] == 0, "{runs:?}");
     ensure!(counts["delivered"].as_u64() > Some(0) && counts["lost"] == 0, "{runs:?}");
     Ok(())

@@ -107,8 +107,10 @@ async fn expect_refusal(directory: &Path, arguments: &[&str], reason: &str) -> R
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn backup_and_restore_work_with_the_defaults() -> Result<()> {
     let directory = TempDir::new()?;
-    let (directory, restore) = (directory.path(), ["--restore", "revoq.backup"]);
-    let (data, lost) = (directory.join(DATA), directory.join("lost"));
+    let directory = directory.path();
+    let restore = ["--restore", "revoq.backup"];
+    let data = directory.join(DATA);
+    let lost = directory.join("lost");
     let local = RevoqLocalProcess::start(directory, &[])?;
     let cluster = local.ready().await?;
     cluster.create_authority(AUTHORITY).await?;
@@ -147,7 +149,8 @@ async fn backup_and_restore_work_with_the_defaults() -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn one_replica_is_restored_as_three_with_only_the_secret() -> Result<()> {
-    let (old, new) = (TempDir::new()?, TempDir::new()?);
+    let old = TempDir::new()?;
+    let new = TempDir::new()?;
     let local = RevoqLocalProcess::start(old.path(), &["--brokers", "0"])?;
     let cluster = local.ready().await?;
     succeed(&cluster, "device create pump").await?;
@@ -170,8 +173,10 @@ async fn one_replica_is_restored_as_three_with_only_the_secret() -> Result<()> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_archive_is_written_verified_and_restored() -> Result<()> {
     let directory = TempDir::new()?;
-    let (directory, verify) = (directory.path(), ["--verify-archive", "archive"]);
-    let (data, lost) = (directory.join(DATA), directory.join("lost"));
+    let directory = directory.path();
+    let verify = ["--verify-archive", "archive"];
+    let data = directory.join(DATA);
+    let lost = directory.join("lost");
     expect_refusal(directory, &verify, "`secret` file").await?;
     expect_refusal(directory, &["--brokers", "0", "--archive", "gs://bucket"], "s3://").await?;
     let local = RevoqLocalProcess::start(directory, &["--brokers", "0", "--archive", "archive"])?;

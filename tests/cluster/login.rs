@@ -134,7 +134,8 @@ async fn wait_until_after(end_ms: u64) -> Result<()> {
 }
 
 async fn certificates(lab: &InProcessTestCluster) -> Result<NamedCertificates> {
-    let (suspended, revoked) = (lab.issue("suspended").await?, lab.issue("revoked").await?);
+    let suspended = lab.issue("suspended").await?;
+    let revoked = lab.issue("revoked").await?;
     lab.transition(0, v1::Transition::Suspend, suspended.selector(), false).await?;
     lab.transition(0, v1::Transition::Revoke, revoked.selector(), false).await?;
     let expired = lab.issue_for("expired", SHORT_LIFETIME_MS).await?;
@@ -160,8 +161,8 @@ async fn passwords_and_tokens(lab: &InProcessTestCluster) -> Result<()> {
     lab.create_token("pump", PUMP_TOKEN).await?;
     lab.create_token("valve", VALVE_TOKEN).await?;
     let expired = lab.create_token_until("pump", EXPIRED_TOKEN, now_ms()? + SHORT_LIFETIME_MS).await?;
-    let (suspended, revoked) =
-        (lab.create_token("pump", SUSPENDED_TOKEN).await?, lab.create_token("pump", REVOKED_TOKEN).await?);
+    let suspended = lab.create_token("pump", SUSPENDED_TOKEN).await?;
+    let revoked = lab.create_token("pump", REVOKED_TOKEN).await?;
     lab.revoqctl_ok(&["token", "revoke", &revoked.id]).await?;
     lab.revoqctl_ok(&["token", "suspend", &suspended.id, "--wait"]).await?;
     wait_until_after(expired.not_after_ms).await
@@ -207,7 +208,8 @@ async fn attempt(
 async fn every_combination_of_settings_and_credentials_has_the_expected_outcome() -> Result<()> {
     let lab = InProcessTestCluster::start(1, 1).await?;
     let (leaves, ()) = tokio::try_join!(certificates(&lab), passwords_and_tokens(&lab))?;
-    let (mut wrong, mut guesses) = (Vec::new(), 0);
+    let mut wrong = Vec::new();
+    let mut guesses = 0;
     for (of_certificate, client_certificate) in ["off", "optional", "required"].into_iter().enumerate() {
         lab.set("client_certificate", client_certificate).await?;
         for (of_anonymous, anonymous) in ANONYMOUS.into_iter().enumerate() {
@@ -304,7 +306,8 @@ async fn the_topic_token_setting_serves_devices_and_backends_on_one_listener() -
         lab.set(key, value).await?;
     }
     lab.create_token("pump", PUMP_TOKEN).await?;
-    let (own, other) = (format!("up/{PUMP_TOKEN}/json"), format!("up/{VALVE_TOKEN}/json"));
+    let own = format!("up/{PUMP_TOKEN}/json");
+    let other = format!("up/{VALVE_TOKEN}/json");
     let connect = async |connect: Connect| {
         let stream = open(ListenerKind::Tls, lab.broker(0), lab.tls(None)?).await?;
         let mut raw = RawMqttClient::new(stream, Version::V5);
@@ -347,7 +350,8 @@ async fn the_topic_token_setting_serves_devices_and_backends_on_one_listener() -
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_listener_can_require_the_token_in_addition_to_the_certificate() -> Result<()> {
     let lab = InProcessTestCluster::start(1, 1).await?;
-    let (pump, backend) = (lab.issue("pump").await?, lab.issue("backend").await?);
+    let pump = lab.issue("pump").await?;
+    let backend = lab.issue("backend").await?;
     lab.create_token("pump", PUMP_TOKEN).await?;
     lab.create_token("valve", VALVE_TOKEN).await?;
     let mut backend = lab.connect(0, &backend, "backend").await?;

@@ -34,7 +34,8 @@ async fn publish(
     device: &DeviceWithCertificate,
     arguments: &[&str],
 ) -> Result<()> {
-    let (pem, port) = (lab.write_pem(device)?, lab.broker(n).port().to_string());
+    let pem = lab.write_pem(device)?;
+    let port = lab.broker(n).port().to_string();
     let mut command = Command::new("mosquitto_pub");
     command.args(["-h", "localhost", "-p", &port, "-V", "mqttv5", "-i", "mosquitto"]).args(arguments);
     command.arg("--cafile").arg(pem.join("root.pem"));
@@ -69,8 +70,9 @@ async fn a_message_is_shown_through_any_node_and_replica() -> Result<()> {
     let refused = lab.revoqctl(&["message", "follow", "pump"]).await?;
     ensure!(refused.code == 4 && refused.err.contains("message_access allow"), "off by default: {refused:?}");
     lab.set("message_access", "allow").await?;
-    let (pump, other, stranger) =
-        (lab.issue("pump").await?, lab.issue("other").await?, device_in_other_tenant(&lab, "pump").await?);
+    let pump = lab.issue("pump").await?;
+    let other = lab.issue("other").await?;
+    let stranger = device_in_other_tenant(&lab, "pump").await?;
     let mut followers = Vec::new();
     for replica in 0..3 {
         followers.push(follow(&lab, replica, &["pump"]).await?);
@@ -124,7 +126,8 @@ async fn a_stalled_follower_does_not_block_a_flood_and_accounts_for_every_messag
         client.send_all(&packets).await?;
     }
     client.ping().await?;
-    let (mut shown, mut left_out) = (0, 0);
+    let mut shown = 0;
+    let mut left_out = 0;
     while shown + left_out < MESSAGES {
         let update = tokio::time::timeout(TIMEOUT, updates.message()).await;
         match update.context("some messages are unaccounted for")??.context("the stream ended")?.update {

@@ -100,8 +100,10 @@ fn sessions_cut(fence: &FenceUpdate) -> u64 {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_suspension_cuts_every_stream_and_tickets_do_not_bypass_it() -> Result<()> {
     let fleet = fleet(2).await?;
-    let (victim, bystander) = (fleet.issue("victim").await?, fleet.issue("bystander").await?);
-    let (mut victims, mut bystanders) = (Vec::new(), Vec::new());
+    let victim = fleet.issue("victim").await?;
+    let bystander = fleet.issue("bystander").await?;
+    let mut victims = Vec::new();
+    let mut bystanders = Vec::new();
     for broker in 0..2 {
         let tls = fleet.tls(Some(&victim.leaf))?;
         victims.push((
@@ -149,7 +151,8 @@ async fn count_received(witness: &mut MqttTestClient) -> Result<usize> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn nothing_passes_on_any_stream_after_the_fence() -> Result<()> {
     let fleet = fleet(1).await?;
-    let (victim, other) = (fleet.issue("victim").await?, fleet.issue("witness").await?);
+    let victim = fleet.issue("victim").await?;
+    let other = fleet.issue("witness").await?;
     let mut witness = fleet.connect(0, &other, "witness").await?;
     witness.subscribe_at("up/#", QoS::AtMostOnce).await?;
     let tls = fleet.tls(Some(&victim.leaf))?;
@@ -193,7 +196,8 @@ async fn requiring_certificates_cuts_all_streams_of_clients_without_one() -> Res
     let fleet = fleet(1).await?;
     fleet.set("client_certificate", "optional").await?;
     let device = fleet.issue("device").await?;
-    let (with, without) = (fleet.tls(Some(&device.leaf))?, fleet.tls(None)?);
+    let with = fleet.tls(Some(&device.leaf))?;
+    let without = fleet.tls(None)?;
     let mut with_certificate = MultiStreamSession::open(&fleet, 0, &with, "with").await?;
     let mut cut_off = MultiStreamSession::open(&fleet, 0, &without, "without").await?;
     cut_off.expect_served().await?;

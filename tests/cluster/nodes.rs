@@ -61,7 +61,8 @@ async fn a_drained_node_rejects_clients_until_it_is_undrained() -> Result<()> {
     let fixture = DrainFixture::start(FleetConfig::default()).await?;
     let fleet = &fixture.fleet;
     let clients = if is_long() { 5_000 } else { 60 };
-    let (leaving, mut others) = (fixture.connect(0, clients).await?, fixture.connect(1, 20).await?);
+    let leaving = fixture.connect(0, clients).await?;
+    let mut others = fixture.connect(1, 20).await?;
     let drain = fleet.revoqctl_ok(&["node", "drain", "broker-1", "--duration", "4s", "--wait"]);
     let meanwhile = async {
         fixture.expect_drained(0).await?;
@@ -122,7 +123,8 @@ async fn a_killed_predecessor_blocks_neither_a_rebalance_nor_a_drain() -> Result
 async fn a_rebalance_moves_only_the_surplus_clients() -> Result<()> {
     let fixture = DrainFixture::start(FleetConfig::sized(1, 3)).await?;
     let scale = if is_long() { 50 } else { 1 };
-    let (mut full, mut half) = (fixture.connect(0, 90 * scale).await?, fixture.connect(1, 30 * scale).await?);
+    let mut full = fixture.connect(0, 90 * scale).await?;
+    let mut half = fixture.connect(1, 30 * scale).await?;
     // Keyed by name, because nodes are listed in the order in which they joined, which varies.
     let surplus = |rebalance: &Value| -> Result<BTreeMap<String, u64>> {
         let nodes = rebalance["nodes"].as_array().context("a list")?;

@@ -52,7 +52,8 @@ async fn entries_are_added_and_removed_in_any_spelling() -> Result<()> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn concurrent_changes_are_all_kept() -> Result<()> {
     let lab = InProcessTestCluster::start(1, 0).await?;
-    let (old, new) = (|n: u8| format!("127.0.1.{n}/32"), |n: u8| format!("127.0.2.{n}/32"));
+    let old = |n: u8| format!("127.0.1.{n}/32");
+    let new = |n: u8| format!("127.0.2.{n}/32");
     lab.set("outbound_allow", &(1..=6).map(old).collect::<Vec<_>>().join(",")).await?;
     let lines = (1..=6).flat_map(|n| {
         [
@@ -71,7 +72,8 @@ async fn concurrent_changes_are_all_kept() -> Result<()> {
 /// Serves a discovery document, a JWKS and a CRL, and returns the server's URL.
 pub(crate) async fn serve(crl: Vec<u8>) -> Result<String> {
     let listener = TcpListener::bind("127.0.0.1:0").await?;
-    let (url, key) = (format!("http://{}", listener.local_addr()?), KeyPair::generate()?);
+    let url = format!("http://{}", listener.local_addr()?);
+    let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?;
     let [x, y] = [1..33, 33..65].map(|range| URL_SAFE_NO_PAD.encode(&key.der_bytes()[range]));
     let keys = json!({"keys": [{"kty": "EC", "crv": "P-256", "alg": "ES256", "kid": "a", "x": x, "y": y}]});
     let discovery = json!({
@@ -101,8 +103,10 @@ async fn respond(mut stream: TcpStream, files: [(&str, Vec<u8>); 3]) -> Result<(
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_change_names_what_it_cuts_off() -> Result<()> {
-    let (lab, root) = (InProcessTestCluster::start(1, 1).await?, ExternalAuthority::root("Plant")?);
-    let (url, peer) = (serve(root.crl(1, [])?).await?, TcpListener::bind("127.0.0.2:0").await?);
+    let lab = InProcessTestCluster::start(1, 1).await?;
+    let root = ExternalAuthority::root("Plant")?;
+    let url = serve(root.crl(1, [])?).await?;
+    let peer = TcpListener::bind("127.0.0.2:0").await?;
     write(&lab, "plant.pem", root.pem())?;
     write(&lab, "secret", "a client secret")?;
     lab.set("sessions", "replicated").await?;
@@ -128,8 +132,8 @@ async fn a_change_names_what_it_cuts_off() -> Result<()> {
         "JWT issuers: default/idp",
         "CRL sources: default/plant",
     ];
-    let (bridge, all) =
-        (["bridges: default/site (127.0.0.2)"], [&http[..], &["bridges: default/site"]].concat());
+    let bridge = ["bridges: default/site (127.0.0.2)"];
+    let all = [&http[..], &["bridges: default/site"]].concat();
     for (line, expected) in [
         ("remove outbound_allow 127.0.0.3", &[][..]),
         ("set outbound_allow 127.0.0.0/24", &[]),
@@ -172,7 +176,8 @@ async fn a_dry_run_over_rest_names_what_it_would_cut_off() -> Result<()> {
     let settings = vec![("message_access", "allow"), ("outbound_allow", "127.0.0.1")];
     let mut config = FleetConfig { settings, ..FleetConfig::sized(1, 1) };
     config.replica_environment.push(("REVOQ_CONTROL_WEB_LISTEN", "127.0.0.1:0"));
-    let (fleet, url) = (ProcessFleet::start(config).await?, serve(Vec::new()).await?);
+    let fleet = ProcessFleet::start(config).await?;
+    let url = serve(Vec::new()).await?;
     succeed(&fleet, &format!("webhook create hook --filter data/# --url {url}")).await?;
     let token = stdout(&fleet, "api-token create ci --role auditor").await?;
     let client = RestClient::new(&fleet, &stdout(&fleet, "console").await?, &token)?;

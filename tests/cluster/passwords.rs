@@ -208,7 +208,8 @@ async fn reauthentication_needs_the_same_password_and_fails_after_a_revocation()
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_password_combined_with_a_certificate_needs_both_to_be_valid() -> Result<()> {
     let fleet = fleet("required").await?;
-    let (pump, valve) = (fleet.issue("pump-7").await?, fleet.issue("valve-1").await?);
+    let pump = fleet.issue("pump-7").await?;
+    let valve = fleet.issue("valve-1").await?;
     set_password(&fleet, "pump", "pump-7", "pencil").await?;
     let right = || ScramClient::new("pump", "pencil");
     // Either the handshake or CONNECT must be refused.
@@ -219,7 +220,8 @@ async fn a_password_combined_with_a_certificate_needs_both_to_be_valid() -> Resu
     ensure!(ack.reason == ReasonCode::NotAuthorized, "another device's certificate was accepted: {ack:?}");
     raw.ended().await?;
 
-    let (lab, device) = (&fleet, &pump);
+    let lab = &fleet;
+    let device = &pump;
     let both = |broker| async move { log_in(lab, broker, Some(device), "pump", &right()).await };
     for selector in ["password", "certificate"] {
         let (first, ack) = both(0).await?;

@@ -32,7 +32,8 @@ async fn payload(client: &mut MqttTestClient) -> Result<String> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_persistent_session_survives_suspension_but_not_revocation() -> Result<()> {
     let lab = InProcessTestCluster::start(1, 1).await?;
-    let (device, other) = (lab.issue("device").await?, lab.issue("other").await?);
+    let device = lab.issue("device").await?;
+    let other = lab.issue("other").await?;
     let (mut client, present) = connect_persistent(&lab, &device).await?;
     ensure!(!present, "Session Present is set on the first connection");
     client.subscribe_at("commands", QoS::ExactlyOnce).await?;

@@ -67,7 +67,8 @@ async fn tool(program: &str, arguments: &[&str]) -> Result<()> {
 
 /// Reads all files below `root`.
 fn files(root: &Path) -> Result<BTreeMap<PathBuf, Vec<u8>>> {
-    let (mut files, mut paths) = (BTreeMap::new(), vec![root.to_owned()]);
+    let mut files = BTreeMap::new();
+    let mut paths = vec![root.to_owned()];
     while let Some(path) = paths.pop() {
         if path.is_dir() {
             paths.extend(fs::read_dir(&path)?.flatten().map(|entry| entry.path()));
@@ -109,7 +110,8 @@ async fn a_local_cluster_and_the_files_of_revoqctl_survive_with_loop_devices() -
         let before = files(&disk.root())?.len();
         succeed(&cluster, &line).await?;
         let survivor = disk.after_power_cut().await?;
-        let (written, kept) = (files(&disk.root())?, files(&survivor.root())?);
+        let written = files(&disk.root())?;
+        let kept = files(&survivor.root())?;
         let lost: Vec<_> = written.keys().filter(|name| kept.get(*name) != written.get(*name)).collect();
         ensure!(written.len() > before && lost.is_empty(), "{line}: lost {lost:?}");
     }

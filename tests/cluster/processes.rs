@@ -55,8 +55,10 @@ async fn mosquitto_publish(directory: &Path, port: u16) -> Result<ProcessOutput>
 async fn a_server_certificate_from_files_is_reloaded_without_a_restart() -> Result<()> {
     let directory = tempfile::tempdir()?;
     let directory = directory.path();
-    let ((grpc, _grpc_reservation), (tls, _tls_reservation)) = (reserve_port().await?, reserve_port().await?);
-    let (grpc, tls) = (grpc.to_string(), tls.port());
+    let (grpc, _grpc_reservation) = reserve_port().await?;
+    let (tls, _tls_reservation) = reserve_port().await?;
+    let grpc = grpc.to_string();
+    let tls = tls.port();
     let mut control = Command::new(binary("revoq-control")?);
     control.args(["--name", "control-1", "--data", "data", "--listen", &grpc]).current_dir(directory);
     let _control = OutputFollower::start(&mut control)?;

@@ -87,7 +87,8 @@ impl SuspensionRaceWorker {
         let fenced = Arc::new(AtomicBool::new(false));
         let address = self.lab.broker(broker);
         let head_start = self.head_start_micros + i64::try_from(round)? * 37 % JITTER_MICROS;
-        let (number, flag) = (self.number, Arc::clone(&fenced));
+        let number = self.number;
+        let flag = Arc::clone(&fenced);
         let connect = self.credential.connect(Version::V5, &format!("racer-{number}"))?;
         let racer = tokio::spawn(async move {
             tokio::time::sleep(micros(head_start)).await;
@@ -214,7 +215,8 @@ async fn no_connect_outlives_the_fence_of_a_suspension_that_it_races() -> Result
         lab.connect(broker, &witness, "stopper").await?.publish_acknowledged("from/x", "stop").await?;
         early += tokio::time::timeout(RESPONSE_TIMEOUT, observer).await.context("no stop message")???;
     }
-    let (refused, cut) = (outcomes.refused.load(Ordering::Relaxed), outcomes.cut.load(Ordering::Relaxed));
+    let refused = outcomes.refused.load(Ordering::Relaxed);
+    let cut = outcomes.cut.load(Ordering::Relaxed);
     println!("{} rounds: {refused} refused, {cut} accepted and cut; {early} early messages", rounds());
     // Both outcomes must be common, or there was no race.
     ensure!(refused + cut == rounds() && refused > rounds() / 20 && cut > rounds() / 20, "{refused}, {cut}");

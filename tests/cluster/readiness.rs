@@ -13,7 +13,8 @@ async fn a_follower_without_a_leader_is_not_ready() -> Result<()> {
     let fleet = ProcessFleet::start(FleetConfig { brokers: 0, ..FleetConfig::default() }).await?;
     fleet.wait_ready().await?;
     let leader = fleet.leader().await?;
-    let (last, other) = ((leader + 1) % 3, (leader + 2) % 3);
+    let last = (leader + 1) % 3;
+    let other = (leader + 2) % 3;
     // Kill both at once, to leave no time for an election.
     tokio::try_join!(fleet.replica_process(leader).kill(), fleet.replica_process(other).kill())?;
     until("the last replica is not ready", READINESS_TIMEOUT, || async {

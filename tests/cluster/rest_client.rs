@@ -41,7 +41,8 @@ impl<'a> RestClient<'a> {
     }
 
     pub(crate) async fn post(&self, path: &str, key: &str, body: &Value) -> Result<Value> {
-        let (mut curl, key) = (self.curl("POST", path), format!("Idempotency-Key: {key}"));
+        let mut curl = self.curl("POST", path);
+        let key = format!("Idempotency-Key: {key}");
         response(curl.args(["--header", &key, "--json", &body.to_string()])).await
     }
 }

@@ -54,12 +54,14 @@ fn by_id(device: &DeviceWithCertificate) -> Selector {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_full_restart_preserves_all_state() -> Result<()> {
     let lab = InProcessTestCluster::start(3, 2).await?;
-    let (good, suspended, revoked) =
-        (lab.issue("good").await?, lab.issue("suspended").await?, lab.issue("revoked").await?);
+    let good = lab.issue("good").await?;
+    let suspended = lab.issue("suspended").await?;
+    let revoked = lab.issue("revoked").await?;
     lab.change(0, Transition::Suspend, by_id(&suspended)).await?;
     lab.change(1, Transition::Revoke, by_id(&revoked)).await?;
     lab.set("cut_deadline", "3s").await?;
-    let (before, audited) = (list_state(&lab).await?, audit(&lab).await?);
+    let before = list_state(&lab).await?;
+    let audited = audit(&lab).await?;
 
     let lab = lab.restart().await?;
     ensure!(list_state(&lab).await? == before, "before: {before}\nafter: {}", list_state(&lab).await?);

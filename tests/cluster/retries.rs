@@ -28,8 +28,8 @@ async fn start(settings: Vec<(&'static str, &'static str)>) -> Result<ProcessFle
 
 /// Returns a restored cluster, and the session of the device `pump`, which the rule of `plant` has registered.
 async fn restored(root: &ExternalAuthority) -> Result<(ProcessFleet, MqttTestClient)> {
-    let (fleet, leaf) =
-        (start(vec![("stale_grace", "1h"), ("sessions", "node")]).await?, root.leaf("pump", 1)?);
+    let fleet = start(vec![("stale_grace", "1h"), ("sessions", "node")]).await?;
+    let leaf = root.leaf("pump", 1)?;
     std::fs::write(fleet.directory().join("plant.pem"), root.pem())?;
     succeed(&fleet, "authority trust plant --certificate plant.pem --registration on-first-use").await?;
     succeed(&fleet, "cluster backup state.backup").await?;
@@ -60,7 +60,8 @@ async fn the_retry_of_a_denial_selects_no_further_device() -> Result<()> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_retry_of_a_request_that_changed_nothing_does_not_undo_a_suspension() -> Result<()> {
     let fleet = start(Vec::new()).await?;
-    let (device, rest) = (fleet.issue("pump").await?, RestClient::administrator(&fleet).await?);
+    let device = fleet.issue("pump").await?;
+    let rest = RestClient::administrator(&fleet).await?;
     let change = async |state: &str| {
         rest.post("transitions", "key", &json!({"selector": {"device": "pump"}, "state": state})).await
     };
@@ -90,7 +91,8 @@ async fn the_retry_of_confirming_issuers_succeeds_only_within_the_tenant() -> Re
     };
     assert_eq!(confirm("acme", json!({})).await?["status"], 403);
     assert_eq!(confirm("default", json!({"confirmed": false})).await?["field"], "confirmed");
-    let (first, retry) = (confirm("default", json!({})).await?, confirm("default", json!({})).await?);
+    let first = confirm("default", json!({})).await?;
+    let retry = confirm("default", json!({})).await?;
     ensure!(retry["repeated"] == true && retry["revision"] == first["revision"], "{first}, then {retry}");
     Ok(())
 }
@@ -101,8 +103,9 @@ async fn retry_waits_for_subscription(kind: &str, deletion: &str, body: fn(Strin
     let address = fleet.hosts().listener(TestClusterHost::Test, 8080).await?.reached;
     fleet.set("outbound_allow", &address.ip().to_string()).await?;
     fleet.wait_message_log().await?;
-    let (rest, path, body) =
-        (RestClient::administrator(&fleet).await?, format!("{kind}s"), body(address.to_string()));
+    let rest = RestClient::administrator(&fleet).await?;
+    let path = format!("{kind}s");
+    let body = body(address.to_string());
     let create = || rest.post(&path, "key", &body);
 
     fleet.broker_process(0).pause().await?;

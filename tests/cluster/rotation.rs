@@ -21,7 +21,9 @@ async fn queued_messages_survive_when_a_certificate_is_superseded() -> Result<()
     let lab = InProcessTestCluster::start(3, 1).await?;
     // The dry run must count sessions that are stored on broker nodes.
     lab.set("sessions", "node").await?;
-    let (old, new, newest) = (lab.issue("pump").await?, lab.issue("pump").await?, lab.issue("pump").await?);
+    let old = lab.issue("pump").await?;
+    let new = lab.issue("pump").await?;
+    let newest = lab.issue("pump").await?;
     let other = lab.issue("other").await?;
     let (mut client, _) = connect_persistent(&lab, &old).await?;
     client.subscribe_at("commands", QoS::ExactlyOnce).await?;

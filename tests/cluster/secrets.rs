@@ -51,7 +51,8 @@ async fn suspend(
     kind: &str,
     name: &str,
 ) -> Result<()> {
-    let (live, mut others) = (credential.sessions(fleet).await?, BYSTANDER.sessions(fleet).await?);
+    let live = credential.sessions(fleet).await?;
+    let mut others = BYSTANDER.sessions(fleet).await?;
     let done = fleet.revoqctl_ok(&[kind, "suspend", name, "--wait"]).await?;
     ensure!(done.contains("confirmed"), "{done}");
     expect_cut(live).await?;
@@ -160,7 +161,9 @@ async fn expect_not_disclosed(fleet: &ProcessFleet, id: &str, secret: &str) -> R
 /// Checks that no file of the replica contains the secret. The Raft log holds every write in plain text, and
 /// snapshots derive only from it.
 fn expect_not_stored(fleet: &ProcessFleet, secret: &str) -> Result<()> {
-    let (mut directories, mut bytes, mut is_plain) = (vec![fleet.data(0).to_owned()], 0, false);
+    let mut directories = vec![fleet.data(0).to_owned()];
+    let mut bytes = 0;
+    let mut is_plain = false;
     while let Some(directory) = directories.pop() {
         for entry in std::fs::read_dir(directory)? {
             let path = entry?.path();

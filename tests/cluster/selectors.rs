@@ -17,7 +17,8 @@ async fn connect_all(
     lab: &InProcessTestCluster,
     targets: &SelectorDevices,
 ) -> Result<(Vec<MqttTestClient>, Vec<MqttTestClient>)> {
-    let (mut selected, mut others) = (Vec::new(), Vec::new());
+    let mut selected = Vec::new();
+    let mut others = Vec::new();
     for broker in 0..2 {
         for device in &targets.selected {
             selected.push(lab.connect(broker, device, &format!("{}-{broker}", device.name)).await?);

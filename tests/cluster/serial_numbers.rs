@@ -33,7 +33,8 @@ async fn state(lab: &InProcessTestCluster, device: &str) -> Result<String> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn authorities_with_the_same_name_are_distinguished_by_key() -> Result<()> {
     let lab = InProcessTestCluster::start(1, 0).await?;
-    let (old, new) = (ExternalAuthority::root("Factory CA")?, ExternalAuthority::root("Factory CA")?);
+    let old = ExternalAuthority::root("Factory CA")?;
+    let new = ExternalAuthority::root("Factory CA")?;
     write(&lab, "old.pem", &old)?;
     write(&lab, "other.pem", &ExternalAuthority::root("Factory CA")?)?;
     register(&lab, "old-1", &old, 1).await?;
@@ -59,7 +60,8 @@ async fn authorities_with_the_same_name_are_distinguished_by_key() -> Result<()>
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_serial_number_that_matches_as_both_decimal_and_hex_is_rejected() -> Result<()> {
     let lab = InProcessTestCluster::start(1, 0).await?;
-    let (both, one) = (ExternalAuthority::root("Both")?, ExternalAuthority::root("One")?);
+    let both = ExternalAuthority::root("Both")?;
+    let one = ExternalAuthority::root("One")?;
     for (device, authority, serial) in [("ten", &both, 10), ("sixteen", &both, 16), ("alone", &one, 16)] {
         register(&lab, device, authority, serial).await?;
     }
@@ -95,7 +97,10 @@ async fn an_issuer_is_found_as_openssl_prints_it() -> Result<()> {
     name.push(DnType::CommonName, DnValue::BmpString("Gr\u{f6}\u{df}e".try_into()?));
     let mut leaf = CertificateParams::default();
     leaf.serial_number = Some(SerialNumber::from(0x3f_a910));
-    let leaf = leaf.signed_by(&KeyPair::generate()?, &Issuer::new(above, KeyPair::generate()?))?;
+    let leaf = leaf.signed_by(
+        &KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?,
+        &Issuer::new(above, KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?),
+    )?;
     std::fs::write(lab.directory().join("leaf.pem"), leaf.pem())?;
     lab.revoqctl_ok(&["certificate", "register", "pump", "leaf.pem"]).await?;
 

@@ -9,7 +9,8 @@ use serde_json::Value;
 async fn pages_list_each_session_once_while_others_leave() -> Result<()> {
     let lab = InProcessTestCluster::start(1, 2).await?;
     lab.wait_feature("format-6").await?;
-    let (pump, stolen) = (lab.issue("pump").await?, lab.issue("stolen").await?);
+    let pump = lab.issue("pump").await?;
+    let stolen = lab.issue("stolen").await?;
     let _stolen = lab.connect(1, &stolen, "thief").await?;
     let mut clients = Vec::new();
     for number in 0..12 {
@@ -28,7 +29,8 @@ async fn pages_list_each_session_once_while_others_leave() -> Result<()> {
     assert_eq!(names(&get("device=stolen".to_owned()).await?), ["thief"]);
 
     for (query, count) in [("device=pump", 12), ("tenant=default", 13), ("", 13)] {
-        let (mut listed, mut cursor) = (Vec::new(), Some(String::new()));
+        let mut listed = Vec::new();
+        let mut cursor = Some(String::new());
         while let Some(next) = cursor {
             let page = get(format!("limit=2&cursor={next}&{query}")).await?;
             ensure!((1..=2).contains(&names(&page).len()) && page["missing"][0].is_null(), "{page}");

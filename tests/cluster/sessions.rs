@@ -9,7 +9,8 @@ use revoq_tests::{InProcessTestCluster, SessionEnd, http};
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn sessions_are_listed_and_disconnected_on_every_node_without_a_denial() -> Result<()> {
     let lab = InProcessTestCluster::start(3, 2).await?;
-    let (one, other) = (lab.issue("one").await?, lab.issue("other").await?);
+    let one = lab.issue("one").await?;
+    let other = lab.issue("other").await?;
     let mut ended = Vec::new();
     for broker in 0..2 {
         ended.push(lab.connect(broker, &one, &format!("one-{broker}")).await?);

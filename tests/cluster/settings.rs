@@ -9,7 +9,8 @@ async fn requiring_certificates_cuts_only_the_sessions_without_one() -> Result<(
     let lab = InProcessTestCluster::start(3, 2).await?;
     lab.set("client_certificate", "optional").await?;
     let device = lab.issue("with").await?;
-    let (mut without, mut with) = (Vec::new(), Vec::new());
+    let mut without = Vec::new();
+    let mut with = Vec::new();
     for broker in 0..2 {
         with.push(lab.connect(broker, &device, &format!("with-{broker}")).await?);
         let id = format!("without-{broker}");

@@ -12,7 +12,8 @@ const TIMEOUT: Duration = Duration::from_secs(60);
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn replicas_and_broker_nodes_survive_sighup() -> Result<()> {
     let fleet = ProcessFleet::start(FleetConfig { is_on_loopback: true, ..FleetConfig::sized(1, 1) }).await?;
-    let (replica, broker) = (fleet.replica_process(0), fleet.broker_process(0));
+    let replica = fleet.replica_process(0);
+    let broker = fleet.broker_process(0);
     replica.hang_up().await?;
     broker.hang_up().await?;
     let device = fleet.issue("device").await?;

@@ -15,7 +15,8 @@ const HANDSHAKES: &str = "revoq_broker_handshakes_total";
 async fn a_client_that_never_reads_is_reset_at_the_cut_deadline() -> Result<()> {
     let lab = InProcessTestCluster::start(1, 1).await?;
     lab.set("cut_deadline", "1s").await?;
-    let (deaf, loud) = (lab.issue("deaf").await?, lab.issue("loud").await?);
+    let deaf = lab.issue("deaf").await?;
+    let loud = lab.issue("loud").await?;
     let mut client = lab.connect(0, &deaf, "deaf").await?;
     client.subscribe("flood").await?;
     let socket = client.into_stream();

@@ -58,7 +58,9 @@ async fn fleet_with_passwords(last: usize, iterations: u32) -> Result<Arc<Proces
     let limit = Arc::new(Semaphore::new(CONCURRENT_COMMANDS));
     let mut setting = JoinSet::new();
     for n in 0..=last {
-        let (fleet, verifier, limit) = (fleet.clone(), verifier.clone(), limit.clone());
+        let fleet = fleet.clone();
+        let verifier = verifier.clone();
+        let limit = limit.clone();
         setting.spawn(async move {
             let _permit = limit.acquire().await?;
             set_verifier(&fleet, &format!("pump-{n}"), &format!("pump-{n}"), verifier).await
@@ -100,13 +102,16 @@ async fn live_sessions_are_served_during_a_reconnect_storm_with_passwords() -> R
     let fleet = fleet_with_passwords(devices, 4_096).await?;
     let (ended, end) = watch::channel(false);
     let live = {
-        let (fleet, runtime) = (fleet.clone(), Builder::new_current_thread().enable_all().build()?);
+        let fleet = fleet.clone();
+        let runtime = Builder::new_current_thread().enable_all().build()?;
         std::thread::spawn(move || runtime.block_on(measure_latency(fleet, format!("pump-{devices}"), end)))
     };
-    let (begun, limit) = (Instant::now(), Arc::new(Semaphore::new(CONCURRENT_CONNECTS)));
+    let begun = Instant::now();
+    let limit = Arc::new(Semaphore::new(CONCURRENT_CONNECTS));
     let mut connecting = JoinSet::new();
     for n in 0..devices {
-        let (fleet, limit) = (fleet.clone(), limit.clone());
+        let fleet = fleet.clone();
+        let limit = limit.clone();
         connecting.spawn(async move {
             let _permit = limit.acquire().await?;
             log_in(&fleet, &format!("pump-{n}")).await

@@ -58,7 +58,8 @@ async fn sessions_end_when_their_token_expires() -> Result<()> {
     let mut lasting = session(&lab, 0, "lasting-token").await?;
     let mut seconds = 3;
     let (token, end_ms, short) = loop {
-        let (token, end_ms) = (format!("short-token-{seconds}"), now_ms()? + seconds * 1_000);
+        let token = format!("short-token-{seconds}");
+        let end_ms = now_ms()? + seconds * 1_000;
         match expiring_sessions(&lab, &token, seconds).await {
             // The token expired before the clients could connect.
             Err(_) if now_ms()? >= end_ms => seconds *= 2,
@@ -116,7 +117,8 @@ async fn a_token_cannot_equal_a_token_or_username_of_any_tenant() -> Result<()> 
         Ok(())
     };
     for (first, other) in [("acme", "default"), ("default", "acme")] {
-        let (token, username) = (format!("token-of-{first}"), format!("user-of-{first}"));
+        let token = format!("token-of-{first}");
+        let username = format!("user-of-{first}");
         ensure!(create(&lab, first, &token).await?.code == 0);
         ensure!(set_username(&lab, first, &username).await?.code == 0);
         for tenant in [first, other] {

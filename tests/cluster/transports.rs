@@ -64,7 +64,8 @@ async fn messages_pass_between_every_pair_of_transports() -> Result<()> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_suspension_cuts_every_transport_and_blocks_resumption() -> Result<()> {
     let lab = InProcessTestCluster::start(1, 2).await?;
-    let (victim, bystander) = (lab.issue("victim").await?, lab.issue("bystander").await?);
+    let victim = lab.issue("victim").await?;
+    let bystander = lab.issue("bystander").await?;
     let mut sessions = Vec::new();
     let mut others = Vec::new();
     for kind in SECURE {
@@ -100,7 +101,8 @@ async fn requiring_certificates_cuts_every_transport_without_one() -> Result<()>
     let lab = InProcessTestCluster::start(1, 1).await?;
     lab.set("client_certificate", "optional").await?;
     let device = lab.issue("device").await?;
-    let (with, without) = (lab.tls(Some(&device.leaf))?, lab.tls(None)?);
+    let with = lab.tls(Some(&device.leaf))?;
+    let without = lab.tls(None)?;
     let mut cut = Vec::new();
     for kind in ListenerKind::ALL {
         let mut client = connect(&lab, 0, kind, &without, "without").await?;

@@ -20,9 +20,10 @@ const USERNAMES: [&str; 6] =
 /// Starts a cluster whose last listeners serve `acme`. Its users have the password `acme-1`, and `pump` of
 /// the tenant `default` has `default-1`.
 async fn cluster() -> Result<InProcessTestCluster> {
-    let (tenant, free) = (Some("acme".parse()?), "127.0.0.1:0".parse()?);
+    let tenant = Some("acme".parse()?);
+    let free = "127.0.0.1:0".parse()?;
     let bound = KINDS.map(|kind| Listener { tenant: tenant.clone(), ..Listener::new(kind, free) });
-    let lab = InProcessTestCluster::open_with_listeners(TempDir::new()?, (1, 1), "", bound.into()).await?;
+    let lab = InProcessTestCluster::open_with_listeners(TempDir::new()?, 1, 1, "", bound.into()).await?;
     lab.revoqctl_ok(&["tenant", "create", "acme"]).await?;
     let file = lab.directory().join("passwords").display().to_string();
     for (tenant, usernames) in [("acme", &USERNAMES[..]), ("default", &["pump"])] {
@@ -56,7 +57,8 @@ fn user(username: &str, password: &str) -> Result<Connect> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_slash_is_literal_only_on_a_listener_with_a_tenant() -> Result<()> {
-    let (lab, wrong) = (cluster().await?, ReasonCode::BadUserNameOrPassword);
+    let lab = cluster().await?;
+    let wrong = ReasonCode::BadUserNameOrPassword;
     for kind in KINDS {
         expect(bound(&lab, kind).await?, user("default/pump", "acme-1")?, ReasonCode::Success).await?;
         expect(bound(&lab, kind).await?, user("default/pump", "default-1")?, wrong).await?;
@@ -70,8 +72,8 @@ async fn a_slash_is_literal_only_on_a_listener_with_a_tenant() -> Result<()> {
     ] {
         expect(lab.open_raw(0, None, Version::V5).await?, user(username, password)?, reason).await?;
     }
-    let (mut raw, proof) =
-        (bound(&lab, ListenerKind::Tls).await?, ScramClient::new("default/pump", "acme-1"));
+    let mut raw = bound(&lab, ListenerKind::Tls).await?;
+    let proof = ScramClient::new("default/pump", "acme-1");
     let ack = scram::log_in(&mut raw, Connect::new(Version::V5, "scram".parse()?), &proof).await?;
     ensure!(ack.reason == ReasonCode::Success, "{ack:?}");
     scram::reauthenticate(&mut raw, &proof).await?;

@@ -27,7 +27,8 @@ fn valid_scram() -> ScramClient {
 
 /// Returns a client that has received its challenge, and the response that it has yet to send.
 async fn challenged(context: &TestCaseContext) -> Result<(RawMqttClient, Bytes)> {
-    let (mut raw, scram) = (context.open_connection(Version::V5).await?, valid_scram());
+    let mut raw = context.open_connection(Version::V5).await?;
+    let scram = valid_scram();
     raw.send_packet(&scram::connect(context.connect(Version::V5), &scram)).await?;
     let challenge = expect_auth(&mut raw, ReasonCode::ContinueAuthentication).await?;
     Ok((raw, scram.last(&challenge)?.0))

@@ -113,7 +113,8 @@ async fn will_flags(context: TestCaseContext) -> Result<()> {
 
 async fn will_fields_must_match_the_flags(context: TestCaseContext) -> Result<()> {
     for version in STANDARD_VERSIONS {
-        let (topic, payload) = (text("w"), text("gone"));
+        let topic = text("w");
+        let payload = text("gone");
         let properties = no_properties(version);
         // No will fields; no will payload; will fields without the Will Flag.
         for (flags, fields) in
@@ -129,7 +130,8 @@ async fn will_fields_must_match_the_flags(context: TestCaseContext) -> Result<()
 
 async fn credentials_must_match_the_flags(context: TestCaseContext) -> Result<()> {
     for version in STANDARD_VERSIONS {
-        let (name, password) = (text("name"), text("password"));
+        let name = text("name");
+        let password = text("password");
         let malformed: &[(u8, &[&[u8]])] =
             &[(0x82, &[]), (0xC2, &[&name]), (0x02, &[&name]), (0x82, &[&name, &password])];
         for (flags, fields) in malformed {
@@ -168,7 +170,8 @@ async fn a_password_without_a_user_name(context: TestCaseContext) -> Result<()> 
 /// The order is client identifier, will, user name, password. Any other order would yield a different will.
 async fn the_order_of_the_payload(context: TestCaseContext) -> Result<()> {
     for version in STANDARD_VERSIONS {
-        let (topic, id) = (context.topic("will"), context.id().to_string());
+        let topic = context.topic("will");
+        let id = context.id().to_string();
         let mut watcher = context.subscriber(version, &topic, QoS::AtMostOnce).await?;
         let payload: &[&[u8]] = &[
             &text(&id),
@@ -271,7 +274,8 @@ async fn packets_after_a_rejected_connect_are_ignored(context: TestCaseContext) 
 /// A client need not wait for CONNACK, which is still sent first. The other responses may come in any order.
 async fn packets_before_connack(context: TestCaseContext) -> Result<()> {
     for version in STANDARD_VERSIONS {
-        let (topic, id) = (context.topic("t"), context.id().to_string());
+        let topic = context.topic("t");
+        let id = context.id().to_string();
         let early = publish(version, &topic, "early");
         let bytes = [
             connect(version, 0x02, &[&text(&id)]),

@@ -63,7 +63,8 @@ impl MeshLinkFlusher {
             raw.packet().await?;
             anyhow::Ok(raw)
         };
-        let (sender, mut receiver) = (connect(from).await?, connect(to).await?);
+        let sender = connect(from).await?;
+        let mut receiver = connect(to).await?;
         let topic = format!("courier/{from}/{to}");
         receiver.subscribe_at(&topic, QoS::AtMostOnce).await?;
         Ok(MeshLinkFlusher { topic, sender, receiver })

@@ -163,8 +163,9 @@ async fn nothing_is_resent_within_a_connection(context: TestCaseContext) -> Resu
             publisher.publish(message_at(&topic, "x", qos)).await?;
         }
         // The client leaves one PUBACK, one PUBREC and one PUBCOMP outstanding.
-        let (_, _, third) =
-            (subscriber.delivery().await?, subscriber.delivery().await?, subscriber.delivery().await?);
+        let _ = subscriber.delivery().await?;
+        let _ = subscriber.delivery().await?;
+        let third = subscriber.delivery().await?;
         let id = third.packet_id.map_or(0, PacketId::get).to_be_bytes();
         subscriber.send(frame(0x50, &[&id])).await?;
         subscriber.expect(frame(0x62, &[&id])).await?;

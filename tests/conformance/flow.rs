@@ -134,7 +134,8 @@ async fn inbound_topic_aliases(context: TestCaseContext) -> Result<()> {
     let (mut publisher, ack) = context.on_last_node().join(&context.connect(V5)).await?;
     let maximum = ack.properties.topic_alias_max;
     ensure!(maximum > 0, "the broker accepts no aliases: {ack:?}");
-    let (one, two) = (context.topic("one"), context.topic("two"));
+    let one = context.topic("one");
+    let two = context.topic("two");
     let mut subscriber = context.subscriber(V5, &one, QoS::ExactlyOnce).await?;
     subscriber.subscribe_at(&two, QoS::ExactlyOnce).await?;
     for alias in 1..=maximum {

@@ -182,8 +182,8 @@ async fn run_on(
         if !name.contains(&wanted) {
             continue;
         }
-        let (permits, context) =
-            (permits.clone(), configure(TestCaseContext::new(cluster.clone(), transport, name)));
+        let permits = permits.clone();
+        let context = configure(TestCaseContext::new(cluster.clone(), transport, name));
         running.spawn(async move {
             let _permit = permits.acquire_owned().await;
             let start = Instant::now();

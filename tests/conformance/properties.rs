@@ -79,7 +79,8 @@ async fn the_payload_format_is_forwarded(context: TestCaseContext) -> Result<()>
 }
 
 async fn a_request_and_its_response(context: TestCaseContext) -> Result<()> {
-    let (requests, answers) = (context.topic("requests"), context.topic("answers"));
+    let requests = context.topic("requests");
+    let answers = context.topic("answers");
     let mut responder = context.subscriber(V5, &requests, QoS::AtMostOnce).await?;
     let mut requester = context.on_last_node().subscriber(V5, &answers, QoS::AtMostOnce).await?;
     let list = properties(&[&string_property(0x08, &answers), &string_property(0x09, "17")]);
@@ -94,7 +95,8 @@ async fn a_request_and_its_response(context: TestCaseContext) -> Result<()> {
 
 /// User Properties are allowed in every packet with properties, even if the broker ignores them.
 async fn user_properties_are_accepted_in_client_packets(context: TestCaseContext) -> Result<()> {
-    let (id, topic) = (text(context.id().to_string()), context.topic("t"));
+    let id = text(context.id().to_string());
+    let topic = context.topic("t");
     let users = properties(&[&user_property("a", "1"), &user_property("a", "1")]);
     let mut client = context.open_connection(V5).await?;
     client.send(crate::wire::connect_as("MQTT", 5, 0x02, &users, &[&id])).await?;
@@ -102,7 +104,8 @@ async fn user_properties_are_accepted_in_client_packets(context: TestCaseContext
     client.send(frame(0x82, &[&[0, 1], &users, &text(&topic), &[2]])).await?;
     client.expect([0x90, 4, 0, 1, 0, 2]).await?;
     client.send(frame(0x34, &[&text(&topic), &[0, 1], no_properties(V5), b"x"])).await?;
-    let (one, two) = (client.packet().await?, client.packet().await?);
+    let one = client.packet().await?;
+    let two = client.packet().await?;
     let acknowledged = |packet: &revoq_mqtt::Packet| matches!(packet, revoq_mqtt::Packet::PubRec(_));
     ensure!(acknowledged(&one) != acknowledged(&two), client.failed("PUBREC and PUBLISH were expected"));
     client.send(frame(0x62, &[&[0, 1], &[0], &users])).await?;

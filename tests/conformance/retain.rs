@@ -84,7 +84,8 @@ async fn the_last_message_of_each_topic(context: TestCaseContext) -> Result<()> 
         got.sort();
         ensure!(got == ["1", "2", "new"], "{got:?}");
         let mut one_level = context.subscriber(version, &format!("{topic}/+"), QoS::AtLeastOnce).await?;
-        let (one, two) = (one_level.delivery().await?, one_level.delivery().await?);
+        let one = one_level.delivery().await?;
+        let two = one_level.delivery().await?;
         ensure!(one.topic != two.topic, one_level.failed("a and b were expected"));
         one_level.expect_quiet().await?;
     }
@@ -293,7 +294,8 @@ async fn properties_are_retained_unchanged(context: TestCaseContext) -> Result<(
 async fn a_retained_message_expires(context: TestCaseContext) -> Result<()> {
     let context = &context;
     let ((mut subscriber, short, long), interval) = before_expiry(|interval_s| async move {
-        let (short, long) = (context.topic("short"), context.topic("long"));
+        let short = context.topic("short");
+        let long = context.topic("long");
         let mut publisher = context.client(Version::V5).await?;
         for (topic, expiry_s) in [(&short, interval_s.into()), (&long, 100)] {
             let properties = PublishProperties { expiry_s: Some(expiry_s), ..PublishProperties::default() };

@@ -130,7 +130,8 @@ async fn replacing_a_subscription_loses_no_messages(context: TestCaseContext) ->
             Ok::<_, anyhow::Error>(())
         };
         let read = async {
-            let (mut next, mut asked) = (0, 0_u16);
+            let mut next = 0;
+            let mut asked = 0_u16;
             while next < 200 {
                 if asked < 50 {
                     asked += 1;
@@ -203,8 +204,8 @@ async fn subscription_identifiers(context: TestCaseContext) -> Result<()> {
 async fn no_local(context: TestCaseContext) -> Result<()> {
     let topic = context.topic("t");
     let own = SubscribeOptions { no_local: true, qos: QoS::AtLeastOnce, ..SubscribeOptions::default() };
-    let (mut one, mut two) =
-        (context.client(Version::V5).await?, context.on_last_node().client(Version::V5).await?);
+    let mut one = context.client(Version::V5).await?;
+    let mut two = context.on_last_node().client(Version::V5).await?;
     one.subscribe(&topic, own).await?;
     two.subscribe(&topic, own).await?;
     one.publish(message_at(&topic, "of one", QoS::AtLeastOnce)).await?;

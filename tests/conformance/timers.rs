@@ -18,7 +18,8 @@ where
 {
     for interval_s in INTERVALS_S {
         // MQTT intervals have a resolution of one second.
-        let (start, limit) = (Instant::now(), Duration::from_secs(u64::from(interval_s) - 1));
+        let start = Instant::now();
+        let limit = Duration::from_secs(u64::from(interval_s) - 1);
         if let Ok(result) = timeout(limit, steps(interval_s)).await
             && start.elapsed() < limit
         {

@@ -163,7 +163,8 @@ async fn retained_or_not(context: TestCaseContext) -> Result<()> {
 }
 
 async fn with_its_properties(context: TestCaseContext) -> Result<()> {
-    let (topic, id) = (context.topic("will"), text(context.id().to_string()));
+    let topic = context.topic("will");
+    let id = text(context.id().to_string());
     let mut watcher = context.subscriber(Version::V5, &topic, QoS::AtMostOnce).await?;
     let list = properties(&[
         &[0x01, 1],

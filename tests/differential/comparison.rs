@@ -45,7 +45,8 @@ fn compare_deliveries(expected: &[ObservedDelivery], actual: &[ObservedDelivery]
     for (position, delivery) in actual.iter().enumerate() {
         unmatched.entry(&delivery.content).or_default().push_back(position);
     }
-    let (mut positions, mut missing) = (Vec::new(), Vec::new());
+    let mut positions = Vec::new();
+    let mut missing = Vec::new();
     for delivery in expected {
         match unmatched.get_mut(&delivery.content).and_then(VecDeque::pop_front) {
             Some(position) => positions.push(position),

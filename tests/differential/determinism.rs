@@ -153,7 +153,8 @@ impl DeterminismChecker {
             self.close(name, CloseMethod::Drop)?;
             require(!self.is_timer_running, allowed::TIMER_RUNNING)?;
         }
-        let (mut subscriptions, mut is_receiving) = (Vec::new(), false);
+        let mut subscriptions = Vec::new();
+        let mut is_receiving = false;
         if let Some(previous) = self.sessions.remove(name) {
             require(login.resume || previous.login.will.is_none(), allowed::DELAYED_WILL_AT_SESSION_END)?;
             require(!login.resume || previous.login.version == login.version, allowed::VERSION_CHANGE)?;
@@ -337,7 +338,8 @@ fn is_observed(topic: &Topic) -> bool {
 
 /// Whether some topic matches both filters.
 fn overlap(one: &TopicFilter, other: &TopicFilter) -> bool {
-    let (mut one, mut other) = (one.levels(), other.levels());
+    let mut one = one.levels();
+    let mut other = other.levels();
     loop {
         match (one.next(), other.next()) {
             (Some(Level::Multi), _) | (_, Some(Level::Multi)) | (None, None) => return true,

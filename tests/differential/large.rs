@@ -19,7 +19,8 @@ const KINDS: u64 = 5;
 
 /// Consecutive seeds cover each kind of count, first with persistent sessions and the largest value.
 pub(crate) fn generate(seed: u64) -> Result<MqttTestScript> {
-    let (mut random, round) = (ChaCha8Rng::seed_from_u64(seed), seed / KINDS);
+    let mut random = ChaCha8Rng::seed_from_u64(seed);
+    let round = seed / KINDS;
     let qos = random.random_range(u8::from(round == 0)..=2);
     let mut script = LargeScript { random, round, qos, steps: vec!["publisher connect".to_owned()] };
     match seed % KINDS {
@@ -41,7 +42,8 @@ struct LargeScript {
 
 impl LargeScript {
     fn groups(&mut self, groups_max: usize, members_max: usize) {
-        let (groups, members) = (self.count(groups_max), self.count(members_max));
+        let groups = self.count(groups_max);
+        let members = self.count(members_max);
         for member in 0..members {
             let client = format!("member{member}");
             self.connect(&client);
@@ -111,7 +113,8 @@ impl LargeScript {
             1 => false,
             _ => self.random.random_bool(0.5),
         };
-        let (node, expiry) = (self.random.random_range(0..3), if is_persistent { LONG_S } else { 0 });
+        let node = self.random.random_range(0..3);
+        let expiry = if is_persistent { LONG_S } else { 0 };
         self.steps.push(format!("{client} connect node={node} expiry={expiry}"));
         is_persistent
     }

@@ -99,7 +99,8 @@ impl TopicNamespace {
     }
 
     pub(crate) fn subscribe(self, subscription: &ScriptSubscription, packet_id: PacketId) -> Result<Packet> {
-        let (filter, options) = (self.filter(&subscription.filter)?, subscription.options);
+        let filter = self.filter(&subscription.filter)?;
+        let options = subscription.options;
         Ok(Packet::Subscribe(Subscribe {
             packet_id,
             subscription_id: subscription.id.and_then(SubscriptionId::new),

@@ -222,7 +222,8 @@ impl<'a> StepParser<'a> {
 
     fn message(&mut self) -> Result<ScriptMessage> {
         let message = ScriptMessage::new(self.positional()?, self.positional()?, self.qos("qos")?)?;
-        let (retain, has_properties) = (self.flag("retain"), self.flag("properties"));
+        let retain = self.flag("retain");
+        let has_properties = self.flag("properties");
         let user_properties = self.number("user-properties")?.unwrap_or(0);
         Ok(ScriptMessage {
             retain,
@@ -241,7 +242,8 @@ impl<'a> StepParser<'a> {
             Some(2) => RetainHandling::DoNotSend,
             Some(other) => bail!("handling={other} is not 0, 1 or 2"),
         };
-        let (no_local, retain_as_published) = (self.flag("no-local"), self.flag("as-published"));
+        let no_local = self.flag("no-local");
+        let retain_as_published = self.flag("as-published");
         let options =
             SubscribeOptions { qos: self.qos("qos")?, no_local, retain_as_published, retain_handling };
         Ok(ScriptSubscription { filter, options, id: self.number("id")? })

@@ -81,7 +81,8 @@ fn fuzz(target: &FuzzTarget) {
     let mut population = read_corpus(&directory);
     let mut seen = HashSet::new();
     let replayed = population.iter().filter(|input| is_new(target, input, &mut seen)).count();
-    let (mut kept, known) = (population.len(), seen.len());
+    let mut kept = population.len();
+    let known = seen.len();
     assert!(
         grows || (replayed > 10 && known > 20),
         "the corpus in {} covers too little",
@@ -90,7 +91,8 @@ fn fuzz(target: &FuzzTarget) {
     let bytes: usize = population.iter().map(Vec::len).sum();
     assert!(kept <= CORPUS_MAX && bytes <= CORPUS_BYTES_MAX, "{} is too large", directory.display());
     let mut mutator = FuzzInputMutator::new(seed);
-    let (start, mut runs) = (Instant::now(), 0_u64);
+    let start = Instant::now();
+    let mut runs = 0_u64;
     while runs < RUNS_MIN || start.elapsed() < time {
         let input = mutator.mutate(&population, INPUT_MAX);
         runs += 1;
@@ -106,7 +108,9 @@ fn fuzz(target: &FuzzTarget) {
             population.push(input);
         }
     }
-    let (name, all, found) = (target.name, population.len(), seen.len());
+    let name = target.name;
+    let all = population.len();
+    let found = seen.len();
     println!(
         "{name}: seed {seed}: {kept} in the corpus, {runs} mutated; {all} inputs led to {found} pairs of events"
     );

@@ -252,7 +252,9 @@ impl ClusterAccess {
     /// Like [`Self::create_token`], with an expiry in milliseconds since the Unix epoch. 0 means no expiry.
     #[boxed]
     pub async fn create_token_until(&self, device: &str, text: &str, not_after_ms: u64) -> Result<v1::Token> {
-        let (tenant, device, text) = (TENANT.into(), device.into(), text.into());
+        let tenant = TENANT.into();
+        let device = device.into();
+        let text = text.into();
         let request = v1::CreateTokenRequest { tenant, device, not_after_ms, text };
         let mut client = v1::tokens_client::TokensClient::new(self.channel(0)?);
         client.create(request).await?.into_inner().token.context("the response has no token")

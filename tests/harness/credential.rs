@@ -46,7 +46,8 @@ pub struct TestCredential {
 impl TestCredential {
     /// Creates a credential for `device` in the tenant `default`.
     pub async fn new(access: &ClusterAccess, kind: CredentialKind, device: &str) -> Result<TestCredential> {
-        let (mut certificate, mut username) = (None, None);
+        let mut certificate = None;
+        let mut username = None;
         let selector = match kind {
             CredentialKind::Certificate => {
                 let issued = access.issue(device).await?;

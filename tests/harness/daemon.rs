@@ -34,7 +34,8 @@ pub struct NodeProcess {
 impl NodeProcess {
     /// Creates a daemon without starting it. Every run appends to `log`.
     pub(crate) fn new(host: TestClusterHost, binary: PathBuf, log: PathBuf) -> NodeProcess {
-        let (arguments, environment) = (Vec::new(), Vec::new());
+        let arguments = Vec::new();
+        let environment = Vec::new();
         let binary = Mutex::new(binary);
         NodeProcess { host, binary, arguments, environment, log, running: Mutex::default() }
     }

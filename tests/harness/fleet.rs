@@ -375,7 +375,8 @@ impl ProcessFleet {
     /// Starts broker `n`, which is not running. It joins as a new node.
     #[boxed]
     pub async fn start_broker(&self, n: usize) -> Result<()> {
-        let (by_token, by_secret) = ("REVOQ_BROKER_JOIN_TOKEN", "REVOQ_BROKER_JOIN_SECRET");
+        let by_token = "REVOQ_BROKER_JOIN_TOKEN";
+        let by_secret = "REVOQ_BROKER_JOIN_SECRET";
         let token = if self.has_static_peers {
             [(by_secret, BROKER_SECRET)]
         } else {
@@ -538,7 +539,8 @@ impl ReplicaProcess {
         config: &FleetConfig,
     ) -> Result<ReplicaProcess> {
         let host = TestClusterHost::Replica(n);
-        let (grpc, http) = (hosts.listener(host, GRPC_PORT).await?, hosts.listener(host, HTTP_PORT).await?);
+        let grpc = hosts.listener(host, GRPC_PORT).await?;
+        let http = hosts.listener(host, HTTP_PORT).await?;
         let data = directory.join(host.to_string());
         let mut daemon = NodeProcess::new(
             host,
@@ -564,7 +566,8 @@ impl BrokerProcess {
         replicas: &[ReplicaProcess],
     ) -> Result<BrokerProcess> {
         let host = TestClusterHost::Broker(n);
-        let (tls, http) = (hosts.listener(host, MQTT_PORT).await?, hosts.listener(host, HTTP_PORT).await?);
+        let tls = hosts.listener(host, MQTT_PORT).await?;
+        let http = hosts.listener(host, HTTP_PORT).await?;
         let control: Vec<_> = replicas.iter().map(|replica| replica.grpc.reached.to_string()).collect();
         let mut daemon = NodeProcess::new(
             host,

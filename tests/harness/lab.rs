@@ -89,14 +89,15 @@ impl InProcessTestCluster {
         brokers: usize,
         lines: &str,
     ) -> Result<InProcessTestCluster> {
-        InProcessTestCluster::open_with_listeners(directory, (replicas, brokers), lines, Vec::new()).await
+        InProcessTestCluster::open_with_listeners(directory, replicas, brokers, lines, Vec::new()).await
     }
 
     /// Like [`Self::open_with_control`], with additional listeners after the usual ones.
     #[boxed]
     pub async fn open_with_listeners(
         directory: TempDir,
-        (replicas, brokers): (usize, usize),
+        replicas: usize,
+        brokers: usize,
         lines: &str,
         additional: Vec<Listener>,
     ) -> Result<InProcessTestCluster> {
@@ -106,14 +107,15 @@ impl InProcessTestCluster {
         let optional = Listener { topic_token, ..Listener::new(ListenerKind::Tls, free) };
         listeners.extend([Listener { topic_token_required: true, ..optional.clone() }, optional]);
         listeners.extend(additional);
-        InProcessTestCluster::open_with_only(directory, (replicas, brokers), lines, listeners).await
+        InProcessTestCluster::open_with_only(directory, replicas, brokers, lines, listeners).await
     }
 
     /// Like [`Self::open_with_control`], but the brokers have only MQTT over TLS and `listeners`.
     #[boxed]
     pub async fn open_with_only(
         directory: TempDir,
-        (replicas, brokers): (usize, usize),
+        replicas: usize,
+        brokers: usize,
         lines: &str,
         listeners: Vec<Listener>,
     ) -> Result<InProcessTestCluster> {
@@ -172,7 +174,8 @@ impl InProcessTestCluster {
     /// Stops all replicas and brokers, and restarts them from their directories.
     #[boxed]
     pub async fn restart(self) -> Result<InProcessTestCluster> {
-        let (replicas, brokers) = (self.cluster.layout().replicas.len(), self.cluster.layout().brokers.len());
+        let replicas = self.cluster.layout().replicas.len();
+        let brokers = self.cluster.layout().brokers.len();
         InProcessTestCluster::open(self.stop().await, replicas, brokers).await
     }
 }

@@ -189,7 +189,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> MqttTestClient<S> {
 
     /// Wraps a stream that needs no CONNECT of its own.
     pub fn over(stream: S, version: Version) -> MqttTestClient<S> {
-        let (buffer, next_id) = (BytesMut::new(), PacketId::FIRST);
+        let buffer = BytesMut::new();
+        let next_id = PacketId::FIRST;
         MqttTestClient { stream, version, buffer, next_id, session_present: false }
     }
 

@@ -45,7 +45,9 @@ impl RawMqttClient {
     /// Wraps an unused stream. `version` determines how the helper methods encode and decode packets.
     pub fn new(stream: TransportStream, version: Version) -> RawMqttClient {
         let next_id = PacketId::new(0x8000).expect("not zero");
-        let (received, ahead, transcript) = (BytesMut::new(), VecDeque::new(), Vec::new());
+        let received = BytesMut::new();
+        let ahead = VecDeque::new();
+        let transcript = Vec::new();
         RawMqttClient { stream, version, received, ahead, transcript, next_id, settle: None }
     }
 

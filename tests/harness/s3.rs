@@ -53,7 +53,8 @@ impl S3Server {
     pub async fn start() -> Result<S3Server> {
         let directory = TempDir::with_prefix("revoq-s3-")?;
         write_credentials(directory.path())?;
-        let (mut ports, mut reservations) = ([0; 9], Vec::new());
+        let mut ports = [0; 9];
+        let mut reservations = Vec::new();
         for port in &mut ports {
             let (address, reservation) = reserve_port().await?;
             *port = address.port();

@@ -96,9 +96,10 @@ mod tests {
 
     #[test]
     fn drift_between_two_clocks_stays_within_the_lease_margin() {
-        let (fast, slow) =
-            (SimulatedClock::new(0, DRIFT_PPM_MAX, 0), SimulatedClock::new(0, -DRIFT_PPM_MAX, 0));
-        let (fast, slow) = (fast.monotonic(100 * SECOND), slow.monotonic(100 * SECOND));
+        let fast = SimulatedClock::new(0, DRIFT_PPM_MAX, 0);
+        let slow = SimulatedClock::new(0, -DRIFT_PPM_MAX, 0);
+        let fast = fast.monotonic(100 * SECOND);
+        let slow = slow.monotonic(100 * SECOND);
         assert!(fast - slow <= slow / DRIFT_DIVISOR, "{fast:?} {slow:?}");
     }
 

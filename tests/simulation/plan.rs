@@ -110,7 +110,8 @@ impl ScenarioPlan {
         }
         let allows_unlimited_grace = rng.percent(25);
         let slow = rng.percent(12);
-        let (calm, think) = (rng.between(150, 1_500), rng.between(80, 500));
+        let calm = rng.between(150, 1_500);
+        let think = rng.between(80, 500);
         ScenarioPlan {
             replicas: if rng.percent(15) { 5 } else { 3 },
             brokers: u8::try_from(rng.between(2, 4)).expect("the value is small"),

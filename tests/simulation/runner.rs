@@ -41,7 +41,8 @@ pub(crate) fn run_seeds<F, T: AddAssign + Default + Display>(run: Simulation<F, 
 
 /// Like [`run_seeds`], but returns the counts instead of checking them.
 pub(crate) fn totals_of<F, T: AddAssign + Default + Display>(run: Simulation<F, T>, seeds: Range<u64>) -> T {
-    let (begun, mut totals) = (Instant::now(), T::default());
+    let begun = Instant::now();
+    let mut totals = T::default();
     let mut failed = Vec::new();
     for seed in seeds.clone() {
         match catch_unwind(|| run(seed, None, false)) {
@@ -97,7 +98,8 @@ fn print_trace<F, T: Display>(run: Simulation<F, T>, seed: u64) -> Option<Invari
 pub(crate) fn assert_deterministic<F, T: Debug + PartialEq>(run: Simulation<F, T>, seeds: Range<u64>) {
     let mut hashes = BTreeSet::new();
     for seed in seeds {
-        let (one, other) = (run(seed, None, false), run(seed, None, true));
+        let one = run(seed, None, false);
+        let other = run(seed, None, true);
         assert!(hashes.insert(one.hash), "seed {seed} takes the same steps as an earlier seed");
         assert_eq!((one.hash, one.totals), (other.hash, other.totals), "seed {seed}");
     }

@@ -121,7 +121,8 @@ fn common_search_terms_lead_to_their_pages() {
 
 #[test]
 fn the_index_lists_every_page() {
-    let (docs, index) = (root().join("docs"), page("README.md"));
+    let docs = root().join("docs");
+    let index = page("README.md");
     for path in tracked(&[".md"]) {
         let is_index = path.ends_with("README.md") || path.ends_with("SUMMARY.md");
         if let Some(name) = path.strip_prefix(&docs).ok().filter(|_| !is_index) {

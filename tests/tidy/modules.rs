@@ -71,7 +71,7 @@ const EDGES: &[(&str, &[&str])] = &[
             "transport",
         ],
     ),
-    ("listeners", &["clock", "config", "connection", "error", "overload", "transport"]),
+    ("listeners", &["clock", "config", "connection", "error", "metrics", "overload", "transport"]),
     (
         "watch",
         &[
@@ -277,7 +277,8 @@ fn root_imports(source: &Path) -> BTreeMap<String, String> {
 
 /// Returns the top-level modules that are part of a cycle, or depend on one.
 fn cyclic_modules(source: &Path, files: &[PathBuf]) -> Vec<String> {
-    let (imports, mut graph) = (root_imports(source), BTreeMap::<String, BTreeSet<String>>::new());
+    let imports = root_imports(source);
+    let mut graph = BTreeMap::<String, BTreeSet<String>>::new();
     let files = files.iter().filter(|path| path.starts_with(source));
     for ModuleDependencies { place, used, .. } in
         files.filter_map(|file| ModuleDependencies::from_file(source, file))
@@ -317,7 +318,8 @@ fn modules_are_listed_after_their_dependencies() {
 
 #[test]
 fn modules_of_the_state_machine_use_only_earlier_ones() {
-    let (source, order) = (root().join(STATE), Vec::from_iter(STATE_ORDER.split(' ')));
+    let source = root().join(STATE);
+    let order = Vec::from_iter(STATE_ORDER.split(' '));
     let rank = |path: &[String]| {
         let find = |length| {
             order.iter().position(|name| path.get(..length).is_some_and(|of| of.join("::") == *name))
@@ -351,7 +353,8 @@ fn modules_of_the_state_machine_use_only_earlier_ones() {
 
 #[test]
 fn layers_of_the_state_machine_use_only_earlier_layers() {
-    let (source, mut checked) = (root().join(STATE), 0);
+    let source = root().join(STATE);
+    let mut checked = 0;
     for file in tracked(&[".rs"]) {
         let Ok(module) = file.strip_prefix(&source).map(|path| path.with_extension("")) else { continue };
         let layer = module.iter().skip(1).find_map(|name| LAYERS.iter().position(|layer| name == *layer));
@@ -370,7 +373,8 @@ fn layers_of_the_state_machine_use_only_earlier_layers() {
 /// The subjects share one key space.
 #[test]
 fn each_table_of_the_state_machine_has_its_own_documented_prefix() {
-    let (source, mut prefixes) = (root().join(STATE), BTreeSet::new());
+    let source = root().join(STATE);
+    let mut prefixes = BTreeSet::new();
     for file in tracked(&["/keys.rs"]).iter().filter(|path| path.starts_with(&source)) {
         let text = read(file);
         let literals = text.split('"').skip(1).step_by(2);

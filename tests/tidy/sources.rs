@@ -6,7 +6,8 @@ use std::process::Command;
 use syn::spanned::Spanned;
 use syn::visit::Visit;
 
-const FUNCTION_LINES_MAX: usize = 70;
+/// Statements and match arms, at any depth.
+const FUNCTION_STATEMENTS_MAX: usize = 70;
 
 /// Returns the files that git tracks or would track and whose names end with one of `endings`.
 pub(crate) fn tracked(endings: &[&str]) -> Vec<PathBuf> {
@@ -30,44 +31,79 @@ pub(crate) fn read(path: &Path) -> String {
     std::fs::read_to_string(path).unwrap_or_else(|error| panic!("{}: {error}", path.display()))
 }
 
-struct LongFunctionFinder<'a> {
-    path: &'a Path,
-    long: Vec<String>,
+/// Finds long functions, tuple parameters, and statements that bind several unrelated values.
+#[derive(Default)]
+struct StyleChecker {
+    statements: usize,
+    /// With their line numbers.
+    problems: Vec<(usize, String)>,
 }
 
-impl LongFunctionFinder<'_> {
-    fn measure(&mut self, name: &syn::Ident, item: &impl Spanned) {
-        let span = item.span();
-        let lines = span.end().line - span.start().line + 1;
-        if lines > FUNCTION_LINES_MAX {
-            self.long.push(format!("{}: {name}: {lines} lines", self.path.display()));
+impl StyleChecker {
+    fn report(&mut self, item: &impl Spanned, problem: &str) {
+        self.problems.push((item.span().start().line, problem.to_owned()));
+    }
+
+    fn check_function(&mut self, signature: &syn::Signature, body: &syn::Block) {
+        self.visit_signature(signature);
+        let outer = std::mem::take(&mut self.statements);
+        self.visit_block(body);
+        let statements = std::mem::replace(&mut self.statements, outer);
+        if statements > FUNCTION_STATEMENTS_MAX {
+            self.report(signature, &format!("{statements} statements: split the function"));
         }
     }
 }
 
-impl<'ast> Visit<'ast> for LongFunctionFinder<'_> {
+impl<'ast> Visit<'ast> for StyleChecker {
     fn visit_item_fn(&mut self, item: &'ast syn::ItemFn) {
-        self.measure(&item.sig.ident, &item.block);
-        syn::visit::visit_item_fn(self, item);
+        self.check_function(&item.sig, &item.block);
     }
 
     fn visit_impl_item_fn(&mut self, item: &'ast syn::ImplItemFn) {
-        self.measure(&item.sig.ident, &item.block);
-        syn::visit::visit_impl_item_fn(self, item);
+        self.check_function(&item.sig, &item.block);
+    }
+
+    fn visit_signature(&mut self, signature: &'ast syn::Signature) {
+        for parameter in &signature.inputs {
+            if let syn::FnArg::Typed(typed) = parameter
+                && matches!(&*typed.ty, syn::Type::Tuple(tuple) if tuple.elems.len() > 1)
+            {
+                self.report(parameter, "a tuple parameter: use separate parameters, or a named struct");
+            }
+        }
+    }
+
+    fn visit_stmt(&mut self, statement: &'ast syn::Stmt) {
+        self.statements += 1;
+        if let syn::Stmt::Local(syn::Local { pat: syn::Pat::Tuple(_), init: Some(init), .. }) = statement
+            && matches!(*init.expr, syn::Expr::Tuple(_))
+            && init.diverge.is_none()
+        {
+            self.report(statement, "several bindings: use a statement for each");
+        }
+        syn::visit::visit_stmt(self, statement);
+    }
+
+    fn visit_arm(&mut self, arm: &'ast syn::Arm) {
+        self.statements += 1;
+        syn::visit::visit_arm(self, arm);
     }
 }
 
 #[test]
-fn functions_are_short() {
-    let mut long = Vec::new();
+fn functions_are_short_without_packing_values_into_tuples() {
+    let mut problems = Vec::new();
     for path in tracked(&[".rs"]) {
         let parsed =
             syn::parse_file(&read(&path)).unwrap_or_else(|error| panic!("{}: {error}", path.display()));
-        let mut functions = LongFunctionFinder { path: &path, long: Vec::new() };
-        functions.visit_file(&parsed);
-        long.append(&mut functions.long);
+        let mut checker = StyleChecker::default();
+        checker.visit_file(&parsed);
+        problems.extend(
+            checker.problems.iter().map(|(line, problem)| format!("{}:{line}: {problem}", path.display())),
+        );
     }
-    assert!(long.is_empty(), "over {FUNCTION_LINES_MAX} lines:\n{}", long.join("\n"));
+    assert!(problems.is_empty(), "{}", problems.join("\n"));
 }
 
 #[test]

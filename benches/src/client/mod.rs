@@ -152,7 +152,9 @@ impl MqttClient {
 
     /// Receives at least one message, and acknowledges all in one write.
     pub(crate) async fn receive(&mut self) -> Result<Vec<Publish>> {
-        let (mut messages, mut acks, mut packet) = (Vec::new(), Vec::new(), self.read().await?);
+        let mut messages = Vec::new();
+        let mut acks = Vec::new();
+        let mut packet = self.read().await?;
         while messages.is_empty() || packet.is_some() {
             let Some(Packet::Publish(message)) = packet else { return Err(unexpected(packet)) };
             acks.extend(message.packet_id.map(|id| Packet::PubAck(Ack::new(id, ReasonCode::Success))));
@@ -221,7 +223,9 @@ pub(crate) fn persistent(client_id: &str) -> Result<Connect> {
 
 /// Returns a QoS 1 message with the first packet identifier.
 pub(crate) fn message(topic: Topic, payload: impl Into<Bytes>) -> Publish {
-    let (qos, packet_id, payload) = (QoS::AtLeastOnce, Some(PacketId::FIRST), payload.into());
+    let qos = QoS::AtLeastOnce;
+    let packet_id = Some(PacketId::FIRST);
+    let payload = payload.into();
     Publish { dup: false, qos, retain: false, topic, packet_id, properties: Default::default(), payload }
 }
 

@@ -91,7 +91,8 @@ impl BufferedStream {
         };
         while !received.is_empty() && !self.has_close_notify {
             tls.read_tls(&mut received)?;
-            let (state, start) = (tls.process_new_packets().map_err(io::Error::other)?, self.input.len());
+            let state = tls.process_new_packets().map_err(io::Error::other)?;
+            let start = self.input.len();
             self.input.resize(start + state.plaintext_bytes_to_read(), 0);
             tls.reader().read_exact(&mut self.input[start..])?;
             self.has_close_notify = state.peer_has_closed();

@@ -46,7 +46,8 @@ pub(crate) fn config_for(
     roots: &[Vec<u8>],
     versions: &[&'static rustls::SupportedProtocolVersion],
 ) -> Result<ClientConfig> {
-    let (mut store, kx_groups) = (RootCertStore::empty(), vec![aws_lc_rs::kx_group::X25519]);
+    let mut store = RootCertStore::empty();
+    let kx_groups = vec![aws_lc_rs::kx_group::X25519];
     roots.iter().try_for_each(|der| store.add(der.as_slice().into()))?;
     let provider = Arc::new(CryptoProvider { kx_groups, ..aws_lc_rs::default_provider() });
     let builder = ClientConfig::builder_with_provider(provider).with_protocol_versions(versions)?;
@@ -80,7 +81,8 @@ pub(crate) type ExternalCa = CertifiedIssuer<'static, KeyPair>;
 
 /// Creates a root, or an intermediate below `parent`.
 pub(crate) fn external_ca(name: &str, parent: Option<&ExternalCa>) -> Result<ExternalCa> {
-    let (mut parameters, key) = (named(name), KeyPair::generate()?);
+    let mut parameters = named(name);
+    let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?;
     parameters.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
     Ok(match parent {
         Some(parent) => CertifiedIssuer::signed_by(parameters, key, parent)?,

@@ -23,7 +23,8 @@ const FLIGHTS_MAX: usize = 8;
 pub(super) fn measure(count: usize, resume: bool) -> Result<f64> {
     let directory = tempfile::tempdir()?;
     let authority = BenchAuthority::new(directory.path())?;
-    let (server, client) = (server(&authority)?, authority.credentials.config(resume)?);
+    let server = server(&authority)?;
+    let client = authority.credentials.config(resume)?;
     let mut used = 0;
     for n in 0..WARM_UP_HANDSHAKES + count {
         let (nanoseconds, kind) = handshake(&server, &client)?;
@@ -59,7 +60,8 @@ fn handshake(server: &Arc<ServerConfig>, client: &Arc<ClientConfig>) -> Result<(
     let mut begun = now();
     let mut server = ServerConnection::new(server.clone())?;
     used += now() - begun;
-    let (mut there, mut back) = (Vec::new(), Vec::new());
+    let mut there = Vec::new();
+    let mut back = Vec::new();
     for _ in 0..FLIGHTS_MAX {
         while client.wants_write() {
             client.write_tls(&mut there)?;
@@ -100,8 +102,8 @@ mod tests {
 
     #[test]
     fn full_and_resumed_handshakes_are_measured() {
-        let (full, resumed) =
-            (measure(50, false).expect("handshakes succeed"), measure(50, true).expect("handshakes succeed"));
+        let full = measure(50, false).expect("handshakes succeed");
+        let resumed = measure(50, true).expect("handshakes succeed");
         assert!(resumed > 0.0 && full > 0.0, "{resumed} {full}");
     }
 }

@@ -123,8 +123,13 @@ async fn measure(
     // Measured first, because later connections would reuse memory that earlier ones freed.
     let idle_kib =
         if round == 0 && arguments.connections > 0 { Some(idle(arguments, server).await?) } else { None };
-    let (mut full, mut login, mut resumed, mut end, mut full_per_s) = (None, None, None, None, None);
-    let (mut floor_full, mut floor_resumed) = (None, None);
+    let mut full = None;
+    let mut login = None;
+    let mut resumed = None;
+    let mut end = None;
+    let mut full_per_s = None;
+    let mut floor_full = None;
+    let mut floor_resumed = None;
     if arguments.handshakes > 0 {
         let job = |resume| HandshakesJob {
             target: server.target(arguments.transport),

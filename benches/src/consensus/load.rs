@@ -49,7 +49,9 @@ impl ConsensusWorkload {
 
     /// Collects the reports that are due.
     fn finished(&mut self) -> Vec<(u32, Vec<u64>)> {
-        let (now, mut bytes, mut finished) = (Instant::now(), 0, Vec::new());
+        let now = Instant::now();
+        let mut bytes = 0;
+        let mut finished = Vec::new();
         let step = REPORT_INTERVAL / u32::try_from(self.sessions.len()).unwrap_or(u32::MAX);
         while self.due <= now && bytes < REPORT_BYTES_MAX {
             let positions = std::mem::take(&mut self.sessions[self.reporter]);

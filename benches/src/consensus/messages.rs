@@ -61,7 +61,8 @@ impl QueueStateMachine {
     fn store(&self, reader: &dyn Reader, index: u64, command: &mut Bytes) -> Result<Vec<Write>, ReadError> {
         let mut writes = Vec::new();
         for place in 0..command.get_u32() {
-            let (session, message) = (command.get_u32(), command.split_to(MESSAGE_BYTES));
+            let session = command.get_u32();
+            let message = command.split_to(MESSAGE_BYTES);
             let position = position(index, place.into());
             if self.reads {
                 reader.get(&key(b'F', session, 0))?;
@@ -75,7 +76,8 @@ impl QueueStateMachine {
     fn finish(&self, reader: &dyn Reader, command: &mut Bytes) -> Result<Vec<Write>, ReadError> {
         let mut writes = Vec::new();
         for _ in 0..command.get_u32() {
-            let (session, count) = (command.get_u32(), command.get_u32());
+            let session = command.get_u32();
+            let count = command.get_u32();
             let floor = key(b'P', session, 0);
             if self.reads {
                 reader.get(&floor)?;
@@ -127,7 +129,8 @@ fn key(kind: u8, session: u32, position: u64) -> Vec<u8> {
 
 /// Counts the messages that remain in `reader`.
 pub(super) fn count_remaining(reader: &dyn Reader) -> Result<usize> {
-    let (from, to) = (key(b'M', 0, 0), key(b'N', 0, 0));
+    let from = key(b'M', 0, 0);
+    let to = key(b'N', 0, 0);
     Ok(reader.scan(&from, &to, usize::MAX).context("reading the remaining messages")?.len())
 }
 
@@ -139,7 +142,8 @@ mod tests {
 
     #[test]
     fn finished_messages_are_deleted() -> Result<()> {
-        let (machine, mut rows) = (QueueStateMachine { reads: true }, MemoryStore::new());
+        let machine = QueueStateMachine { reads: true };
+        let mut rows = MemoryStore::new();
         let mut apply = |index, entry: WorkloadEntry| {
             let applied = machine.apply(&rows, index, &entry.encode(|_| {}))?;
             rows.commit(&applied.writes);

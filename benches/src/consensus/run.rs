@@ -56,7 +56,8 @@ pub(super) async fn run(
     };
     proposer.propose(Duration::from_millis(arguments.warm_ms)).await?;
     let run = proposer.propose(Duration::from_secs(arguments.seconds)).await?;
-    let (kept, unfinished) = (count_remaining(&replicas.leader().reader()?)?, proposer.load.unfinished());
+    let kept = count_remaining(&replicas.leader().reader()?)?;
+    let unfinished = proposer.load.unfinished();
     ensure!(kept == unfinished, "{kept} messages are stored, but {unfinished} are unfinished");
     replicas.stop().await;
     Ok(run)
@@ -74,8 +75,11 @@ struct EntryProposer<'a> {
 impl EntryProposer<'_> {
     /// Proposes entries for `time`, then waits until all are applied.
     async fn propose(&mut self, time: Duration) -> Result<ConsensusRun> {
-        let (usage, begun) = (UsageMeter::start(&[std::process::id()])?, Instant::now());
-        let (mut sent, mut messages, mut latencies) = (0, 0, Vec::new());
+        let usage = UsageMeter::start(&[std::process::id()])?;
+        let begun = Instant::now();
+        let mut sent = 0;
+        let mut messages = 0;
+        let mut latencies = Vec::new();
         let mut next = begun;
         let mut in_flight = FuturesOrdered::new();
         loop {
@@ -104,7 +108,8 @@ impl EntryProposer<'_> {
             messages += sessions.len();
             latencies.push(u64::try_from(latency.as_nanos()).context("the latency overflows u64")?);
         }
-        let (seconds, cpu) = (begun.elapsed().as_secs_f64(), usage.read()?.cpu_us());
+        let seconds = begun.elapsed().as_secs_f64();
+        let cpu = usage.read()?.cpu_us();
         Ok(ConsensusRun {
             pace: self.pace,
             messages_per_s: messages as f64 / seconds,

@@ -33,7 +33,8 @@ impl Arrival {
     pub(super) fn watch(socket: &impl AsFd, id: u64) -> io::Result<Arrival> {
         let arrival = Arrival { watcher: Watcher::shared()?, id };
         arrival.watcher.arrivals_ns.lock().insert(id, None);
-        let (data, flags) = (EventData::new_u64(id), EventFlags::IN | EventFlags::ONESHOT);
+        let data = EventData::new_u64(id);
+        let flags = EventFlags::IN | EventFlags::ONESHOT;
         match epoll::modify(&arrival.watcher.epoll, socket, data, flags) {
             Err(Errno::NOENT) => epoll::add(&arrival.watcher.epoll, socket, data, flags)?,
             modified => modified?,
@@ -71,7 +72,8 @@ impl Watcher {
         while let Ok(_) | Err(Errno::INTR) =
             epoll::wait(&self.epoll, rustix::buffer::spare_capacity(&mut events), None)
         {
-            let (now, mut arrivals) = (now_ns(), self.arrivals_ns.lock());
+            let now = now_ns();
+            let mut arrivals = self.arrivals_ns.lock();
             for epoll::Event { data, .. } in events.drain(..) {
                 arrivals.entry(data.u64()).and_modify(|arrival| *arrival = Some(now));
             }
@@ -91,7 +93,8 @@ mod tests {
     fn a_response_is_timed_before_it_is_read() {
         let (mut client, mut server) = UnixStream::pair().expect("a socket pair");
         for id in 0..2 {
-            let (arrival, started) = (Arrival::watch(&client, id).expect("epoll works"), Instant::now());
+            let arrival = Arrival::watch(&client, id).expect("epoll works");
+            let started = Instant::now();
             let sent_ns = now_ns();
             assert_eq!(arrival.time_ns(), None);
             server.write_all(&[0]).expect("the socket has room");

@@ -64,7 +64,8 @@ impl Backend {
         let mut progressed = Instant::now();
         while !ids.is_empty() && progressed.elapsed() < IDLE_TIMEOUT {
             sleep(POLL_INTERVAL).await;
-            let (before, mut state) = (ids.len(), self.state.lock());
+            let before = ids.len();
+            let mut state = self.state.lock();
             ids.retain(|id| !state.received.remove(id));
             if ids.len() < before {
                 progressed = Instant::now();
@@ -95,7 +96,8 @@ pub(crate) async fn count_online_statuses(connector: &Connector, devices: usize)
 
 /// Tries random nodes for a while.
 async fn open(connector: &Connector, connect: &Connect) -> Result<MqttClient> {
-    let (started, mut hello) = (Instant::now(), None);
+    let started = Instant::now();
+    let mut hello = None;
     loop {
         let attempt = connector.open(rand::random_range(0..connector.nodes()), connect.clone(), &mut hello);
         match within(RESPONSE_TIMEOUT, "waiting for CONNACK", attempt).await {

@@ -62,7 +62,8 @@ impl Network {
 
     /// Returns a connector for each credential. The clients are numbered from `first`.
     pub(crate) fn connectors(&self, first: usize, credentials: Vec<Credential>) -> Result<Vec<Connector>> {
-        let (network, shared) = (Arc::new(self.clone()), Arc::new(self.tls()?));
+        let network = Arc::new(self.clone());
+        let shared = Arc::new(self.tls()?);
         let connector = |(credential, number)| {
             let (tls, login) = match credential {
                 Credential::Anonymous => (None, None),
@@ -175,8 +176,8 @@ async fn handshake(
     let hello = match saved.take().filter(|hello| hello.server_name == server_name) {
         Some(hello) => hello,
         None => {
-            let (mut connection, mut bytes) =
-                (ClientConnection::new(tls.clone(), server_name.clone())?, Vec::new());
+            let mut connection = ClientConnection::new(tls.clone(), server_name.clone())?;
+            let mut bytes = Vec::new();
             while connection.wants_write() {
                 connection.write_tls(&mut bytes)?;
             }

@@ -187,7 +187,8 @@ impl Device {
 
     /// Also returns Session Present.
     async fn open_session(&mut self) -> Result<(MqttClient, bool)> {
-        let (number, connect) = (self.connector.number, self.connect_packet()?);
+        let number = self.connector.number;
+        let connect = self.connect_packet()?;
         let (limit, filter) = match self.behavior {
             Behavior::Fleet { .. } => (RESPONSE_TIMEOUT, format!("command/{number}/#")),
             Behavior::Storm => (STORM_RESPONSE_TIMEOUT, format!("commands/{number}")),
@@ -226,7 +227,8 @@ impl Device {
                 (format!("wills/{number}"), (number as u64).to_be_bytes().to_vec().into(), false, 0)
             }
         };
-        let (topic, properties) = (topic.parse()?, PublishProperties::default());
+        let topic = topic.parse()?;
+        let properties = PublishProperties::default();
         let will = Will { qos: QoS::AtLeastOnce, retain, topic, payload, delay_s: 0, properties };
         Ok(Connect { will: Some(will), keepalive_s, ..persistent(&format!("device-{number}"))? })
     }
@@ -241,8 +243,10 @@ impl Device {
                 self.recorder.lock().report.activity.received += messages.len();
             },
         };
-        let (number, period) = (self.connector.number, Duration::from_secs(period_s.into()));
-        let (mut due, mut overdue_ns) = (Instant::now() + period.mul_f64(rand::random()), 0);
+        let number = self.connector.number;
+        let period = Duration::from_secs(period_s.into());
+        let mut due = Instant::now() + period.mul_f64(rand::random());
+        let mut overdue_ns = 0;
         loop {
             if let Ok(packet) = timeout_at(due, client.read()).await {
                 return Err(unexpected(packet?));

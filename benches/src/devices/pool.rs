@@ -32,7 +32,8 @@ impl DevicePool {
         let processes = credentials.len().div_ceil(usize::try_from(room.clamp(1, DEVICES_PER_PROCESS_MAX))?);
         let share = credentials.len().div_ceil(processes.max(1)).max(1);
         let workers = credentials.chunks(share).enumerate().map(|(n, own)| async move {
-            let (network, first) = (network.clone(), first + n * share);
+            let network = network.clone();
+            let first = first + n * share;
             let mut worker = WorkerProcess::start("devices")?;
             worker
                 .request::<DeviceReport>(&DeviceJob { network, behavior, first, credentials: own.to_vec() })
@@ -88,7 +89,8 @@ impl DevicePool {
 
     async fn order(&mut self, order: Order) -> Result<()> {
         let reports = self.workers.iter_mut().map(|worker| worker.request::<DeviceReport>(&order));
-        let (reports, sum) = (try_join_all(reports).await?, &mut self.report);
+        let reports = try_join_all(reports).await?;
+        let sum = &mut self.report;
         sum.online = 0;
         sum.unacknowledged_ns.clear();
         for report in reports {

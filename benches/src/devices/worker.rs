@@ -58,8 +58,8 @@ impl DeviceTasks {
         };
         for connector in &self.connectors {
             let device = Device::new(connector.clone(), self.behavior, self.recorder.clone());
-            let (delay, permits) =
-                (Duration::from_millis(rand::random_range(0..=within_ms)), permits.clone());
+            let delay = Duration::from_millis(rand::random_range(0..=within_ms));
+            let permits = permits.clone();
             self.tasks.spawn(async move {
                 sleep_until(started + delay).await;
                 device.run(permits).await;

@@ -96,14 +96,16 @@ pub(super) fn loopback_source(n: usize) -> Result<IpAddr> {
 pub(super) fn open_spread(
     targets: &[ServerTarget],
     name: &str,
-    (count, in_flight): (usize, usize),
+    count: usize,
+    in_flight: usize,
     prepare: impl Fn(usize, &mut MqttClient) -> Result<()> + Sync,
 ) -> Result<Vec<MqttClient>> {
     let configs = targets.iter().map(|target| target.tls.as_ref().map(|own| own.config(false)).transpose());
     let configs = configs.collect::<Result<Vec<_>>>()?;
     let threads = in_flight.min(count);
     let groups = open_in_parallel(threads, count, |_, n| {
-        let (server, client_id) = (n % targets.len(), format!("{name}-{n}"));
+        let server = n % targets.len();
+        let client_id = format!("{name}-{n}");
         connect(&targets[server], configs[server].as_ref(), None, &client_id)
             .and_then(|mut link| prepare(n, &mut link).map(|()| link))
             .context(client_id)

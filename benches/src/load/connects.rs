@@ -9,7 +9,7 @@ use crate::system::usage::{IntervalUsage, UsageMeter};
 /// Returns the servers' usage from the first TCP connect to the last CONNACK or SUBACK.
 pub(super) fn run(job: &ConnectsJob) -> Result<IntervalUsage> {
     let open = |name: &str, count| {
-        open_spread(&job.targets, name, (count, job.in_flight), |n, link| {
+        open_spread(&job.targets, name, count, job.in_flight, |n, link| {
             if job.subscribes { blocking(link.subscribe(&format!("{name}/{n}"))) } else { Ok(()) }
         })
     };

@@ -94,8 +94,10 @@ fn measure(
         event_loop.drain()?;
     }
     event_loop.latency.reset();
-    let (servers, clients) = (UsageMeter::start(&job.processes)?, UsageMeter::start(&[std::process::id()])?);
-    let (deliveries, begun) = (event_loop.deliveries, now_ns());
+    let servers = UsageMeter::start(&job.processes)?;
+    let clients = UsageMeter::start(&[std::process::id()])?;
+    let deliveries = event_loop.deliveries;
+    let begun = now_ns();
     if let Some(pace) = event_loop.pace.as_mut().filter(|_| job.is_drained) {
         // Resume with one message due, instead of a burst of all that became due meanwhile.
         pace.begun = begun.saturating_sub((pace.done + 1) * pace.every_ns);
@@ -104,8 +106,10 @@ fn measure(
     if job.is_drained {
         event_loop.drain()?;
     }
-    let (deliveries, ended) = (event_loop.deliveries - deliveries, now_ns());
-    let (usage, clients_cpu_us) = (servers.read()?, clients.read()?.cpu_us());
+    let deliveries = event_loop.deliveries - deliveries;
+    let ended = now_ns();
+    let usage = servers.read()?;
+    let clients_cpu_us = clients.read()?.cpu_us();
     let latency = LatencySummary::of_histogram(&event_loop.latency);
     event_loop.drain()?;
     Ok(DeliveryResults {
@@ -130,16 +134,15 @@ impl<'a> LoadEventLoop<'a> {
             TrafficShape::FanIn => format!("{}/+", job.name),
             TrafficShape::Pairs => topic(n),
         };
-        let mut links = open_spread(
-            &job.from,
-            &format!("{}-from", job.name),
-            (publishers, CONNECTS_IN_FLIGHT),
-            |_, _| Ok(()),
-        )?;
-        let (name, count) = (format!("{}-to", job.name), job.shared.unwrap_or(subscribers));
+        let mut links =
+            open_spread(&job.from, &format!("{}-from", job.name), publishers, CONNECTS_IN_FLIGHT, |_, _| {
+                Ok(())
+            })?;
+        let name = format!("{}-to", job.name);
+        let count = job.shared.unwrap_or(subscribers);
         let options = SubscribeOptions { qos, ..SubscribeOptions::default() };
         let subscribe = |n, link: &mut MqttClient| blocking(link.subscribe_all(&[filter(n)], options));
-        links.extend(open_spread(&job.to, &name, (count, CONNECTS_IN_FLIGHT), subscribe)?);
+        links.extend(open_spread(&job.to, &name, count, CONNECTS_IN_FLIGHT, subscribe)?);
         let mut links: Vec<_> = links.into_iter().map(|client| client.stream).collect();
         let subscribers = (0..subscribers).map(|n| match job.shape {
             TrafficShape::FanOut => LoadSubscriber::new(0, 1),
@@ -229,7 +232,8 @@ impl<'a> LoadEventLoop<'a> {
         let mut events = std::mem::take(&mut self.events);
         epoll::wait(&self.epoll, rustix::buffer::spare_capacity(&mut events), Some(&POLL_TIMEOUT))?;
         for event in events.drain(..) {
-            let (flags, data) = (event.flags, event.data.u64());
+            let flags = event.flags;
+            let data = event.data.u64();
             if data == TIMER_TOKEN {
                 let timer = self.timer.as_ref().context("a timer event arrived without a timer")?;
                 rustix::io::read(timer, &mut [0; 8])?;

@@ -18,7 +18,8 @@ const BATCH: usize = 500;
 /// Publishes `count` retained messages, each on its own topic.
 pub(crate) fn publish(target: &ServerTarget, count: usize, payload: usize) -> Result<()> {
     let mut link = connect(target, None, None, "retained-publisher")?;
-    let (payload, mut packet_id) = (Bytes::from(vec![b'x'; payload]), PacketId::FIRST);
+    let payload = Bytes::from(vec![b'x'; payload]);
+    let mut packet_id = PacketId::FIRST;
     for first in (0..count).step_by(BATCH) {
         let batch = first..count.min(first + BATCH);
         for n in batch.clone() {
@@ -45,9 +46,11 @@ pub(crate) fn receive(target: &ServerTarget, client_id: &str, count: usize) -> R
 
 /// Writes the pending output and reads `count` packets. Acknowledges each PUBLISH.
 fn exchange(link: &mut MqttClient, count: usize) -> Result<()> {
-    let (link, mut received) = (&mut link.stream, 0);
+    let link = &mut link.stream;
+    let mut received = 0;
     loop {
-        let (input, mut taken) = (&link.input[..], 0);
+        let input = &link.input[..];
+        let mut taken = 0;
         while let Some((packet, size)) = frame(&input[taken..])? {
             if let ParsedPacket::Publish { packet_id, .. } = packet {
                 put_ack(PacketType::PubAck, packet_id, &mut link.output);

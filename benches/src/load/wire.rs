@@ -121,7 +121,8 @@ pub(super) struct PublishTemplate {
 impl PublishTemplate {
     pub(super) fn new(topic: Topic, qos: QoS, payload: usize) -> Result<PublishTemplate> {
         ensure!(payload >= STAMP_BYTES, "--payload must be at least {STAMP_BYTES} bytes");
-        let (packet_id, mut bytes) = ((qos != QoS::AtMostOnce).then_some(PacketId::FIRST), BytesMut::new());
+        let packet_id = (qos != QoS::AtMostOnce).then_some(PacketId::FIRST);
+        let mut bytes = BytesMut::new();
         let publish = Publish { qos, packet_id, ..message(topic, vec![b'x'; payload]) };
         encode(&Packet::Publish(publish), Version::V311, &mut bytes)?;
         let payload_at = bytes.len() - payload;

@@ -88,8 +88,8 @@ async fn start_bridges(
     port: u16,
 ) -> Result<ServerProcess> {
     let leaf = &authority.credentials.leaf;
-    let (certificate, key) =
-        (pem::encode_certificates(&leaf.chain), pem::encode(pem::PRIVATE_KEY, &leaf.key));
+    let certificate = pem::encode_certificates(&leaf.chain);
+    let key = pem::encode(pem::PRIVATE_KEY, &leaf.key);
     let identity = authority.directory.join("bridge.pem");
     std::fs::write(&identity, format!("{certificate}{key}"))?;
     set(&cluster.channel, "message_access", "allow").await?;
@@ -111,7 +111,8 @@ async fn start_bridges(
         ..Default::default()
     };
     BridgesClient::new(cluster.channel.clone()).create(request).await?;
-    let (root, identity) = (authority.root.display(), identity.display());
+    let root = authority.root.display();
+    let identity = identity.display();
     let lines = format!(
         "connection bench\naddress localhost:{port}\nbridge_protocol_version mqttv50\nnotifications false\n\
          bridge_cafile {root}\nbridge_certfile {identity}\nbridge_keyfile {identity}\n\
@@ -122,7 +123,8 @@ async fn start_bridges(
 
 /// A retained message reaches the broker as soon as its bridge has subscribed.
 async fn wait_for_bridge(name: &str, broker: &ServerTarget, peer: &ServerTarget) -> Result<()> {
-    let (topic, mut subscriber) = (format!("{name}/in"), connect(broker, "probe", None).await?);
+    let topic = format!("{name}/in");
+    let mut subscriber = connect(broker, "probe", None).await?;
     subscriber.subscribe(&topic).await?;
     let probe = Publish { retain: true, ..message(topic.parse()?, "ready") };
     connect(peer, "probe", None).await?.publish(probe).await?;
@@ -147,7 +149,8 @@ impl BridgeArguments {
 
     /// Returns the messages per second, from the first PUBLISH to the last delivery on the other broker.
     async fn measure(&self, prefix: &str, from: &ServerTarget, to: &ServerTarget) -> Result<f64> {
-        let (mut subscriber, mut publishers) = (connect(to, "subscriber", None).await?, Vec::new());
+        let mut subscriber = connect(to, "subscriber", None).await?;
+        let mut publishers = Vec::new();
         subscriber.subscribe(&format!("{prefix}/+")).await?;
         for n in 0..self.publishers {
             let client = connect(from, &format!("publisher-{n}"), None).await?;
@@ -158,7 +161,8 @@ impl BridgeArguments {
                 self.messages.into(),
             ));
         }
-        let (total, started) = (publishers.len() * usize::from(self.messages), Instant::now());
+        let total = publishers.len() * usize::from(self.messages);
+        let started = Instant::now();
         let both = async { tokio::try_join!(try_join_all(publishers), consume(&mut subscriber, total)) };
         within(RUN_TIMEOUT, "delivering the messages", both).await?;
         Ok(total as f64 / started.elapsed().as_secs_f64())

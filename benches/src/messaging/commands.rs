@@ -68,7 +68,8 @@ async fn measure(arguments: &CommandsArguments) -> Result<Figures> {
     let cluster =
         ReleaseCluster::start_with(&broker_binary(arguments.binaries.as_deref())?, size, options).await?;
     set(&cluster.channel, "message_access", "allow").await?;
-    let (mut devices, mut figures) = (JoinSet::new(), Figures::default());
+    let mut devices = JoinSet::new();
+    let mut figures = Figures::default();
     for n in 0..usize::from(arguments.devices) {
         let mut device =
             connect(&cluster.nodes[n % 2].target(Transport::Tls), &format!("device-{n}"), None).await?;
@@ -135,7 +136,8 @@ enum Caller {
 impl Caller {
     /// Returns the latency of each command, in nanoseconds.
     async fn run(mut self, arguments: &CommandsArguments, topic: String, wait_ms: u64) -> Result<Vec<u64>> {
-        let (payload, mut latencies) = ("x".repeat(arguments.payload.into()), Vec::new());
+        let payload = "x".repeat(arguments.payload.into());
+        let mut latencies = Vec::new();
         for _ in 0..arguments.commands {
             let started = now_ns();
             let outcome = self.send(&topic, &payload, wait_ms).await?;
@@ -153,7 +155,9 @@ impl Caller {
                 Ok(response["outcome"].as_str().with_context(|| response.to_string())?.to_owned())
             }
             Caller::Grpc(client) => {
-                let (tenant, topic, payload) = (TENANT.into(), topic.into(), payload.to_owned().into());
+                let tenant = TENANT.into();
+                let topic = topic.into();
+                let payload = payload.to_owned().into();
                 let request = v1::PublishMessageRequest {
                     tenant,
                     topic,
@@ -176,7 +180,8 @@ async fn post(stream: &mut BufReader<TcpStream>, token: &str, body: &str) -> Res
         body.len()
     );
     stream.write_all(request.as_bytes()).await?;
-    let (mut line, mut length) = (String::new(), 0);
+    let mut line = String::new();
+    let mut length = 0;
     while line != "\r\n" {
         line.clear();
         if stream.read_line(&mut line).await? == 0 {

@@ -87,7 +87,8 @@ pub(crate) async fn run(arguments: &PublishersArguments) -> Result<()> {
         baseline =
             Some(ReleaseCluster::start_with_message_log(&broker_binary(Some(directory))?, SIZE).await?);
     }
-    let (mut rounds, mut figures) = (Vec::new(), Vec::new());
+    let mut rounds = Vec::new();
+    let mut figures = Vec::new();
     for &workload in &arguments.workloads {
         let first = rounds.len();
         for _ in 0..arguments.runs {
@@ -148,7 +149,8 @@ impl Case<'_> {
     }
 
     async fn measure(&self, cluster: &ReleaseCluster, step: usize) -> Result<(f64, WorkCounts)> {
-        let (nodes, is) = (cluster.targets(Transport::Tls), |workload| self.workload == workload);
+        let nodes = cluster.targets(Transport::Tls);
+        let is = |workload| self.workload == workload;
         let to = nodes[usize::from(!is(Workload::Local))].clone();
         let job = MessagesJob {
             from: vec![nodes[0].clone()],

@@ -80,11 +80,13 @@ pub(crate) async fn run(arguments: &ScaleArguments) -> Result<()> {
 impl ScaleWorkload {
     fn define(self, arguments: &ScaleArguments) -> Workload {
         let messages = |is_persistent, rate| {
-            let (clients, window) = (arguments.pairs, arguments.options.window_or(32));
+            let clients = arguments.pairs;
+            let window = arguments.options.window_or(32);
             let even = Traffic { placement: Placement::Even, ..Traffic::PAIRS };
             Workload::Messages(Traffic { clients, window, rate, is_persistent, ..even })
         };
-        let (count, transport) = (arguments.connects, arguments.connect_transport);
+        let count = arguments.connects;
+        let transport = arguments.connect_transport;
         match self {
             ScaleWorkload::Idle => Workload::Idle,
             ScaleWorkload::CleanSteady => messages(false, Some(arguments.rate)),

@@ -23,7 +23,8 @@ const DRAIN_TIMEOUT: Duration = Duration::from_secs(30);
 /// Publishes until `stop` is cancelled, then waits for messages in flight.
 pub(crate) async fn run(mut client: MqttClient, topic: Topic, stop: CancellationToken) -> FlowCounters {
     let mut counters = FlowCounters::default();
-    let (message, mut sent) = (message(topic, [b'x'; 100].as_slice()), 0);
+    let message = message(topic, [b'x'; 100].as_slice());
+    let mut sent = 0;
     let mut id = PacketId::FIRST;
     let mut ticks = tokio::time::interval(PUBLISH_INTERVAL);
     loop {

@@ -81,7 +81,8 @@ async fn open(
         let leaf = session % job.leaves.len();
         let broker = (session / job.leaves.len() + session) % job.brokers.len();
         let address = job.brokers[broker];
-        let (config, permits) = (configurations[leaf].clone(), permits.clone());
+        let config = configurations[leaf].clone();
+        let permits = permits.clone();
         let client_id = format!("{}-{session}", job.name);
         opening.spawn(async move {
             let _permit = permits.acquire().await?;

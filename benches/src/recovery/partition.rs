@@ -47,16 +47,20 @@ struct Recovery {
 
 /// Prints a summary and a line of JSON. Fails if a message is lost, duplicated or reordered.
 pub(crate) async fn run(arguments: &PartitionArguments) -> Result<()> {
-    let (machine, is_up, mesh) = (MachineInfo::read(), watch::Sender::new(true), free_addresses::<2>()?);
+    let machine = MachineInfo::read();
+    let is_up = watch::Sender::new(true);
+    let mesh = free_addresses::<2>()?;
     println!("{machine}\n{}", serde_json::to_string(arguments)?);
     let relays = [relay(mesh[0], is_up.subscribe()).await?, relay(mesh[1], is_up.subscribe()).await?];
-    let (broker, size) = (broker_binary(None)?, ClusterSize { replicas: 1, nodes: 2 });
+    let broker = broker_binary(None)?;
+    let size = ClusterSize { replicas: 1, nodes: 2 };
     let starting = ReleaseCluster::launch(&broker, size, ClusterOptions::default(), |n, command| {
         command.env("REVOQ_BROKER_MESH_LISTEN", mesh[n].to_string());
         command.env("REVOQ_BROKER_ADVERTISE", relays[n].to_string());
     });
     let cluster = starting.await?;
-    let (nodes, mut runs) = (cluster.addresses(Transport::Tcp), Vec::new());
+    let nodes = cluster.addresses(Transport::Tcp);
+    let mut runs = Vec::new();
     let mut publisher = MqttClient::open(nodes[0], None, clean("publisher")?).await?;
     let mut subscriber = MqttClient::open(nodes[1], None, clean("subscriber")?).await?;
     subscriber.subscribe(TOPIC).await?;
@@ -80,7 +84,8 @@ pub(crate) async fn run(arguments: &PartitionArguments) -> Result<()> {
 }
 
 async fn recover(subscriber: &mut MqttClient, messages: u32) -> Result<Recovery> {
-    let (healed, mut delivered) = (Instant::now(), 0);
+    let healed = Instant::now();
+    let mut delivered = 0;
     while delivered < messages {
         for message in subscriber.receive().await? {
             ensure!(

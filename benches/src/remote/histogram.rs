@@ -70,7 +70,8 @@ mod tests {
 
     #[test]
     fn merging_through_json_equals_recording_in_one_histogram() -> serde_json::Result<()> {
-        let (mut whole, mut merged) = (Latencies::default(), Latencies::default());
+        let mut whole = Latencies::default();
+        let mut merged = Latencies::default();
         for range in [0..990, 0..0, 5_000..5_010] {
             let mut part = Latencies::default();
             for latency in range.map(Duration::from_millis) {

@@ -88,7 +88,8 @@ fn collect(text: &str, workers: &mut Vec<WorkerResult>) -> Result<()> {
 }
 
 fn check_mergeable(worker: &WorkerResult, other: &WorkerResult) -> Result<()> {
-    let (a, b) = (&worker.tenant, &other.tenant);
+    let a = &worker.tenant;
+    let b = &other.tenant;
     ensure!(a != b, "the result of {a} appears twice: give each result once");
     ensure!(
         worker.cluster == other.cluster,
@@ -115,7 +116,8 @@ mod tests {
 
     #[test]
     fn results_are_found_in_prefixed_logs_and_in_reformatted_json() -> Result<()> {
-        let (a, b) = (document("a"), document("b").replace('{', "{\n  "));
+        let a = document("a");
+        let b = document("b").replace('{', "{\n  ");
         let mut workers = Vec::new();
         collect(&format!("[pod/a] measuring\r\n[pod/a] {a}\r\nError: {{\n{b}"), &mut workers)?;
         collect(&document("c").replacen('{', r#"{"first":{},"#, 1), &mut workers)?;
@@ -125,7 +127,8 @@ mod tests {
 
     #[test]
     fn results_that_cannot_be_merged_are_errors() {
-        let (a, b) = (document("a"), document("b"));
+        let a = document("a");
+        let b = document("b");
         for (text, expected) in [
             ("measuring".to_owned(), "no result"),
             (format!("{a}\n{}", &b[..100]), "line 2 is truncated"),

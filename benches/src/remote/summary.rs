@@ -143,7 +143,8 @@ impl fmt::Display for Summary<'_> {
 
 impl Throughput {
     fn of(deliveries: &[u64]) -> Option<Throughput> {
-        let (low, high) = (*deliveries.iter().min()?, *deliveries.iter().max()?);
+        let low = *deliveries.iter().min()?;
+        let high = *deliveries.iter().max()?;
         let seconds = deliveries.len() as u64;
         Some(Throughput { seconds, mean: deliveries.iter().sum::<u64>() as f64 / seconds as f64, low, high })
     }

@@ -66,7 +66,8 @@ impl BenchTenant {
         self.control.create_authority(authority).await.context("creating the authority")?;
         let mut issued = stream::iter(0..count).map(|n| self.issue(n, ttl_ms)).buffered(CONCURRENT_CALLS);
         let mut progress = Progress::new("devices created", count as usize);
-        let (mut devices, mut latest) = (Vec::new(), 0);
+        let mut devices = Vec::new();
+        let mut latest = 0;
         while let Some((device, revision)) = issued.try_next().await? {
             devices.push(device);
             latest = latest.max(revision);

@@ -29,7 +29,8 @@ impl Thresholds {
     pub(crate) fn check(self, figures: &[(impl AsRef<str>, f64, f64)]) -> Result<()> {
         let mut missed = Vec::new();
         for (name, value, limit) in figures.iter().filter(|_| self.check) {
-            let (name, is_met) = (name.as_ref(), value <= limit);
+            let name = name.as_ref();
+            let is_met = value <= limit;
             eprintln!("{:<6} {name}: {value:.2}, at most {limit}", if is_met { "met" } else { "MISSED" });
             missed.extend((!is_met).then_some(name));
         }

@@ -34,7 +34,9 @@ pub(crate) async fn trust_hierarchy(channel: &Channel) -> Result<ExternalCa> {
     let root = external_ca("root", None)?;
     let intermediate = external_ca("intermediate", Some(&root))?;
     for (name, ca) in [("root", &root), ("intermediate", &intermediate)] {
-        let (tenant, name, certificate) = (TENANT.into(), name.into(), ca.der().to_vec().into());
+        let tenant = TENANT.into();
+        let name = name.into();
+        let certificate = ca.der().to_vec().into();
         let request = v1::TrustAuthorityRequest { tenant, name, certificate, ..Default::default() };
         v1::authorities_client::AuthoritiesClient::new(channel.clone()).trust(request).await?;
     }

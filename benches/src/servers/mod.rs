@@ -109,7 +109,8 @@ impl ServerProcess {
         kind: ServerKind,
         version: String,
         command: &mut Command,
-        (tcp, tls): (SocketAddr, SocketAddr),
+        tcp: SocketAddr,
+        tls: SocketAddr,
         credentials: ClientTlsCredentials,
     ) -> Result<ServerProcess> {
         command.stdin(Stdio::null()).stdout(Stdio::null()).kill_on_drop(true);

@@ -27,7 +27,7 @@ pub(crate) async fn start(
             // Discard the warning about running as root.
             command.arg("-c").arg(path).stderr(Stdio::null());
             let credentials = authority.credentials.clone();
-            return ServerProcess::start(kind, version, &mut command, (tcp, tls), credentials).await.map(Ok);
+            return ServerProcess::start(kind, version, &mut command, tcp, tls, credentials).await.map(Ok);
         }
     }
     Ok(Err("not installed; on Debian: apt-get install mosquitto".to_owned()))

@@ -48,9 +48,11 @@ impl NatsCluster {
     }
 
     async fn start_nodes(binary: &Path, version: &str) -> Result<NatsCluster> {
-        let (directory, addresses) = (TempDir::new()?, free_addresses::<{ NODES * PORTS }>()?);
+        let directory = TempDir::new()?;
+        let addresses = free_addresses::<{ NODES * PORTS }>()?;
         let nodes = addresses.as_chunks::<PORTS>().0;
-        let (mut processes, mut targets) = (Vec::new(), Vec::new());
+        let mut processes = Vec::new();
+        let mut targets = Vec::new();
         for (n, [.., mqtt]) in nodes.iter().enumerate() {
             let path = directory.path().join(format!("{n}.conf"));
             std::fs::write(&path, configuration(directory.path(), nodes, n))?;
@@ -101,7 +103,8 @@ impl NatsCluster {
 }
 
 fn configuration(directory: &Path, nodes: &[[SocketAddr; PORTS]], n: usize) -> String {
-    let ([clients, cluster, http, mqtt], directory) = (nodes[n], directory.display());
+    let [clients, cluster, http, mqtt] = nodes[n];
+    let directory = directory.display();
     let routes: Vec<String> = nodes.iter().map(|[_, route, ..]| format!("nats://{route}")).collect();
     format!(
         r#"server_name: "node-{n}"

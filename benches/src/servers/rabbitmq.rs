@@ -41,7 +41,8 @@ pub(crate) struct RabbitMqCluster {
 impl RabbitMqCluster {
     /// Starts the cluster and verifies its replication, or returns installation instructions.
     pub(crate) async fn start() -> Result<Result<RabbitMqCluster, String>> {
-        let (this, search_path) = (std::env::current_exe()?, std::env::var_os("PATH").unwrap_or_default());
+        let this = std::env::current_exe()?;
+        let search_path = std::env::var_os("PATH").unwrap_or_default();
         let installed =
             this.ancestors().map(|directory| directory.join(INSTALLED)).filter(|bin| bin.is_dir());
         let directories: Vec<PathBuf> = installed.chain(std::env::split_paths(&search_path)).collect();
@@ -75,8 +76,8 @@ impl RabbitMqCluster {
     /// Nodes that start together can form separate clusters.
     async fn start_nodes(&mut self) -> Result<()> {
         for node in 0..NODES {
-            let ([mqtt, distribution], directory) =
-                (free_addresses()?, self.directory.path().join(node.to_string()));
+            let [mqtt, distribution] = free_addresses()?;
+            let directory = self.directory.path().join(node.to_string());
             std::fs::create_dir(&directory)?;
             std::fs::write(directory.join("rabbitmq.conf"), configuration(node, mqtt))?;
             std::fs::write(directory.join("enabled_plugins"), "[rabbitmq_mqtt].\n")?;
@@ -106,7 +107,8 @@ impl RabbitMqCluster {
 
     /// Creates a persistent session, checks its queue, and deletes it.
     async fn verify_replication(&self) -> Result<()> {
-        let (address, clean) = (self.targets[0].address, Connect::new(Version::V311, "probe".parse()?));
+        let address = self.targets[0].address;
+        let clean = Connect::new(Version::V311, "probe".parse()?);
         let persistent = Connect { clean_start: false, ..clean.clone() };
         MqttClient::open(address, None, persistent).await?.subscribe("probe").await?;
         let node = node_name(0);
@@ -119,8 +121,8 @@ impl RabbitMqCluster {
     /// Starts a process, and returns its ID once it listens on `address`.
     async fn spawn(&mut self, command: &mut Command, address: SocketAddr) -> Result<u32> {
         let log = self.directory.path().join(format!("{}.log", self.processes.len()));
-        let (program, output) =
-            (command.as_std().get_program().display().to_string(), std::fs::File::create(&log)?);
+        let program = command.as_std().get_program().display().to_string();
+        let output = std::fs::File::create(&log)?;
         let child = command.stdout(output.try_clone()?).stderr(output).spawn();
         let mut child = child.with_context(|| format!("starting {program}"))?;
         let process = child.id().context("the child process has already exited")?;

@@ -137,7 +137,8 @@ impl ReleaseCluster {
         let root = pem::decode_all("authority", pem::CERTIFICATE, &bundle.authority)?.pop();
         let root = root.context("the bundle has no authority")?;
         bundle.endpoints = replicas.iter().map(|replica| replica.grpc.clone()).collect();
-        let (nodes, launches) = (Vec::new(), Vec::new());
+        let nodes = Vec::new();
+        let launches = Vec::new();
         Ok(ReleaseCluster {
             nodes,
             channel,
@@ -180,8 +181,9 @@ impl ReleaseCluster {
             let (mut command, [tcp, tls, http]) = self.node_command(broker, &name, log.as_deref()).await?;
             command.args(options.worker_threads.map(|threads| format!("--worker-threads={threads}")));
             configure(n, &mut command);
-            let (kind, version) = (ServerKind::Revoq, version.clone());
-            let node = ServerProcess::start(kind, version, &mut command, (tcp, tls), credentials.clone());
+            let kind = ServerKind::Revoq;
+            let version = version.clone();
+            let node = ServerProcess::start(kind, version, &mut command, tcp, tls, credentials.clone());
             self.nodes.push(node.await?);
             self.launches.push(NodeLaunch { command, http, log });
             until_ready(http).await?;
@@ -199,7 +201,8 @@ impl ReleaseCluster {
         name: &str,
         log: Option<&Path>,
     ) -> Result<(Command, [SocketAddr; 3])> {
-        let (mut command, [tcp, tls, http]) = (server_command(broker, log)?, free_addresses()?);
+        let mut command = server_command(broker, log)?;
+        let [tcp, tls, http] = free_addresses()?;
         command
             .args(["--name", name, "--control-plane", &self.bundle.endpoints.join(",")])
             .args(["--tcp-listen", &tcp.to_string(), "--tls-listen", &tls.to_string()])
@@ -248,8 +251,8 @@ impl ReleaseCluster {
     /// Opens a connection to replica `n`, and waits for a linearizable read of the credentials and the message log.
     pub(crate) async fn connect(&self, n: usize) -> Result<Channel> {
         let channel = self.replicas[n].endpoint(&self.bundle)?.connect_lazy();
-        let (mut client, started) =
-            (v1::sessions_client::SessionsClient::new(channel.clone()), Instant::now());
+        let mut client = v1::sessions_client::SessionsClient::new(channel.clone());
+        let started = Instant::now();
         while let Err(status) = client.queues(v1::ListQueuesRequest::default()).await {
             ensure!(started.elapsed() < START_TIMEOUT, "{} is not serving: {status}", replica_name(n));
             tokio::time::sleep(POLL_INTERVAL).await;
@@ -306,7 +309,8 @@ impl ReleaseCluster {
 
     /// Returns a number that grows with each election in either Raft group. It needs [`ClusterOptions::logs`].
     pub(crate) async fn count_elections(&self) -> Result<f64> {
-        let (mut term, mut log_leaders) = (0.0_f64, 0_usize);
+        let mut term = 0.0_f64;
+        let mut log_leaders = 0_usize;
         for replica in &self.replicas {
             let scraped = metric(replica.http, "revoq_control_term ");
             term = term.max(within(RESPONSE_TIMEOUT, "reading the term", scraped).await?);
@@ -447,7 +451,8 @@ impl ReleaseCluster {
 
 impl ReleaseReplica {
     fn spawn(mut command: Command, data: &Path, name: &str, log: Option<PathBuf>) -> Result<ReleaseReplica> {
-        let ([unused, http], data) = (free_addresses()?, data.join(name));
+        let [unused, http] = free_addresses()?;
+        let data = data.join(name);
         // An existing replica must keep its address.
         let member = std::fs::read_to_string(data.join("node.toml")).unwrap_or_default();
         let stored = member.lines().find_map(|line| line.strip_prefix("listen = "));

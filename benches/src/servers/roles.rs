@@ -42,7 +42,8 @@ impl ProcessRoles {
 
 impl std::fmt::Display for ByRole {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        let (ByRole { brokers, leader, followers }, digits) = (self, f.precision().unwrap_or(1));
+        let ByRole { brokers, leader, followers } = self;
+        let digits = f.precision().unwrap_or(1);
         write!(f, "brokers {brokers:.digits$}, leader {leader:.digits$}, followers {followers:.digits$}")
     }
 }

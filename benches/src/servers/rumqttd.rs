@@ -30,7 +30,7 @@ pub(super) async fn start(authority: &BenchAuthority) -> Result<Result<ServerPro
     let mut command = Command::new(binary);
     command.arg("-q").arg("-c").arg(path).stderr(Stdio::null());
     let credentials = authority.credentials.clone();
-    ServerProcess::start(ServerKind::Rumqttd, version, &mut command, (tcp, tls), credentials).await.map(Ok)
+    ServerProcess::start(ServerKind::Rumqttd, version, &mut command, tcp, tls, credentials).await.map(Ok)
 }
 
 fn configuration(authority: &BenchAuthority, [tcp, tls, console]: &[String; 3]) -> String {

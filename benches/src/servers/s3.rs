@@ -71,7 +71,8 @@ impl S3Server {
 
 /// A bucket is a directory of the filer, whose requests need no signature.
 async fn create_bucket(filer: SocketAddr) -> Result<()> {
-    let (mut stream, mut status) = (TcpStream::connect(filer).await?, String::new());
+    let mut stream = TcpStream::connect(filer).await?;
+    let mut status = String::new();
     stream
         .write_all(format!("POST /buckets/{BUCKET}/ HTTP/1.0\r\nHost: localhost\r\n\r\n").as_bytes())
         .await?;

@@ -46,8 +46,8 @@ struct LogStream {
 impl SimulatedNode {
     /// Joins the cluster, and keeps a stream to the leader open.
     pub(crate) async fn join(cluster: &ReleaseCluster, number: usize) -> Result<SimulatedNode> {
-        let (replicas, token) =
-            (&cluster.bundle.endpoints, join_token(&cluster.channel, NodeKind::Broker).await?);
+        let replicas = &cluster.bundle.endpoints;
+        let token = join_token(&cluster.channel, NodeKind::Broker).await?;
         let joined = JoinClient::new(replicas, &token)?.join(format!("simulated-{number}")).await?;
         let identity = Tls::from(joined.identity);
         let channel =
@@ -56,7 +56,8 @@ impl SimulatedNode {
         let replica = channel(number % replicas.len())?;
         channels.rotate_left(cluster.message_log_leader().await?);
         let stream = Arc::new(Mutex::new(LogStream::default()));
-        let (shared, incarnation) = (stream.clone(), rand::random());
+        let shared = stream.clone();
+        let incarnation = rand::random();
         let reader = tokio::spawn(async move {
             for channel in channels.into_iter().cycle() {
                 let Err(error) = read_stream(channel, incarnation, &shared).await;

@@ -32,7 +32,8 @@ impl WorkCounts {
 
     /// Returns the work per operation since these totals were read.
     pub(crate) async fn per(self, operations: u64, cluster: &ReleaseCluster) -> Result<WorkCounts> {
-        let (now, operations) = (WorkCounts::read(cluster).await?, operations as f64);
+        let now = WorkCounts::read(cluster).await?;
+        let operations = operations as f64;
         Ok(WorkCounts {
             message_log_commands: (now.message_log_commands - self.message_log_commands) / operations,
             credential_entries: (now.credential_entries - self.credential_entries) / operations,

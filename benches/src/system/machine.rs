@@ -36,8 +36,8 @@ impl MachineInfo {
 /// Raises the limit on open files, which child processes inherit. Fails if it is too low for `connections` in
 /// one process; the error tells the user to lower `flags`.
 pub(crate) fn raise_file_limit(connections: usize, flags: &str) -> Result<()> {
-    let (needed, limit) =
-        ((connections as u64).saturating_add(500), revoq_resources::open_files::raise_limit());
+    let needed = (connections as u64).saturating_add(500);
+    let limit = revoq_resources::open_files::raise_limit();
     ensure!(
         limit >= needed,
         "{connections} connections need {needed} file descriptors, but ulimit -Hn is {limit}; \

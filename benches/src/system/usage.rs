@@ -23,7 +23,8 @@ impl ResourceUsage {
             let path = format!("/proc/{process}/{file}");
             std::fs::read_to_string(&path).with_context(|| format!("reading {path}"))
         };
-        let (stat, status) = (read("stat")?, read("status")?);
+        let stat = read("stat")?;
+        let status = read("status")?;
         Ok(ResourceUsage {
             cpu_us: ticks_us(&stat).context("utime and stime")?,
             memory: number_after("RssAnon:", &status).context("RssAnon")? * 1_024,
@@ -107,7 +108,8 @@ impl ThreadMeter {
 
     /// Returns the microseconds that the threads used while `work` ran.
     pub(crate) async fn during(mut self, work: impl Future<Output = Result<()>>) -> Result<f64> {
-        let (before, mut work) = (self.read()?, std::pin::pin!(work));
+        let before = self.read()?;
+        let mut work = std::pin::pin!(work);
         while tokio::time::timeout(Self::INTERVAL, &mut work).await.ok().transpose()?.is_none() {
             self.read()?;
         }
@@ -232,9 +234,11 @@ mod tests {
     fn stat_and_schedstat_agree() {
         let ticks = || ResourceUsage::of(std::process::id()).expect("readable").cpu_us as f64;
         let live_us = || threads_ns(std::process::id()).expect("readable").values().sum::<u64>() as f64 / 1e3;
-        let (begun, exact) = (ticks(), live_us());
+        let begun = ticks();
+        let exact = live_us();
         while ticks() < begun + 100_000.0 {}
-        let (ticks, exact) = (ticks() - begun, live_us() - exact);
+        let ticks = ticks() - begun;
+        let exact = live_us() - exact;
         assert!((ticks - exact).abs() < 30_000.0, "{ticks} {exact}");
     }
 

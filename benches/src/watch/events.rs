@@ -5,13 +5,11 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use futures_util::{StreamExt as _, stream};
-use revoq_proto::v1;
-use revoq_proto::v1::selector::Selector;
 use serde::Serialize;
 use tokio::task::JoinSet;
 use tonic::transport::Channel;
 
-use super::fixture::WatchFixture;
+use super::fixture::{CertificateChange, WatchFixture};
 use super::pool::WatcherPool;
 use crate::report::statistics::LatencySummary;
 use crate::servers::admin;
@@ -85,13 +83,9 @@ struct Call {
 }
 
 /// Makes one transition and, with `fence`, waits for its fence.
-async fn call(
-    channel: Channel,
-    (transition, selector): (v1::Transition, Selector),
-    fence: bool,
-) -> Result<Call> {
+async fn call(channel: Channel, change: CertificateChange, fence: bool) -> Result<Call> {
     let requested_ns = now_ns();
-    let revision = admin::transition(&channel, transition, selector).await?.revision;
+    let revision = admin::transition(&channel, change.transition, change.selector).await?.revision;
     ensure!(revision > 0, "nothing changed, so there is no event");
     let nodes = if fence { admin::fence(&channel, revision).await?.nodes } else { Vec::new() };
     let fence_ns = nodes.iter().map(|node| node.confirmed_micros * 1_000).max();
@@ -130,7 +124,8 @@ pub(crate) async fn measure_delivery(
         tokio::time::sleep(POLL_INTERVAL).await;
         counters.add(pool.take_quick_counters().await?);
     }
-    let (mut times, mut missed) = (Vec::new(), 0);
+    let mut times = Vec::new();
+    let mut missed = 0;
     for (revision, requested_ns) in &results.revisions {
         let acknowledged = counters.acknowledged.get(revision).copied().unwrap_or_default();
         missed += brokers - acknowledged.brokers.min(brokers);

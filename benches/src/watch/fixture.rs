@@ -49,11 +49,18 @@ impl WatchFixture {
     }
 
     /// Returns the next change: each certificate in turn is suspended, then each reactivated, and so on.
-    pub(crate) fn next_change(&mut self) -> (v1::Transition, Selector) {
-        let (round, n) = (self.changes / self.certificates.len(), self.changes % self.certificates.len());
+    pub(crate) fn next_change(&mut self) -> CertificateChange {
+        let round = self.changes / self.certificates.len();
+        let n = self.changes % self.certificates.len();
         self.changes += 1;
         let transition =
             if round.is_multiple_of(2) { v1::Transition::Suspend } else { v1::Transition::Reactivate };
-        (transition, self.certificates[n].selector.clone())
+        CertificateChange { transition, selector: self.certificates[n].selector.clone() }
     }
+}
+
+/// A transition of one certificate.
+pub(crate) struct CertificateChange {
+    pub(crate) transition: v1::Transition,
+    pub(crate) selector: Selector,
 }

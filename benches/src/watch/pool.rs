@@ -33,7 +33,8 @@ impl WatcherPool {
             token: token.clone(),
             has_notices: !arguments.no_notices,
         };
-        let (quick, each) = (arguments.watchers - arguments.slow, arguments.processes.max(1));
+        let quick = arguments.watchers - arguments.slow;
+        let each = arguments.processes.max(1);
         let jobs = (0..each).map(|n| job(format!("quick-{n}"), (quick + n) / each));
         let jobs = jobs.chain((arguments.slow > 0).then(|| job("slow".to_owned(), arguments.slow)));
         let processes = try_join_all(jobs.map(async |job| {

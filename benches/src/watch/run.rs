@@ -100,7 +100,8 @@ pub(crate) async fn run(arguments: &WatchArguments) -> Result<WatchRun> {
     let mut fixture = Box::pin(WatchFixture::start(arguments, CERTIFICATES)).await?;
     let settle = Duration::from_millis(arguments.settle_ms);
     let mut cpu = ReplicaCpuTime { alone_us: idle(&fixture, settle).await?, ..ReplicaCpuTime::default() };
-    let (before, begun) = (fixture.cpu_us()?, Instant::now());
+    let before = fixture.cpu_us()?;
+    let begun = Instant::now();
     let lonely =
         steady(&mut fixture, arguments.events / BASELINE_EVENTS_DIVISOR, arguments.rate, true).await?;
     cpu.event_alone_us =
@@ -120,7 +121,9 @@ pub(crate) async fn run(arguments: &WatchArguments) -> Result<WatchRun> {
 
     let steady = steady_phase(&mut fixture, &mut pool, arguments, &mut cpu).await?;
     memory.steady_kib = baseline.per_watcher(&fixture, &mut pool).await?;
-    let (mut beside_slow, mut returned, mut slow_caught_up_s) = (None, None, 0.0);
+    let mut beside_slow = None;
+    let mut returned = None;
+    let mut slow_caught_up_s = 0.0;
     if arguments.slow > 0 {
         let (reach, usage, caught_up) = slow_brokers_phase(&mut fixture, &mut pool, arguments).await?;
         memory.beside_slow_kib = baseline.of(&usage, fixture.changes(), &mut pool).await?;
@@ -163,11 +166,14 @@ async fn steady_phase(
     cpu: &mut ReplicaCpuTime,
 ) -> Result<EventDeliveryStats> {
     pool.take_counters().await?;
-    let (used, brokers_used, begun) = (fixture.cpu_us()?, pool.cpu_us()?, Instant::now());
+    let used = fixture.cpu_us()?;
+    let brokers_used = pool.cpu_us()?;
+    let begun = Instant::now();
     let called = steady(fixture, arguments.events, arguments.rate, true).await?;
     let took = begun.elapsed().as_secs_f64();
     let events = called.revisions.len();
-    let (used, brokers_used) = (fixture.cpu_us()? - used, pool.cpu_us()? - brokers_used);
+    let used = fixture.cpu_us()? - used;
+    let brokers_used = pool.cpu_us()? - brokers_used;
     cpu.event_us = cpu_per_event(used, begun, cpu.alone_us + cpu.watchers_us, events);
     cpu.event_watcher_us = (cpu.event_us - cpu.event_alone_us) / arguments.watchers as f64;
     let reach = measure_delivery(pool, called).await?;
@@ -261,7 +267,8 @@ fn mib(fixture: &WatchFixture) -> Result<Vec<f64>> {
 
 /// Returns the total CPU time of the idle replicas, in microseconds per second.
 async fn idle(fixture: &WatchFixture, settle: Duration) -> Result<f64> {
-    let (before, begun) = (fixture.cpu_us()?, Instant::now());
+    let before = fixture.cpu_us()?;
+    let begun = Instant::now();
     tokio::time::sleep(settle).await;
     Ok((fixture.cpu_us()? - before) as f64 / begun.elapsed().as_secs_f64())
 }

@@ -114,7 +114,9 @@ impl<Q: Send + 'static, R: Send + 'static> BatcherState<Q, R> {
     /// Returns the next batch and whether requests remain. `None` ends the dispatching task.
     fn next_batch(&self) -> Option<(Vec<PendingRequest<Q, R>>, bool)> {
         let mut state = self.pending.lock();
-        let (mut pending, mut batch, mut bytes) = (state.take()?, Vec::new(), 0);
+        let mut pending = state.take()?;
+        let mut batch = Vec::new();
+        let mut bytes = 0;
         while let Some(next) = pending.pop_front_if(|next| {
             batch.is_empty()
                 || (batch.len() < self.limits.requests && bytes + next.bytes <= self.limits.bytes)

@@ -177,7 +177,8 @@ impl Broker {
         };
         let load = crate::overload::report(channel.clone(), self.node.server.limiter.shedder.clone());
         self.spawn(load);
-        let (identity, server) = (renewal.identity.subscribe(), self.node.certificate.clone());
+        let identity = renewal.identity.subscribe();
+        let server = self.node.certificate.clone();
         let reports = crate::node::expiry::report(channel.clone(), identity, server);
         self.spawn(reports);
         if let Some(source) = source {
@@ -218,7 +219,8 @@ impl Broker {
             self.spawn(sys_stats::run(self.node.router.clone(), self.node.log_client.clone(), interval));
         }
         if let Some(socket) = sockets.http {
-            let (node, stop) = (self.node.clone(), self.stop.clone());
+            let node = self.node.clone();
+            let stop = self.stop.clone();
             tokio::spawn(http::serve(socket, node, stop));
         }
         let listeners = self.node.listeners(config, secret);
@@ -375,7 +377,8 @@ impl Broker {
 
 /// Joins the cluster, and serves health checks for as long as that takes.
 async fn join(config: &Config, http: Option<&TcpListener>) -> Result<ClusterMembership, Error> {
-    let (stop, listen) = (CancellationToken::new(), http.and_then(|socket| socket.local_addr().ok()));
+    let stop = CancellationToken::new();
+    let listen = http.and_then(|socket| socket.local_addr().ok());
     let _stopped = stop.clone().drop_guard();
     if let (Some(socket), Some(address)) = (http, listen) {
         let failed = |source| Error::Listen { what: "health and metrics", address, source };
@@ -455,7 +458,7 @@ mod tests {
         replica.set_nonblocking(true).expect("a non-blocking socket");
         let directory = tempfile::tempdir().expect("a directory");
         let file = directory.path().join("server.pem");
-        let key = rcgen::KeyPair::generate().expect("a key");
+        let key = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).expect("a key");
         let certificate = rcgen::CertificateParams::default().self_signed(&key).expect("a certificate").pem();
         let broken = config(&replica, file.clone());
         let unnamed = Config {
@@ -468,7 +471,12 @@ mod tests {
             (&broken, certificate.replace("END", "FIN"), "is truncated"),
             (
                 &broken,
-                format!("{certificate}{}", rcgen::KeyPair::generate().expect("a key").serialize_pem()),
+                format!(
+                    "{certificate}{}",
+                    rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)
+                        .expect("a key")
+                        .serialize_pem()
+                ),
                 "server.pem",
             ),
             (&unnamed, String::new(), "tls_names"),

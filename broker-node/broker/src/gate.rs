@@ -258,7 +258,8 @@ mod tests {
 
     #[test]
     fn shutting_does_not_wake_the_task() {
-        let (gate, count) = (ConnectionGate::default(), Arc::new(WakeCounter::default()));
+        let gate = ConnectionGate::default();
+        let count = Arc::new(WakeCounter::default());
         gate.register(&count.clone().into());
         gate.shut(DisconnectCause::AdminDisconnect);
         assert_eq!(count.0.load(Ordering::SeqCst), 0);

@@ -205,7 +205,8 @@ mod tests {
 
     #[test]
     fn returned_messages_come_first_and_withdrawn_ones_are_removed() {
-        let (mailbox, mut taken) = (DeliveryMailbox::default(), Vec::new());
+        let mailbox = DeliveryMailbox::default();
+        let mut taken = Vec::new();
         for payload in ["a", "b"] {
             mailbox.post(delivery(QoS::AtLeastOnce, payload), 9, 99);
         }

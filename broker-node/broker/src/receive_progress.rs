@@ -74,7 +74,8 @@ impl ReceiveProgress {
     }
 
     fn record(&self, bytes: usize) {
-        let (mut arrivals, now) = (self.0.lock(), Instant::now());
+        let mut arrivals = self.0.lock();
+        let now = Instant::now();
         arrivals.last_byte = now;
         arrivals.bytes_since_step += bytes;
         if arrivals.bytes_since_step >= TRANSFER_STEP_BYTES {
@@ -148,7 +149,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_call_stalls_only_after_its_last_byte() {
-        let (progress, start) = (ReceiveProgress::default(), Instant::now());
+        let progress = ReceiveProgress::default();
+        let start = Instant::now();
         let trickle = async {
             for _ in 0..10 {
                 sleep(SECOND).await;

@@ -85,7 +85,9 @@ impl Message {
     /// Returns the number of bytes that [`encode`](Message::encode) appends.
     #[must_use]
     pub fn encoded_len(&self) -> usize {
-        let (topic, properties, payload) = (self.topic(), self.properties(), self.payload());
+        let topic = self.topic();
+        let properties = self.properties();
+        let payload = self.payload();
         let expiry = properties.expiry_s.map_or(0, |expiry_s| number_len(expiry_s.into()));
         let parts = [topic.len(), properties.forwarded.bytes().len(), payload.len()];
         // Version, flags and time come first.
@@ -319,7 +321,8 @@ fn take_received(from: &mut Bytes) -> Result<BTreeSet<PacketId>, WireError> {
 }
 
 fn take_in_flight(from: &mut Bytes, epoch: ClockEpoch) -> Result<Vec<InFlightExchange>, WireError> {
-    let (mut in_flight, mut packet_ids) = (Vec::new(), BTreeSet::new());
+    let mut in_flight = Vec::new();
+    let mut packet_ids = BTreeSet::new();
     for _ in 0..take_number(from)? {
         let packet_id = take_packet_id(from)?;
         let stage = if take_bool(from)? {

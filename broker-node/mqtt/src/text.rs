@@ -121,7 +121,9 @@ pub(crate) fn scan(bytes: &[u8]) -> Result<bool, Fault> {
     if bytes.len() > STRING_MAX {
         return Err(Fault::StringTooLong);
     }
-    let (mut all_bits, mut has_null, mut has_wildcard) = (0, false, false);
+    let mut all_bits = 0;
+    let mut has_null = false;
+    let mut has_wildcard = false;
     for &byte in bytes {
         all_bits |= byte;
         has_null |= byte == 0;

@@ -186,7 +186,8 @@ mod tests {
 
     #[test]
     fn a_blocked_request_stays_first_and_lowers_the_limit() {
-        let (mut queue, most) = (EffectQueue::<usize, ()>::default(), BLOCKED_BYTES_MAX / EFFECT_OVERHEAD);
+        let mut queue = EffectQueue::<usize, ()>::default();
+        let most = BLOCKED_BYTES_MAX / EFFECT_OVERHEAD;
         assert_eq!(queue.admit(Publish, 0, 0), Some(0));
         queue.put_back(0, 0);
         for request in 1..most {

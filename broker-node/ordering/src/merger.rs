@@ -107,7 +107,8 @@ impl SnapshotMerger {
     /// messages that were queued for the session up to `queue_start`.
     pub fn resume(
         &mut self,
-        (filter, terms): (TopicFilter, SubscriptionParameters),
+        filter: TopicFilter,
+        terms: SubscriptionParameters,
         after: Option<Topic>,
         queue_start: Position,
     ) {
@@ -119,7 +120,8 @@ impl SnapshotMerger {
     }
 
     fn add_cursor(&mut self, source: RetainedSource, cursor: FilterCursor) -> &mut Snapshot {
-        let (request, is_from_log) = (self.last_request, source == RetainedSource::Log);
+        let request = self.last_request;
+        let is_from_log = source == RetainedSource::Log;
         let first = self.snapshots.partition_point(|snapshot| snapshot.request < request);
         // The node's own messages come first, because they never wait for the log.
         let index = first
@@ -304,7 +306,8 @@ impl SnapshotMerger {
     /// Finds the held messages that were published before the snapshot at `index`. They are delivered before
     /// it if an earlier subscription matches them, and are otherwise dropped.
     fn separate_earlier(&mut self, index: usize, at: Position, subscriptions: &[Subscription]) {
-        let (stream, mut earlier) = (self.snapshots[index].stream, VecDeque::new());
+        let stream = self.snapshots[index].stream;
+        let mut earlier = VecDeque::new();
         let is_covered =
             |delivery: &Delivery| retained_position(delivery).is_some_and(|position| position <= at);
         let snapshots = &mut self.snapshots[index..];
@@ -355,7 +358,8 @@ impl SnapshotMerger {
             self.record_overtaking(&delivery);
             return Some(delivery);
         };
-        let (delivery, held) = (delivery.for_queue(), &mut self.held);
+        let delivery = delivery.for_queue();
+        let held = &mut self.held;
         (held.messages, held.bytes) = (held.messages + 1, held.bytes + delivery.message().size());
         held.tracker.get_or_insert_with(|| config.backlog.clone()).charge(delivery.message());
         snapshot.later.push_back(delivery);
@@ -466,7 +470,9 @@ impl SnapshotMerger {
     }
 
     fn deliver_all(&mut self, sink: &mut impl DeliverySink) -> bool {
-        let (mut order, mut index, mut is_progress) = (StreamOrder::default(), 0, false);
+        let mut order = StreamOrder::default();
+        let mut index = 0;
+        let mut is_progress = false;
         while let Some(snapshot) = self.snapshots.get(index) {
             if snapshot.phase == SnapshotPhase::Delivering && order.is_unblocked(snapshot) {
                 is_progress |= self.deliver_retained(index, sink);

@@ -119,7 +119,8 @@ impl FilterCursor {
         terms: SubscriptionParameters,
         after: Option<Topic>,
     ) -> FilterCursor {
-        let (delivered, loaded) = (after.clone(), VecDeque::new());
+        let delivered = after.clone();
+        let loaded = VecDeque::new();
         FilterCursor {
             filter,
             terms,
@@ -171,7 +172,10 @@ impl Snapshot {
             cursor.after.is_none() && bytes <= READ_FILTER_BYTES_MAX
         });
         let filters = std::iter::once(first).chain(further).map(|cursor| cursor.filter.clone()).collect();
-        let (request, source, after, at) = (self.request, self.source, first.after.clone(), self.read_at);
+        let request = self.request;
+        let source = self.source;
+        let after = first.after.clone();
+        let at = self.read_at;
         Some(SnapshotRead { request, source, filters, after, at })
     }
 

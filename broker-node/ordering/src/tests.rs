@@ -47,8 +47,9 @@ fn terms() -> SubscriptionParameters {
 }
 
 fn message(topic: &str, payload: Vec<u8>) -> Arc<Message> {
-    let (topic, payload, properties) =
-        (topic.parse().expect("a topic"), payload.into(), PublishProperties::default());
+    let topic = topic.parse().expect("a topic");
+    let payload = payload.into();
+    let properties = PublishProperties::default();
     let publish = Publish {
         dup: false,
         qos: QoS::AtLeastOnce,
@@ -189,7 +190,8 @@ fn a_repeated_subscription_receives_its_retained_messages_again() {
 
 #[test]
 fn a_client_that_subscribes_without_reading_holds_a_bounded_number_of_pages() {
-    let (mut client, large) = (TestClient::default(), message("a", vec![0; 300 * 1024]));
+    let mut client = TestClient::default();
+    let large = message("a", vec![0; 300 * 1024]);
     client.session.is_full = true;
     for _ in 0..100 {
         let request = client.subscribe();

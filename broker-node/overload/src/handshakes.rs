@@ -130,7 +130,8 @@ mod tests {
     #[test]
     fn overtaken_clients_and_health_checks_show_no_congestion() {
         let mut handshakes = Handshakes::default();
-        let (slow, quick) = (stalled(&mut handshakes), handshakes.begin(0, 0));
+        let slow = stalled(&mut handshakes);
+        let quick = handshakes.begin(0, 0);
         handshakes.end(0, quick, true);
         stalled(&mut handshakes).into_iter().for_each(|check| handshakes.end(1, check, false));
         slow.into_iter().for_each(|handshake| handshakes.end(5_000, handshake, false));

@@ -102,7 +102,8 @@ pub(crate) fn scale(key: u64, buckets: usize) -> usize {
 /// (Lamping and Veach, "A Fast, Minimal Memory, Consistent Hash Algorithm", 2014).
 #[expect(clippy::cast_possible_truncation, reason = "the cast saturates, which ends the loop")]
 pub(crate) fn jump_hash(mut key: u64, buckets: usize) -> usize {
-    let (mut bucket, mut next) = (0, 0);
+    let mut bucket = 0;
+    let mut next = 0;
     while next < buckets {
         bucket = next;
         key = key.wrapping_mul(2_862_933_555_777_941_757).wrapping_add(1);

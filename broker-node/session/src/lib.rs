@@ -26,7 +26,7 @@ pub use capture::{CapturedPacket, CapturedPackets};
 pub use config::{Config, is_transient};
 pub use error::Error;
 pub use maps::map_will;
-pub use outbound::{DeliveryProgress, LimitCounters, PacketCount};
+pub use outbound::{DeliveryProgress, LimitCounters, PacketCount, PacketTraffic};
 pub use output::{
     AcceptOptions, AdmissionDecision, AuthenticationRequest, AuthenticationResponse, CloseCause, CloseReason,
     ConnectRequest, SessionOutput,

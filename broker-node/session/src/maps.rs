@@ -38,7 +38,8 @@ pub fn map_will(maps: &TopicMaps, will: Arc<Message>) -> Option<Arc<Message>> {
     if maps.is_empty() {
         return Some(will);
     }
-    let (mut topic, mut forwarded) = (will.topic().clone(), will.properties().forwarded.clone());
+    let mut topic = will.topic().clone();
+    let mut forwarded = will.properties().forwarded.clone();
     map_topics(maps, &mut topic, &mut forwarded)
         .then(|| Arc::new(will.with_topic(topic, forwarded).detached()))
 }

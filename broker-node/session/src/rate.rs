@@ -46,7 +46,8 @@ mod tests {
 
     #[test]
     fn a_one_second_burst_is_allowed_before_the_rate_applies() {
-        let (mut rate, now) = (RateLimiter::default(), MonotonicMillis(5_000));
+        let mut rate = RateLimiter::default();
+        let now = MonotonicMillis(5_000);
         for _ in 0..10 {
             rate.charge(now, 1, Some(10));
         }
@@ -60,7 +61,8 @@ mod tests {
 
     #[test]
     fn a_rejected_unit_is_not_charged() {
-        let (mut rate, now) = (RateLimiter::default(), MonotonicMillis(5_000));
+        let mut rate = RateLimiter::default();
+        let now = MonotonicMillis(5_000);
         let admitted = (0..100).filter(|_| rate.try_acquire(now, Some(2))).count();
         assert_eq!(admitted, 3);
         assert!(

@@ -228,8 +228,8 @@ mod tests {
     #[test]
     fn files_with_a_bom_crlf_or_utf16_are_read() {
         let directory = tempfile::tempdir().expect("a temporary directory");
-        let (path, file) =
-            (directory.path().join("contexts.toml"), directory.path().join("administrator.toml"));
+        let path = directory.path().join("contexts.toml");
+        let file = directory.path().join("administrator.toml");
         let contexts = ContextsFile {
             current: Some("n\u{f6}rd".to_owned()),
             contexts: [("n\u{f6}rd".to_owned(), bundle("N"))].into(),
@@ -265,7 +265,8 @@ mod tests {
 
     #[test]
     fn the_given_path_overrides_the_home_directory() {
-        let (home, given) = (Path::new("/home/a"), Path::new("/etc/c.toml"));
+        let home = Path::new("/home/a");
+        let given = Path::new("/etc/c.toml");
         assert_eq!(path(None, Some(home)).expect("home"), Path::new("/home/a/.config/revoq/contexts.toml"));
         assert_eq!(path(Some(given), Some(home)).expect("given"), given);
         assert!(path(None, None).is_err());

@@ -12,7 +12,10 @@ pub(crate) fn is_json(text: &str) -> bool {
 pub(crate) fn parse(text: &str) -> Result<Vec<(usize, Value)>, (usize, String)> {
     let is_between =
         |character: char| character.is_whitespace() || matches!(character, '[' | ',' | ']' | '\u{feff}');
-    let (mut records, mut rest, mut line, mut is_in_array) = (Vec::new(), text, 1, false);
+    let mut records = Vec::new();
+    let mut rest = text;
+    let mut line = 1;
+    let mut is_in_array = false;
     loop {
         let (between, record) = rest.split_at(rest.len() - rest.trim_start_matches(is_between).len());
         is_in_array = between.rfind(['[', ']']).map_or(is_in_array, |at| between[at..].starts_with('['));

@@ -163,7 +163,8 @@ mod tests {
     use super::*;
 
     fn somebody(role: Role) -> AuthenticatedCaller {
-        let (name, fingerprint) = ("otto".parse().expect("a name"), Fingerprint::of(b"otto"));
+        let name = "otto".parse().expect("a name");
+        let fingerprint = Fingerprint::of(b"otto");
         AuthenticatedCaller::Administrator { name, fingerprint, role, tenant: None, requested: None }
     }
 

@@ -76,7 +76,8 @@ impl ApiError {
 
     /// Creates the error for an invalid field, with its value truncated.
     pub fn invalid(field: &str, value: impl fmt::Display, remedy: impl AsRef<str>) -> ApiError {
-        let (value, remedy) = (shortened(&value.to_string()), remedy.as_ref());
+        let value = shortened(&value.to_string());
+        let remedy = remedy.as_ref();
         ApiError::new(ErrorCode::InvalidArgument, format!("{field} `{value}` is not valid: {remedy}"))
             .with_field(field, remedy)
             .with_cause(Cause::invalid(field, &value))

@@ -53,8 +53,10 @@ impl Archive {
     /// Lists the archive, and reads the first line of each base backup. A missing directory is empty.
     #[boxed]
     pub async fn catalog(&self) -> Result<Catalog, Error> {
-        let (mut bases, mut segments, mut damaged, mut renamed) =
-            (Vec::new(), Vec::new(), Vec::new(), Vec::new());
+        let mut bases = Vec::new();
+        let mut segments = Vec::new();
+        let mut damaged = Vec::new();
+        let mut renamed = Vec::new();
         for (name, bytes) in self.storage.list().await? {
             if let Some(name) = SegmentName::parse(&name) {
                 segments.push(Segment { name, bytes });
@@ -170,7 +172,7 @@ impl Archive {
         digest: Option<Digest>,
         secrets: &[Secret],
     ) -> ChangeReader {
-        ChangeReader::new(&self.storage, segments, (after, digest), secrets)
+        ChangeReader::new(&self.storage, segments, after, digest, secrets)
     }
 
     /// Moves the epochs after `revision` into a subdirectory, which is an archive too. Returns its location, or

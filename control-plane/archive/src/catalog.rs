@@ -163,7 +163,8 @@ impl Catalog {
     pub fn chain(&self, history: History, after: u64) -> Result<Vec<Segment>, Error> {
         let is_relevant = |segment: &&Segment| segment.name.history == history && segment.name.last >= after;
         let mut rest = self.segments.iter().filter(is_relevant).peekable();
-        let (mut chain, mut reached) = (Vec::new(), after);
+        let mut chain = Vec::new();
+        let mut reached = after;
         let mut gap = None;
         while let Some(next) = rest.peek().map(|segment| segment.name.after) {
             let joining = std::iter::from_fn(|| rest.next_if(|segment| segment.name.after <= reached));
@@ -229,7 +230,8 @@ impl Catalog {
             let revisions = self.segments.iter().map(|segment| segment.name.last);
             let revisions = revisions.chain(self.bases.iter().map(Base::revision));
             if let Some(reached) = revisions.filter(|revision| kept < *revision && *revision < newer).max() {
-                let (location, older) = (self.location.to_string(), epoch_of(histories, reached));
+                let location = self.location.to_string();
+                let older = epoch_of(histories, reached);
                 return Err(Error::Forked { location, older, reached, newer, kept });
             }
         }

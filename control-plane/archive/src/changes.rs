@@ -67,7 +67,8 @@ impl ChangeReader {
     pub(crate) fn new(
         storage: &Storage,
         segments: &[Segment],
-        (revision, digest): (u64, Option<Digest>),
+        revision: u64,
+        digest: Option<Digest>,
         secrets: &[Secret],
     ) -> ChangeReader {
         let segments: VecDeque<Segment> = segments.iter().copied().collect();

@@ -109,7 +109,8 @@ impl<R: BufRead> Decryptor<R> {
         let mut length = [0; 4];
         self.source.read_exact(&mut length).map_err(read_error(self.kind))?;
         let length = u32::from_be_bytes(length);
-        let (is_last, length) = (length & LAST != 0, length & !LAST);
+        let is_last = length & LAST != 0;
+        let length = length & !LAST;
         if length > SEALED_BYTES_MAX {
             return Err(self.decryption_failed());
         }
@@ -190,7 +191,8 @@ mod tests {
 
     #[test]
     fn only_the_whole_file_opens_and_only_with_its_secret() {
-        let (parts, own) = (sealed(), secret(SECRET));
+        let parts = sealed();
+        let own = secret(SECRET);
         let whole = parts.concat();
         assert_eq!(open(&own, &whole).expect("opens"), ["one", "two", "three"]);
         for end in 0..whole.len() {

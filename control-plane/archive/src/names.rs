@@ -52,7 +52,8 @@ impl SegmentName {
         let cluster = ClusterId(u64::from_str_radix(fields.next()?, 16).ok()?);
         let mut number = || fields.next()?.parse::<u64>().ok();
         let history = History { cluster, epoch: number()?, kept: number()? };
-        let (after, last) = (number()?, number()?);
+        let after = number()?;
+        let last = number()?;
         (after <= last).then_some(SegmentName { history, after, last })
     }
 }

@@ -52,9 +52,11 @@ impl SegmentHeader {
         let line = std::str::from_utf8(start.split(|byte| *byte == b'\n').next()?).ok()?;
         let words = line.strip_prefix(VERSION_1)?.split(' ');
         let mut values = words.filter_map(|word| Some(word.split_once('=')?.1));
-        let (name, time) = (SegmentName::from_fields(&mut values)?, Millis::parse(values.next()?)?);
+        let name = SegmentName::from_fields(&mut values)?;
+        let time = Millis::parse(values.next()?)?;
         let mut digest = || Digest::try_from(hex::decode(values.next()?).ok()?).ok();
-        let (digest_before, digest) = (digest()?, digest()?);
+        let digest_before = digest()?;
+        let digest = digest()?;
         let audit = values.next().and_then(|number| number.parse().ok());
         let header = SegmentHeader { name, time, digest_before, digest, audit };
         (header.to_string() == line).then_some(header)
@@ -80,7 +82,8 @@ impl fmt::Display for SegmentHeader {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let SegmentName { history: History { cluster, epoch, kept }, after, last } = self.name;
         write!(f, "{VERSION_1}cluster={cluster} epoch={epoch} kept={kept} after={after} revision={last} ")?;
-        let (before, digest) = (hex::encode(self.digest_before), hex::encode(self.digest));
+        let before = hex::encode(self.digest_before);
+        let digest = hex::encode(self.digest);
         write!(f, "time={} previous={before} digest={digest}", self.time)?;
         self.audit.map_or(Ok(()), |number| write!(f, " audit={number}"))
     }
@@ -103,7 +106,8 @@ pub fn seal_segment<'a>(
     start.extend(encryptor.seal(keyring.to_vec(), entries.is_empty())?);
     let pieces: Box<dyn Iterator<Item = Cow<'a, [u8]>> + Send + 'a> =
         Box::new(entries.iter().flat_map(encode));
-    let (mut pieces, mut rest) = (pieces.peekable(), Vec::new());
+    let mut pieces = pieces.peekable();
+    let mut rest = Vec::new();
     let chunks = iter::from_fn(move || {
         let mut chunk = std::mem::take(&mut rest);
         while let Some(piece) = pieces.next_if(|_| chunk.len() <= CHUNK_BYTES) {
@@ -163,7 +167,8 @@ impl<R: BufRead> SegmentReader<R> {
         header.check_name(name)?;
         let mut chunks = Decryptor::new("segment", secrets, line, source)?;
         let keyring = Zeroizing::new(chunks.next_chunk()?.unwrap_or_default());
-        let (index, digest) = (name.after, header.digest_before);
+        let index = name.after;
+        let digest = header.digest_before;
         Ok(SegmentReader { header, keyring, chunks, chunk: Bytes::new(), index, digest, hasher: None })
     }
 
@@ -224,7 +229,8 @@ impl<R: BufRead> SegmentReader<R> {
 
     /// Allocates only for bytes that have arrived, whatever `length` claims.
     fn data(&mut self, length: u64) -> Result<Vec<u8>, String> {
-        let (mut data, length) = (Vec::new(), usize::try_from(length).map_err(|_| MALFORMED)?);
+        let mut data = Vec::new();
+        let length = usize::try_from(length).map_err(|_| MALFORMED)?;
         while data.len() < length {
             if !self.has_more()? {
                 return Err(MALFORMED.to_owned());

@@ -110,7 +110,8 @@ impl Connection {
 
     /// Returns the next complete packet. One above `bytes_max` may be discarded as it arrives.
     pub(crate) fn receive(&mut self, now: u64, bytes_max: usize) -> Result<Option<Incoming>, String> {
-        let (side, buffered) = (self.side, self.input.len());
+        let side = self.side;
+        let buffered = self.input.len();
         let is_new = self.limits.is_none();
         if is_new && self.input.first().is_some_and(|first| *first != 0x20) {
             return Err(format!(
@@ -121,7 +122,8 @@ impl Connection {
         let len = match peek(&self.input, PACKET_SIZE_MAX).map_err(invalid)? {
             Peek::Frame(len) => len,
             Peek::Need(missing) if buffered >= HEADER_BYTES_MAX && buffered + missing > bytes_max => {
-                let (start, bytes) = (std::mem::take(&mut self.input), buffered + missing);
+                let start = std::mem::take(&mut self.input);
+                let bytes = buffered + missing;
                 self.discarding = missing;
                 let publish = unusable(&start, bytes, "too large for this cluster");
                 return publish.map(Some).ok_or_else(|| invalid(Fault::PacketTooLarge.into()));
@@ -180,7 +182,8 @@ impl Connection {
 
     /// Returns `false`, and sends nothing, if the packet is too large for the server.
     pub(crate) fn publish(&mut self, publish: Publish) -> bool {
-        let (start, bytes_max) = (self.output.len(), self.packet_bytes_max());
+        let start = self.output.len();
+        let bytes_max = self.packet_bytes_max();
         let fits = publish.payload.len() < bytes_max
             && encode(&Packet::Publish(publish), self.version, &mut self.output).is_ok()
             && self.output.len() - start <= bytes_max;

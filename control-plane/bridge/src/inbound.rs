@@ -3,6 +3,7 @@
 use std::fmt;
 
 use revoq_message_log::bridge::LossCause;
+use revoq_message_log::query::MessageLimits;
 use revoq_mqtt::{Ack, Packet, Publish, QoS, ReasonCode};
 
 use crate::connection::{Connection, Incoming, Receipt, Side};
@@ -15,7 +16,8 @@ use crate::window::{Mapped, Outcome, Window};
 pub(crate) const RECEIVE_MAX: u16 = 8192; // limit: bridges
 /// The messages and bytes at which the bridge stops reading. Receive Maximum is not enough: it does not cover
 /// QoS 0, sizes or MQTT 3.1.1, and mosquitto exceeds it.
-const WINDOW_MAX: (usize, usize) = (RECEIVE_MAX as usize + 1, 4 * 1024 * 1024);
+const WINDOW_MAX: MessageLimits =
+    MessageLimits { messages_max: RECEIVE_MAX as usize + 1, bytes_max: 4 * 1024 * 1024 };
 
 pub(crate) struct Received(Receipt);
 

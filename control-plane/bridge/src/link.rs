@@ -17,7 +17,7 @@ use crate::mapping::Mapping;
 use crate::outbound::Outbound;
 use crate::page::{Page, PageRequest};
 use crate::progress::{BridgeFlag, ProgressTracker, Report};
-use crate::subscriptions::Subscriptions;
+use crate::subscriptions::{PeerSession, Subscriptions};
 use crate::window::Outcome;
 
 /// The resolution of all timeouts except retries.
@@ -108,7 +108,8 @@ impl<'a> Link<'a> {
         // MQTT 5.0 repeats its subscriptions on every connection anyway.
         let epoch = if connect.version.is_v5() { 0 } else { epoch };
         let wants_flag = tunnel_id.is_some() && !connect.version.is_v5();
-        let (mut peer, mut tunnel) = (Connection::new(Side::Peer, connect.version, now), None);
+        let mut peer = Connection::new(Side::Peer, connect.version, now);
+        let mut tunnel = None;
         let will = state_will(options)?;
         connect.will.clone_from(&will);
         connect.clean_start = options.clean_session;
@@ -234,7 +235,7 @@ impl<'a> Link<'a> {
             return Err(stall);
         }
         if self.outbound.is_caught_up() {
-            self.subscriptions.advance((now, self.inbound.busy_at), &mut self.peer, self.progress);
+            self.subscriptions.advance(now, self.inbound.busy_at, &mut self.peer, self.progress);
         }
         let blocked = self.outbound.window.problem.as_deref().or(self.inbound.window.problem.as_deref());
         if let Some(problem) = blocked.or(self.subscriptions.problem()) {
@@ -314,11 +315,12 @@ impl<'a> Link<'a> {
         if !session_present {
             self.progress.bridge.copied.clear();
         }
-        self.subscriptions.start(
-            now,
-            (session_present, self.is_clean, self.peer.version.is_v5()),
-            self.progress,
-        );
+        let session = PeerSession {
+            is_present: session_present,
+            is_clean: self.is_clean,
+            is_v5: self.peer.version.is_v5(),
+        };
+        self.subscriptions.start(now, session, self.progress);
         self.publish_state();
         self.outbound.seek(self.progress);
         if self.subscriptions.has_new(self.progress) {
@@ -342,8 +344,9 @@ impl<'a> Link<'a> {
         let has_room = limits.receive_max.is_none_or(|max| max.get() > 1);
         let qos = if has_room { QoS::AtLeastOnce } else { QoS::AtMostOnce };
         self.state_id = has_room.then(|| self.peer.next_id());
-        let (packet_id, properties, payload) =
-            (self.state_id, PublishProperties::default(), Bytes::from("1"));
+        let packet_id = self.state_id;
+        let properties = PublishProperties::default();
+        let payload = Bytes::from("1");
         self.peer.publish(Publish { dup: false, qos, retain, topic, packet_id, properties, payload });
     }
 
@@ -361,14 +364,14 @@ impl<'a> Link<'a> {
                 }
             }
             Packet::PubAck(ack) => {
-                self.outbound.handle_ack(now, (&ack, self.peer.version.is_v5()), self.progress);
+                self.outbound.handle_ack(now, &ack, self.peer.version.is_v5(), self.progress);
             }
             Packet::PubRel(ack) => {
                 self.peer.send(&Packet::PubComp(Ack::new(ack.packet_id, ReasonCode::Success)));
             }
             Packet::SubAck(SubAck { packet_id, reasons, .. })
             | Packet::UnsubAck(UnsubAck { packet_id, reasons, .. }) => {
-                self.subscriptions.handle_ack(now, (packet_id, &reasons), self.progress);
+                self.subscriptions.handle_ack(now, packet_id, &reasons, self.progress);
             }
             Packet::PingResp => {}
             packet => {

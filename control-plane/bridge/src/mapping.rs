@@ -75,7 +75,8 @@ impl Mapping {
     }
 
     pub(crate) fn map(&self, publish: Publish) -> Mapped {
-        let (mark, forwarded) = (LoopMark::of(&self.queue_filter), &publish.properties.forwarded);
+        let mark = LoopMark::of(&self.queue_filter);
+        let forwarded = &publish.properties.forwarded;
         if mark.is_on(forwarded, &publish.payload) {
             return Err(Outcome::Passed);
         }
@@ -92,7 +93,8 @@ impl Mapping {
             Side::Peer => OnDenial::Retry,
             Side::Local => OnDenial::AwaitSuccess(route.id),
         };
-        let (expiry_s, forwarded) = (publish.properties.expiry_s, mark.add_to(forwarded, &publish.payload));
+        let expiry_s = publish.properties.expiry_s;
+        let forwarded = mark.add_to(forwarded, &publish.payload);
         let properties = PublishProperties { expiry_s, forwarded, ..PublishProperties::default() };
         Ok((Publish { dup: false, packet_id: None, qos, topic, properties, ..publish }, on_denial))
     }

@@ -7,6 +7,7 @@ use revoq_credentials::bridge::{BridgeOptions, OfflineQueue};
 use revoq_message::{ExpiryState, MonotonicMillis};
 use revoq_message_log::Position;
 use revoq_message_log::bridge::LossCause;
+use revoq_message_log::query::MessageLimits;
 use revoq_message_log::query::webhooks::{self as log, WebhookMessage};
 use revoq_message_log::set_aside::RefusalSource;
 use revoq_mqtt::{Ack, QoS, Topic, TopicFilter};
@@ -21,7 +22,7 @@ use crate::refusals::MessageSummary;
 use crate::window::{Mapped, OnDenial, Outcome, Window};
 
 /// Pages are read ahead until the window holds this many messages or bytes.
-const WINDOW_MAX: (usize, usize) = (2048, 2 * 1024 * 1024);
+const WINDOW_MAX: MessageLimits = MessageLimits { messages_max: 2048, bytes_max: 2 * 1024 * 1024 };
 const UNRETAINED: &str = "the peer does not support RETAIN, so retained messages are sent without it";
 
 /// The point from which to continue once a message is finished.
@@ -199,7 +200,8 @@ impl Outbound {
             self.push_queued(now, &page, progress);
             return;
         };
-        let (Page { messages, next, .. }, mut entries) = (page, Vec::new());
+        let Page { messages, next, .. } = page;
+        let mut entries = Vec::new();
         for stored in messages {
             if self.mapping.route(stored.message.topic()).is_some_and(|first| first.id == route) {
                 entries.push((Some(stored.message.topic().detached()), self.map(now, &stored)));
@@ -246,7 +248,8 @@ impl Outbound {
 
     fn push(&mut self, now: u64, cursor: Cursor, mapped: Mapped, progress: &ProgressTracker) {
         let summary = mapped.as_ref().map(|(publish, _)| MessageSummary::of(publish)).unwrap_or_default();
-        let (origin, search) = (Origin { cursor, summary }, &progress.search);
+        let origin = Origin { cursor, summary };
+        let search = &progress.search;
         let mapped = mapped.and_then(|(mut publish, on_denial)| {
             if search.expects_refusal(now, summary) {
                 return Err(Outcome::skipped(&publish, "the peer has just refused several like it"));
@@ -344,12 +347,7 @@ impl Outbound {
         }
     }
 
-    pub(crate) fn handle_ack(
-        &mut self,
-        now: u64,
-        (ack, is_v5): (&Ack, bool),
-        progress: &mut ProgressTracker,
-    ) {
+    pub(crate) fn handle_ack(&mut self, now: u64, ack: &Ack, is_v5: bool, progress: &mut ProgressTracker) {
         if !self.window.handle_ack(Side::Peer, ack) {
             self.pacer.handle_late_ack();
         } else if !is_v5 {
@@ -363,7 +361,8 @@ impl Outbound {
     pub(crate) fn handle_disconnect(&mut self, now: u64, cause: &str, progress: &mut ProgressTracker) {
         progress.suspects_message = progress.search.is_enabled && self.window.describe_in_flight().is_some();
         let Some((origin, is_alone)) = self.window.oldest_in_flight() else { return };
-        let (position, summary) = (origin.position(progress), origin.summary);
+        let position = origin.position(progress);
+        let summary = origin.summary;
         if !self.is_probing && !progress.search.is_proven(position) {
             progress.search.handle_disconnect(position, summary);
             return;
@@ -411,10 +410,10 @@ fn count(now: u64, origin: &Origin, outcome: &Outcome, progress: &mut ProgressTr
     match (outcome, &origin.cursor) {
         (Outcome::Passed, _) | (_, Cursor::Probe(_) | Cursor::Retained { after: None, .. }) => {}
         (Outcome::Skipped(cause), Cursor::Queue { position, .. }) => {
-            progress.set_aside(now, (origin, RefusalSource::Queue(*position)), cause);
+            progress.set_aside(now, origin, RefusalSource::Queue(*position), cause);
         }
         (Outcome::Skipped(cause), Cursor::Retained { after: Some(topic), .. }) => {
-            progress.set_aside(now, (origin, RefusalSource::Retained(topic.to_string())), cause);
+            progress.set_aside(now, origin, RefusalSource::Retained(topic.to_string()), cause);
         }
         (Outcome::Delivered | Outcome::Unretained, _) => {
             progress.queue.delivered += 1;

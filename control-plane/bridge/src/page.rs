@@ -3,13 +3,14 @@
 use std::collections::BTreeSet;
 
 use revoq_message_log::Position;
+use revoq_message_log::query::MessageLimits;
 use revoq_message_log::query::webhooks::{self as log, WebhookMessage};
 use revoq_message_log::webhook::WebhookSubscription;
 use revoq_mqtt::{Topic, TopicFilter};
 use revoq_rows::{ReadError, Reader};
 
 /// The messages and bytes of a page. A larger message is read alone.
-const PAGE_MAX: (usize, usize) = (512, 512 * 1024);
+const PAGE_MAX: MessageLimits = MessageLimits { messages_max: 512, bytes_max: 512 * 1024 };
 
 /// A read that a [`Link`](crate::Link) needs.
 #[derive(Debug)]
@@ -45,16 +46,21 @@ impl PageRequest {
     /// # Errors
     /// Fails if a row cannot be read.
     pub fn read(&self, reader: &dyn Reader, subscription: &WebhookSubscription) -> Result<Page, ReadError> {
-        let queue = (subscription.id.tenant.as_str(), subscription.queue);
+        let queue = subscription.queue_ref();
         let (messages, next) = match &self.retained {
-            Some((filter, after)) => {
-                log::unqueued_retained(reader, queue, self.after, (filter, after.as_ref()), PAGE_MAX.0)?
-            }
+            Some((filter, after)) => log::unqueued_retained(
+                reader,
+                queue,
+                self.after,
+                filter,
+                after.as_ref(),
+                PAGE_MAX.messages_max,
+            )?,
             None => (log::messages(reader, queue, self.after, PAGE_MAX)?, None),
         };
         let mut still_retained = BTreeSet::new();
         for one in messages.iter().filter(|one| one.position <= self.offline_until && one.message.retain()) {
-            if log::is_retained(reader, queue.0, one)? {
+            if log::is_retained(reader, queue.tenant, one)? {
                 still_retained.insert(one.position);
             }
         }

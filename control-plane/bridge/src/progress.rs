@@ -92,7 +92,7 @@ impl ProgressTracker {
     }
 
     /// Records a failed connection, and returns the delay before the next. `jitter` is a random number.
-    pub fn handle_failure(&mut self, (now, jitter): (u64, u64), error: &str) -> u64 {
+    pub fn handle_failure(&mut self, now: u64, jitter: u64, error: &str) -> u64 {
         if self.bridge.connected_since.take().is_some_and(|since| now >= since + STABLE_MS) {
             self.failures = 0;
         }
@@ -131,7 +131,7 @@ impl ProgressTracker {
     }
 
     /// Records an outbound message that cannot be delivered.
-    pub(crate) fn set_aside(&mut self, now: u64, (name, source): (&dyn Display, RefusalSource), cause: &str) {
+    pub(crate) fn set_aside(&mut self, now: u64, name: &dyn Display, source: RefusalSource, cause: &str) {
         self.queue.skipped += 1;
         let action = if self.search.is_enabled { "set aside" } else { "skipped" };
         self.set_error(now, &format!("{action} {name} {cause}"));

@@ -35,6 +35,14 @@ enum RequestState {
     Confirmed,
 }
 
+/// The bridge's session at the peer, as of CONNACK.
+#[derive(Clone, Copy)]
+pub(crate) struct PeerSession {
+    pub(crate) is_present: bool,
+    pub(crate) is_clean: bool,
+    pub(crate) is_v5: bool,
+}
+
 pub(crate) struct Subscriptions(Vec<Request>);
 
 impl Subscriptions {
@@ -51,7 +59,8 @@ impl Subscriptions {
                 .any(|other| other.qos >= route.qos && covers(&other.filter, &route.filter));
             let qos = (!route.is_removed && !is_covered).then_some(route.qos);
             let parts = [route.id, epoch, qos.map_or(u64::MAX, |qos| qos as u64)];
-            let (id, state) = (digest(parts.into_iter().flat_map(u64::to_be_bytes)), RequestState::DueAt(0));
+            let id = digest(parts.into_iter().flat_map(u64::to_be_bytes));
+            let state = RequestState::DueAt(0);
             requests.push(Request { filter: route.filter.clone(), qos, id, state, problem: None });
         }
         Subscriptions(requests)
@@ -61,14 +70,14 @@ impl Subscriptions {
     pub(crate) fn start(
         &mut self,
         now: u64,
-        (session_present, is_clean, is_v5): (bool, bool, bool),
+        PeerSession { is_present, is_clean, is_v5 }: PeerSession,
         progress: &mut ProgressTracker,
     ) {
         let confirmed = &mut progress.bridge.subscribed;
         confirmed.retain(|id| self.0.iter().any(|request| request.id == *id));
         let was_subscribed = !confirmed.is_empty();
-        confirmed.retain(|_| session_present);
-        if was_subscribed && (session_present || is_clean) {
+        confirmed.retain(|_| is_present);
+        if was_subscribed && (is_present || is_clean) {
             progress.record_possible_loss(now, LossCause::Outage);
         } else if was_subscribed {
             progress.record_possible_loss(now, LossCause::SessionLost);
@@ -78,7 +87,7 @@ impl Subscriptions {
             );
         }
         for request in &mut self.0 {
-            if request.qos.is_none() && !session_present {
+            if request.qos.is_none() && !is_present {
                 progress.bridge.subscribed.insert(request.id);
             }
             let is_done =
@@ -90,7 +99,8 @@ impl Subscriptions {
     /// `busy_at` is the time of the last inbound message.
     pub(crate) fn advance(
         &mut self,
-        (now, busy_at): (u64, u64),
+        now: u64,
+        busy_at: u64,
         peer: &mut Connection,
         progress: &ProgressTracker,
     ) {
@@ -122,13 +132,15 @@ impl Subscriptions {
     pub(crate) fn handle_ack(
         &mut self,
         now: u64,
-        (id, reasons): (PacketId, &[ReasonCode]),
+        id: PacketId,
+        reasons: &[ReasonCode],
         progress: &mut ProgressTracker,
     ) {
         let is_answered =
             |request: &&mut Request| matches!(request.state, RequestState::Sent(sent, _) if sent == id);
         let Some(request) = self.0.iter_mut().find(is_answered) else { return };
-        let (reason, filter) = (reasons.first().copied().unwrap_or(ReasonCode::Success), &request.filter);
+        let reason = reasons.first().copied().unwrap_or(ReasonCode::Success);
+        let filter = &request.filter;
         if reason.is_error() {
             let action = if request.qos.is_some() { "the subscription to" } else { "to unsubscribe from" };
             let reason = describe_reason(reason, None);
@@ -170,7 +182,8 @@ impl Subscriptions {
 }
 
 fn subscribe(peer: &mut Connection, filter: &TopicFilter, qos: QoS, is_known: bool) -> PacketId {
-    let (packet_id, is_v5) = (peer.next_id(), peer.version.is_v5());
+    let packet_id = peer.next_id();
+    let is_v5 = peer.version.is_v5();
     let retain_handling = if is_known { RetainHandling::SendIfNew } else { RetainHandling::Send };
     let options = SubscribeOptions { qos, no_local: is_v5, retain_as_published: is_v5, retain_handling };
     peer.send(&Packet::Subscribe(Subscribe {
@@ -183,7 +196,8 @@ fn subscribe(peer: &mut Connection, filter: &TopicFilter, qos: QoS, is_known: bo
 }
 
 fn unsubscribe(peer: &mut Connection, filter: &TopicFilter) -> PacketId {
-    let (packet_id, user_properties) = (peer.next_id(), UserProperties::default());
+    let packet_id = peer.next_id();
+    let user_properties = UserProperties::default();
     peer.send(&Packet::Unsubscribe(Unsubscribe {
         packet_id,
         user_properties,

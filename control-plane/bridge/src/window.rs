@@ -4,6 +4,7 @@ use std::collections::VecDeque;
 use std::fmt::Display;
 
 use revoq_message::Publisher;
+use revoq_message_log::query::MessageLimits;
 use revoq_mqtt::{Ack, Forwarded, ForwardedProperty, PacketId, Publish, QoS, ReasonCode};
 
 use crate::connection::{Connection, Side, describe_reason};
@@ -165,8 +166,8 @@ impl<T: Display> Window<T> {
         self.is_halted
     }
 
-    pub(crate) fn is_below(&self, (messages, bytes): (usize, usize)) -> bool {
-        self.entries.len() < messages && self.bytes < bytes
+    pub(crate) fn is_below(&self, limits: MessageLimits) -> bool {
+        self.entries.len() < limits.messages_max && self.bytes < limits.bytes_max
     }
 
     pub(crate) fn is_busy(&self) -> bool {
@@ -195,7 +196,8 @@ impl<T: Display> Window<T> {
     pub(crate) fn transmit(&mut self, now: u64, to: &mut Connection, allowance: u64) -> u64 {
         self.retry_at.take_if(|at| now >= *at || *at > now + RETRY_MAX_MS);
         let Some(limits) = to.limits.as_ref().filter(|_| self.retry_at.is_none()) else { return 0 };
-        let (receive_max, mut count) = (limits.receive_max.map_or(usize::MAX, |max| max.get().into()), 0);
+        let receive_max = limits.receive_max.map_or(usize::MAX, |max| max.get().into());
+        let mut count = 0;
         while !self.is_halted
             && self.in_flight < self.in_flight_max.min(receive_max)
             && count < allowance
@@ -232,7 +234,8 @@ impl<T: Display> Window<T> {
         let Some((at, outcome, handling)) = found else { return false };
         (self.in_flight, self.in_flight_max) =
             (self.in_flight - 1, IN_FLIGHT_MAX.min(self.in_flight_max + 1));
-        let (entry, detail) = (&mut self.entries[at], ack.properties.reason_string.as_ref());
+        let entry = &mut self.entries[at];
+        let detail = ack.properties.reason_string.as_ref();
         let cause = || format!("{from} refused it: {}", describe_reason(ack.reason, detail));
         let is_denial = matches!(
             ack.reason,
@@ -345,7 +348,8 @@ impl<T: Display> Window<T> {
         (self.sent, self.in_flight_max, self.waiting_since) = (0, 1, None);
         self.retry_at = Some(now + self.retry_delay_ms);
         self.retry_delay_ms = RETRY_MAX_MS.min(self.retry_delay_ms * 2);
-        let (entries, mut removed) = (std::mem::take(&mut self.entries), Vec::new());
+        let entries = std::mem::take(&mut self.entries);
+        let mut removed = Vec::new();
         self.bytes = 0;
         for Entry { origin, message, state } in entries {
             match (state, message) {
@@ -399,7 +403,7 @@ fn without_publisher(mut publish: Publish) -> Publish {
 }
 
 fn describe(publish: &Publish) -> String {
-    let (topic, retained) =
-        (describe_topic(publish.topic.as_str()), if publish.retain { ", retained" } else { "" });
+    let topic = describe_topic(publish.topic.as_str());
+    let retained = if publish.retain { ", retained" } else { "" };
     format!("{topic} ({} bytes, QoS {}{retained})", publish.payload.len(), publish.qos)
 }

@@ -113,7 +113,8 @@ mod tests {
 
     #[test]
     fn a_required_feature_excludes_replicas_that_lack_it() {
-        let (new, newer) = (features(&["a"], &["a"]), features(&["a", "b"], &["a", "b"]));
+        let new = features(&["a"], &["a"]);
+        let newer = features(&["a", "b"], &["a", "b"]);
         let call = new.guard(vote());
         assert_eq!(call.kind(), Kind::Guarded, "the first release rejects this kind");
         assert_eq!(new.admit(&call).expect("both support the feature"), Kind::Vote);

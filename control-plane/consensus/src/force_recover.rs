@@ -130,7 +130,8 @@ impl Survivor {
     /// to apply there. Every other replica receives the result as a snapshot.
     pub async fn restart<E: From<Error>>(
         mut self,
-        (address, term): (&str, u64),
+        address: &str,
+        term: u64,
         begin: impl FnOnce(&StateReader) -> Result<(u64, Option<Vec<u8>>), E>,
     ) -> Result<(), E> {
         let rows = Arc::clone(&self.rows);
@@ -190,7 +191,8 @@ mod tests {
     /// Recovers from the uncommitted entries `a` to `d`, with an interruption before the restart. Returns the
     /// keys, and the last index that counts as committed.
     async fn recover(archived: u64, is_replaced: bool) -> anyhow::Result<(String, u64)> {
-        let (root, config) = (tempfile::tempdir()?, Config::new(1, 0));
+        let root = tempfile::tempdir()?;
+        let config = Config::new(1, 0);
         let store = Store::open(root.path())?;
         let mut survivor = Survivor::open(&store, &config, Arc::new(KeyMachine)).await?;
         for (index, key) in (0..).zip(["a", "b", "c", "d"]) {
@@ -211,7 +213,8 @@ mod tests {
         drop(survivor);
         store.close().await;
 
-        let (store, mut result) = (Store::open(root.path())?, (String::new(), 0));
+        let store = Store::open(root.path())?;
+        let mut result = (String::new(), 0);
         let survivor = Survivor::open(&store, &config, Arc::new(KeyMachine)).await?;
         let committed = survivor.reader()?.applied();
         let begin = |state: &StateReader| {
@@ -219,7 +222,7 @@ mod tests {
             result = (keys.map(char::from).collect(), committed);
             anyhow::Ok((100, None))
         };
-        survivor.restart(("127.0.0.1:1", 2), begin).await?;
+        survivor.restart("127.0.0.1:1", 2, begin).await?;
         store.close().await;
         Ok(result)
     }

@@ -312,7 +312,8 @@ impl Format for VoteRequest<TypeConfig> {
     }
 
     fn from_layout(layout: VoteRequestLayout) -> io::Result<Self> {
-        let (vote, last_log_id) = (Vote::from_layout(layout.vote)?, Format::from_layout(layout.last_log_id)?);
+        let vote = Vote::from_layout(layout.vote)?;
+        let last_log_id = Format::from_layout(layout.last_log_id)?;
         // The layout does not name that leader. `Group::handle_vote` replaces this placeholder.
         Ok(Self { vote, last_log_id, leadership_transfer_from: layout.is_transfer.then_some(vote) })
     }
@@ -337,7 +338,8 @@ impl Format for VoteResponse<TypeConfig> {
     }
 
     fn from_layout(layout: VoteResponseLayout) -> io::Result<Self> {
-        let (vote, last_log_id) = (Vote::from_layout(layout.vote)?, Format::from_layout(layout.last_log_id)?);
+        let vote = Vote::from_layout(layout.vote)?;
+        let last_log_id = Format::from_layout(layout.last_log_id)?;
         Ok(Self { vote, vote_granted: layout.is_granted, last_log_id })
     }
 }

@@ -1,5 +1,6 @@
 //! Reading the state, either directly or through a point-in-time snapshot.
 use std::io;
+use std::ops::Range;
 use std::sync::Arc;
 
 use revoq_rows::{ReadError, Reader};
@@ -89,7 +90,8 @@ impl StateReader {
 
     /// Returns up to `limit` change rows after index `after`.
     pub(crate) fn changes(&self, after: u64, limit: usize) -> io::Result<Vec<(u64, Vec<u8>)>> {
-        let (from, to) = (change_key(after.saturating_add(1)), change_key(u64::MAX));
+        let from = change_key(after.saturating_add(1));
+        let to = change_key(u64::MAX);
         let mut changes = Vec::new();
         self.each(&from, &to, |key, value| {
             let index =
@@ -108,7 +110,7 @@ impl StateReader {
         let stored = |visit: &mut RowVisitor<'_>| {
             self.each_uncached(&[ROW], &[ROW + 1], |key, value| visit(&key[1..], value))
         };
-        self.merge((&[], None), stored, &mut visit)
+        self.merge(&[], None, stored, &mut visit)
     }
 
     /// Like [`StateReader::each_row`], but with raw keys starting at `from`, and including change rows and
@@ -124,12 +126,13 @@ impl StateReader {
 
     fn merge(
         &self,
-        range: (&[u8], Option<&[u8]>),
+        from: &[u8],
+        to: Option<&[u8]>,
         stored: impl FnOnce(&mut RowVisitor<'_>) -> io::Result<()>,
         visit: &mut RowVisitor<'_>,
     ) -> io::Result<()> {
         match &self.buffered {
-            Some(buffered) => buffered.dirty.rows.merge(range, stored, visit),
+            Some(buffered) => buffered.dirty.rows.merge(from, to, stored, visit),
             None => stored(visit),
         }
     }
@@ -185,29 +188,29 @@ impl Reader for StateReader {
         let stored = |visit: &mut RowVisitor<'_>| {
             self.each(&row_key(from), &row_key(to), |key, value| visit(&key[1..], value))
         };
-        collect_rows((from, to), limit, |visit| self.merge((from, Some(to)), stored, visit))
+        collect_rows(from..to, limit, |visit| self.merge(from, Some(to), stored, visit))
     }
 }
 
-/// Visits the rows of the machine in `from..to` that RocksDB has now.
+/// Visits the rows of the machine in `range` that RocksDB has now.
 pub(crate) fn each_stored_row(
     db: &Db,
     family: &ColumnFamilyHandle<'_>,
-    (from, to): (&[u8], &[u8]),
+    range: Range<&[u8]>,
     visit: &mut RowVisitor<'_>,
 ) -> io::Result<()> {
-    let iterator = db.raw_iterator_cf_opt(family, upper_bound(&row_key(to)));
-    walk(iterator, &row_key(from), |key, value| visit(&key[1..], value))
+    let iterator = db.raw_iterator_cf_opt(family, upper_bound(&row_key(range.end)));
+    walk(iterator, &row_key(range.start), |key, value| visit(&key[1..], value))
 }
 
-/// Returns the first `limit` rows that `scan` visits in `from..to`.
+/// Returns the first `limit` rows that `scan` visits in `range`.
 pub(crate) fn collect_rows(
-    (from, to): (&[u8], &[u8]),
+    range: Range<&[u8]>,
     limit: usize,
     scan: impl FnOnce(&mut RowVisitor<'_>) -> io::Result<()>,
 ) -> Result<Vec<Row>, ReadError> {
     let mut rows = Vec::new();
-    if from < to && limit > 0 {
+    if !range.is_empty() && limit > 0 {
         scan(&mut |key, value| {
             rows.push((key.to_vec(), value.to_vec()));
             Ok(rows.len() < limit)

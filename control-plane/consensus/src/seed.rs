@@ -74,7 +74,8 @@ impl Seed {
         &self,
         writes: impl Iterator<Item = Result<Write, E>>,
     ) -> Result<(), E> {
-        let (mut batch, mut bytes) = (Vec::new(), 0);
+        let mut batch = Vec::new();
+        let mut bytes = 0;
         for write in writes {
             let write = write?;
             bytes += match &write {

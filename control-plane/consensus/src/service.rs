@@ -124,7 +124,8 @@ impl Raft for RaftService {
         &self,
         request: Request<Streaming<RaftCall>>,
     ) -> Result<Response<Self::AppendStream>, Status> {
-        let (caller, calls) = (request.extensions().get().cloned(), request.into_inner());
+        let caller = request.extensions().get().cloned();
+        let calls = request.into_inner();
         let appends = IncomingAppends {
             service: self.clone(),
             calls,

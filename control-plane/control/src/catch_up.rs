@@ -46,7 +46,8 @@ impl CatchUpTracker {
         while !is_current(&plane.state.group).await {
             delay = back_off(delay).await;
         }
-        let (mut delay, mut last_led) = (POLL_INTERVAL_MIN, Instant::now());
+        let mut delay = POLL_INTERVAL_MIN;
+        let mut last_led = Instant::now();
         loop {
             let checked = check_messages(&plane, &mut last_led).await;
             let Some(reason) = checked.unwrap_or_else(|error| Some(error.to_string())) else { break };

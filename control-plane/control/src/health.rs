@@ -99,8 +99,8 @@ impl ReplicaHealth {
 
     /// Keeps the gRPC health service up to date until `shutdown`.
     pub(crate) async fn report(self: Arc<Self>, reporter: HealthReporter, shutdown: CancellationToken) {
-        let (mut leadership, mut applied) =
-            (self.plane.state.group.leadership(), self.plane.state.group.applied());
+        let mut leadership = self.plane.state.group.leadership();
+        let mut applied = self.plane.state.group.applied();
         let mut reported = None;
         loop {
             leadership.mark_unchanged();

@@ -138,7 +138,8 @@ async fn ready(State(pages): State<HttpState>, Query(query): Query<ReadyQuery>) 
 /// Updates the gauges that depend on the other replicas. Concurrent scrapes share one survey.
 async fn survey(pages: &HttpState) {
     let Ok(running) = Arc::clone(&pages.metrics.survey).try_lock_owned() else { return };
-    let (plane, metrics) = (Arc::clone(&pages.plane), Arc::clone(&pages.metrics));
+    let plane = Arc::clone(&pages.plane);
+    let metrics = Arc::clone(&pages.metrics);
     pages.plane.tasks.spawn(async move {
         match plane.cluster.survey().await {
             Ok(survey) => metrics.gauges.record(&survey, plane.state.group.status().node),

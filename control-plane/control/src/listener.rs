@@ -58,12 +58,15 @@ impl TlsListener {
     /// Creates a listener with the configured limits.
     pub(crate) fn new(
         config: &Config,
-        (tcp, tls): (TcpListener, TlsAcceptor),
+        tcp: TcpListener,
+        tls: TlsAcceptor,
         cut: CancellationToken,
         metrics: Arc<Metrics>,
     ) -> TlsListener {
-        let (limits, handshake_timeout) = (&config.limits, config.timings.handshake_timeout);
-        let (connections_max, handshakes_max) = (limits.connections, limits.handshakes);
+        let limits = &config.limits;
+        let handshake_timeout = config.timings.handshake_timeout;
+        let connections_max = limits.connections;
+        let handshakes_max = limits.handshakes;
         TlsListener { tcp, tls, handshake_timeout, connections_max, handshakes_max, cut, metrics }
     }
 
@@ -123,7 +126,9 @@ impl TlsListener {
         pool: &Arc<ConnectionPool>,
         ready: mpsc::Sender<io::Result<TlsConnection>>,
     ) -> impl Future<Output = ()> + Send + 'static {
-        let (tls, limit, metrics) = (self.tls.clone(), self.handshake_timeout, Arc::clone(&self.metrics));
+        let tls = self.tls.clone();
+        let limit = self.handshake_timeout;
+        let metrics = Arc::clone(&self.metrics);
         // Every read polls the cancellation token, so a token shared by all connections would cause
         // contention.
         let cut = self.cut.child_token();
@@ -184,7 +189,8 @@ impl TlsConnection {
         let leaf = stream.get_ref().1.peer_certificates().and_then(|chain| chain.first());
         let certificate = leaf.and_then(|leaf| PeerCertificate::read(leaf)).map(Arc::new);
         debug!(%peer, name = certificate.as_ref().map_or("anonymous", |c| c.name.as_str()), "connected");
-        let (abort, cut) = (cut.clone(), Box::pin(cut.cancelled_owned()));
+        let abort = cut.clone();
+        let cut = Box::pin(cut.cancelled_owned());
         TlsConnection {
             stream,
             peeked: Vec::new(),
@@ -224,7 +230,8 @@ impl TlsConnection {
 
     /// Aborts the connection when `event` completes or the current runtime stops.
     pub(crate) fn abort_after(&self, event: impl Future<Output = ()> + Send + 'static) {
-        let (abort, guard) = (self.abort.clone(), self.abort.clone().drop_guard());
+        let abort = self.abort.clone();
+        let guard = self.abort.clone().drop_guard();
         tokio::spawn(async move {
             abort.run_until_cancelled(event).await;
             drop(guard);

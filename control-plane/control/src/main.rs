@@ -77,7 +77,8 @@ async fn serve(args: &ExtendedArgs) -> Result<()> {
         Replica::check(&config)?;
         return Ok(writeln!(std::io::stdout(), "the configuration is valid")?);
     }
-    let (broker_wait, quorum_wait) = (config.timings.broker_wait, config.quorum_wait);
+    let broker_wait = config.timings.broker_wait;
+    let quorum_wait = config.quorum_wait;
     let replica = tokio::select! {
         started = Replica::start_extended(config) => started?,
         _ = terminate.recv() => return Ok(()),

@@ -95,7 +95,8 @@ impl ReplicaGauges {
 impl Metrics {
     pub(crate) fn new() -> Metrics {
         let mut registry = Registry::with_prefix("revoq_control");
-        let (handshakes, operations) = (Family::default(), OperationMetrics::default());
+        let handshakes = Family::default();
+        let operations = OperationMetrics::default();
         registry.register(
             "handshakes",
             "TLS handshakes of the gRPC listener, by `outcome`: `done`, `failed`, `late` or `dropped`",

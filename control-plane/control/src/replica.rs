@@ -103,7 +103,7 @@ impl Replica {
         }
         let (listener, address) = bind(&config, &data).await?;
         let clock = Clock::system();
-        let mut startup = begin(&config, &data, (&listener, address), &clock).await?;
+        let mut startup = begin(&config, &data, &listener, address, &clock).await?;
         let clock = ClusterClock::open(clock, &data);
         if startup.initialize.is_some() || startup.is_restored {
             // The cluster's first certificates were issued with this clock's time, so accept it as correct.
@@ -153,22 +153,25 @@ impl Replica {
         let metrics = Arc::new(Metrics::new());
         let tls = acceptor(config, &identity, &clock)?;
         let (plane, store) =
-            start_plane(config, (&data, &member), (identity, key.clone()), clock, &metrics).await?;
+            start_plane(config, &data, &member, identity, key.clone(), clock, &metrics).await?;
         let needed = config.replicas.as_ref().map_or(1, Roster::majority);
         let majority = Arc::new(InitialMajority::new(data.clone(), needed));
         let access = Arc::new(AccessControl::new(&plane, metrics.operations.clone(), key.clone()));
-        let (secret, console) = (config.secret.clone(), Arc::<OnceLock<String>>::default());
+        let secret = config.secret.clone();
+        let console = Arc::<OnceLock<String>>::default();
         let operations = AdminOperations::new(&plane, access.clone(), key, secret, console.clone());
         let health = ReplicaHealth::new(plane.clone(), majority.clone());
-        let (shutdown, cut) = (CancellationToken::new(), CancellationToken::new());
-        let limited = |tcp, tls| TlsListener::new(config, (tcp, tls), cut.clone(), metrics.clone());
+        let shutdown = CancellationToken::new();
+        let cut = CancellationToken::new();
+        let limited = |tcp, tls| TlsListener::new(config, tcp, tls, cut.clone(), metrics.clone());
         let api: Api = Arc::new(operations.clone());
         let nodes = NodeOperations::new(operations.clone());
         let web = WebServer::new(config, &plane, &api, console, metrics.clone(), shutdown.clone());
-        let (state, secret) = (plane.state.clone(), config.secrets(Sharers::Replicas));
+        let state = plane.state.clone();
+        let secret = config.secrets(Sharers::Replicas);
         let access = GrpcAccess { state, majority, access, metrics: metrics.operations.clone(), secret };
         let services = GrpcServices {
-            discovery: discovery_service(config, (&api, &nodes), &data),
+            discovery: discovery_service(config, &api, &nodes, &data),
             api,
             nodes,
             secret: config.secrets(Sharers::Replicas),
@@ -482,8 +485,10 @@ impl Replica {
 /// Opens the credential store, and starts the Raft groups.
 async fn start_plane(
     config: &ExtendedConfig,
-    (data, member): (&DataDirectory, &ReplicaMetadata),
-    (identity, key): (ReplicaIdentity, Arc<Keyring>),
+    data: &DataDirectory,
+    member: &ReplicaMetadata,
+    identity: ReplicaIdentity,
+    key: Arc<Keyring>,
     clock: ClusterClock,
     metrics: &Metrics,
 ) -> Result<(Arc<ControlPlane>, Store), Error> {
@@ -527,7 +532,8 @@ async fn bind(config: &Config, data: &DataDirectory) -> Result<(TcpListener, Soc
 async fn begin(
     config: &ExtendedConfig,
     data: &DataDirectory,
-    (listener, listen): (&TcpListener, SocketAddr),
+    listener: &TcpListener,
+    listen: SocketAddr,
     clock: &Clock,
 ) -> Result<StartupState, Error> {
     let address = config.advertised().map_or_else(|| listen.to_string(), str::to_owned);
@@ -538,7 +544,8 @@ async fn begin(
         }
         return Ok(StartupState { member, initialize: None, joined: false, is_restored: false });
     }
-    let (name, advertised) = (config.name.clone(), address.clone());
+    let name = config.name.clone();
+    let advertised = address.clone();
     let member = |node, cluster| ReplicaMetadata { cluster, node, name, listen, address: advertised };
     check::join_token(config, data)?;
     match &config.join {
@@ -552,7 +559,7 @@ async fn begin(
             let applicant = JoiningReplica::new(&config.name, &address)?;
             let listener =
                 again(listener).map_err(|cause| Error::Listen { address: listen.to_string(), cause })?;
-            let outcome = discover(config, (replicas, secret), listener, &applicant).await?;
+            let outcome = discover(config, replicas, secret, listener, &applicant).await?;
             data.begin_awaiting_majority()?;
             match outcome {
                 DiscoveryOutcome::Bootstrap => bootstrap_cluster(config, data, member, clock).await,
@@ -576,7 +583,8 @@ async fn bootstrap_cluster(
     if let Some(source) = crate::restore::source(config) {
         let member = member(0, String::new());
         let restoring = Box::pin(restore(
-            (config.replicas.as_ref(), MemoryBudget::of(config.limits.memory)),
+            config.replicas.as_ref(),
+            MemoryBudget::of(config.limits.memory),
             &source,
             data,
             member,
@@ -586,12 +594,14 @@ async fn bootstrap_cluster(
         return Ok(StartupState { member, initialize: None, joined: false, is_restored: true });
     }
     let new_cluster = bootstrap::create_cluster(
-        (config.cluster.as_deref(), config.replicas.as_ref()),
+        config.cluster.as_deref(),
+        config.replicas.as_ref(),
         data,
         member,
         clock.now(),
     )?;
-    let (member, initialize) = (new_cluster.member, Some(new_cluster.initialize));
+    let member = new_cluster.member;
+    let initialize = Some(new_cluster.initialize);
     Ok(StartupState { member, initialize, joined: false, is_restored: false })
 }
 
@@ -601,9 +611,10 @@ async fn force_recovery(
     member: &ReplicaMetadata,
     clock: &ClusterClock,
 ) -> Result<(), Error> {
-    let (group, archives) = (group(config, member), crate::restore::recovery_archives(config));
-    let archives = (archives.as_slice(), MemoryBudget::of(config.limits.memory));
-    let recovering = Box::pin(recovery::force(data, &group, &member.address, clock.now(), archives));
+    let group = group(config, member);
+    let archives = crate::restore::recovery_archives(config);
+    let memory = MemoryBudget::of(config.limits.memory);
+    let recovering = Box::pin(recovery::force(data, &group, &member.address, clock.now(), &archives, memory));
     with_health_page(config, "recovering from the loss of a majority".to_owned(), recovering).await
 }
 
@@ -644,10 +655,12 @@ fn shared_keys(config: &Config) -> Result<Vec<(Sharers, SecretServerKey)>, Error
 /// Creates the service for replicas that are discovering their cluster, if a replica list is configured.
 fn discovery_service(
     config: &Config,
-    (api, nodes): (&Api, &NodeOperations),
+    api: &Api,
+    nodes: &NodeOperations,
     data: &DataDirectory,
 ) -> Option<DiscoveryService> {
-    let (roster, secret) = (config.replicas.clone()?, config.secrets(Sharers::Replicas)?);
+    let roster = config.replicas.clone()?;
+    let secret = config.secrets(Sharers::Replicas)?;
     let membership =
         MembershipState::Member { api: api.clone(), nodes: Box::new(nodes.clone()), data: data.clone() };
     Some(DiscoveryService { name: config.name.clone(), roster, secret, membership })

@@ -26,7 +26,8 @@ pub(crate) fn check_drill(config: &ExtendedConfig, state: &CredentialState) -> R
     if config.drill && query::cluster(&state.stale_read()?)?.is_some() && !state.is_drill() {
         let remedy = "this replica's cluster is not a drill; start every replica of a drill with `drill` and an \
                       empty data directory";
-        let (origin, key) = ("configuration".to_owned(), "drill".to_owned());
+        let origin = "configuration".to_owned();
+        let key = "drill".to_owned();
         return Err(Error::Config { origin, key, value: "true".to_owned(), remedy: remedy.to_owned() });
     }
     Ok(())
@@ -58,7 +59,8 @@ pub async fn verify_archive(location: &Path, config: &Config) -> Result<Verifica
     let secrets = config.backup_secrets();
     if secrets.is_empty() {
         let remedy = "required with --verify-archive; set REVOQ_CONTROL_SECRET, or pass --config".to_owned();
-        let (origin, key) = ("configuration".to_owned(), "secret".to_owned());
+        let origin = "configuration".to_owned();
+        let key = "secret".to_owned();
         return Err(Error::Config { origin, key, value: String::new(), remedy });
     }
     revoq_resources::open_files::raise_limit();

@@ -159,7 +159,8 @@ impl BridgeRule {
     }
 
     fn problem(&self) -> Option<&'static str> {
-        let (local, remote) = (self.local_filter(), self.remote_filter());
+        let local = self.local_filter();
+        let remote = self.remote_filter();
         let filters = [&local, &remote].map(|text| text.parse::<TopicFilter>().ok());
         let is_under = |prefix: &str| local.starts_with(prefix);
         Some(if self.qos > 2 {
@@ -221,7 +222,8 @@ impl fmt::Display for BridgeRule {
 
 /// Splits a line at white space outside double quotes. Returns `None` if a quote is not closed.
 fn words(line: &str) -> Option<Vec<&str>> {
-    let (mut words, mut rest) = (Vec::new(), line.trim());
+    let mut words = Vec::new();
+    let mut rest = line.trim();
     while !rest.is_empty() {
         let (word, after) = match rest.strip_prefix('"') {
             Some(quoted) => quoted.split_once('"')?,
@@ -256,7 +258,8 @@ mod tests {
     fn an_invalid_rule_names_its_problem() {
         let longest = "a".repeat(BRIDGE_RULE_BYTES_MAX);
         longest.parse::<BridgeRule>().expect("at the limit");
-        let (long, limit) = (longest + " in 0 a", BRIDGE_RULE_BYTES_MAX.to_string());
+        let long = longest + " in 0 a";
+        let limit = BRIDGE_RULE_BYTES_MAX.to_string();
         for (line, problem) in [
             (long.as_str(), limit.as_str()),
             ("", "write FILTER"),

@@ -59,7 +59,8 @@ fn utf16(bytes: &[u8], unit: fn([u8; 2]) -> u16) -> (Cow<'static, str>, Option<u
     let (units, half) = bytes.as_chunks();
     // Treat a trailing odd byte as an unpaired surrogate, so that it is reported as invalid.
     let half = (!half.is_empty()).then_some(0xd800);
-    let (mut text, mut undecoded) = (String::with_capacity(units.len()), None);
+    let mut text = String::with_capacity(units.len());
+    let mut undecoded = None;
     for character in char::decode_utf16(units.iter().copied().map(unit).chain(half)) {
         if character.is_err() {
             undecoded.get_or_insert(text.len());

@@ -428,7 +428,8 @@ fn no_fence_waits_for_an_exited_node() {
 }
 
 fn fenced_row(state: NodeFencing, revision: u64, is_removed: bool) -> BrokerNodeRow {
-    let (node, name) = (NodeId(NODE), "broker".parse().expect("a name"));
+    let node = NodeId(NODE);
+    let name = "broker".parse().expect("a name");
     let fence = NodeFence { node, name, joined: None, state, revision: Revision(revision), is_removed };
     BrokerNodeRow { fence: Some(fence), ..row(NODE) }
 }

@@ -262,7 +262,8 @@ impl ModelState {
     }
 
     fn apply(&mut self, replica: usize) {
-        let (log, now) = (&self.log, self.now);
+        let log = &self.log;
+        let now = self.now;
         let replica = &mut self.replicas[replica];
         let now = replica.clock.read(now);
         while replica.applied < log.len() as u64 {
@@ -349,7 +350,9 @@ impl ModelState {
     }
 
     fn prove(&mut self, n: u8) {
-        let (count, commit, leader) = (self.proofs.len(), self.commit(), self.leader);
+        let count = self.proofs.len();
+        let commit = self.commit();
+        let leader = self.leader;
         let Some((replica, batch, proof)) = self.proofs.get_mut(usize::from(n) % count.max(1)) else {
             return;
         };

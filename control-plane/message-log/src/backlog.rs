@@ -107,14 +107,15 @@ pub(crate) fn measure(
     let time = row.begin_at(&key, &entry)?;
     let QueueCounters { uncounted, estimate, .. } = *row.counters();
     if row.before < uncounted && estimate == 0 {
-        let estimate = mean_cost(reader, tenant, (&key, &to))?;
+        let estimate = mean_cost(reader, tenant, &key, &to)?;
         row.counters().estimate = estimate;
     }
     Ok(Some(time))
 }
 
-fn mean_cost(reader: &dyn Reader, tenant: &str, (from, to): (&[u8], &[u8])) -> Result<u64, ReadError> {
-    let (entries, mut sum) = (reader.scan(from, to, SAMPLES)?, 0);
+fn mean_cost(reader: &dyn Reader, tenant: &str, from: &[u8], to: &[u8]) -> Result<u64, ReadError> {
+    let entries = reader.scan(from, to, SAMPLES)?;
+    let mut sum = 0;
     for (entry, _) in &entries {
         let key = keys::message(tenant, keys::last_number(entry)?);
         if let Some(row) = reader.get(&key)? {
@@ -128,8 +129,10 @@ fn mean_cost(reader: &dyn Reader, tenant: &str, (from, to): (&[u8], &[u8])) -> R
 /// [`measure`].
 pub(crate) fn consumers(
     reader: &dyn Reader,
-    (tenant, row): (&str, &QueueRow),
-    (oldest, time): (Option<u64>, u64),
+    tenant: &str,
+    row: &QueueRow,
+    oldest: Option<u64>,
+    time: u64,
     limit: usize,
 ) -> Result<Vec<ConsumerState>, ReadError> {
     let sessions = match row.only {

@@ -161,7 +161,8 @@ mod tests {
 
     #[test]
     fn a_copied_mark_does_not_match_a_payload_that_differs_at_its_end() {
-        let (mark, mut payload) = (LoopMark("1"), vec![0; 4096]);
+        let mark = LoopMark("1");
+        let mut payload = vec![0; 4096];
         let properties = mark.add_to(&Forwarded::default(), &payload);
         assert!(mark.is_on(&properties, &payload));
         payload[4095] = 1;

@@ -5,7 +5,7 @@ use revoq_credentials::settings::quota::QuotaSettings;
 
 use crate::events::{ConnectionOrigin, EventBatch, TenantEvent};
 use crate::findings::StoredFinding;
-use crate::{ClusterQuotas, Position, Process};
+use crate::{ClusterQuotas, Position, Process, SessionRef};
 
 /// The maximum number of shared subscriptions in one command, until [`UpgradeRule::CompleteDelivery`].
 pub const GROUPS_MAX: usize = 16;
@@ -60,6 +60,14 @@ pub struct Session<'b> {
     /// The position of the latest claim.
     #[n(2)]
     pub claim: Position,
+}
+
+impl<'b> Session<'b> {
+    /// Returns the session without its claim.
+    #[must_use]
+    pub fn to_ref(self) -> SessionRef<'b> {
+        SessionRef { tenant: self.tenant, number: self.number }
+    }
 }
 
 /// A command from a broker node or the leader. The behavior of an existing command never changes: new

@@ -276,7 +276,10 @@ impl CommandQueue {
         }
         let begin = self.unanswered.partition_point(|command| command.number <= self.sent);
         let mut commands = Cow::Borrowed(&[][..]);
-        let (mut first, mut count, mut deferrable, mut has_more) = (0, 0, 0, false);
+        let mut first = 0;
+        let mut count = 0;
+        let mut deferrable = 0;
+        let mut has_more = false;
         for QueuedCommand { number, bytes, is_deferrable } in self.unanswered.range(begin..) {
             let bytes = match self.command_bytes_max {
                 None if bytes.len() > COMMAND_BYTES_PORTABLE => break,

@@ -87,7 +87,9 @@ mod tests {
     proptest! {
         #[test]
         fn each_message_is_delivered_once_and_in_order(steps in prop::collection::vec(step(), 0..60)) {
-            let (mut cursor, mut stored, mut got) = (DeliveryCursor::following(Position(0)), 0, Vec::new());
+            let mut cursor = DeliveryCursor::following(Position(0));
+            let mut stored = 0;
+            let mut got = Vec::new();
             let mut is_open = true;
             let read = |cursor: &mut DeliveryCursor, got: &mut Vec<u64>, until: u64| {
                 let Some(after) = cursor.next_page() else { return };

@@ -204,7 +204,8 @@ mod tests {
 
     #[test]
     fn claims_whose_responses_are_held_return_their_credit() {
-        let (mut paced, mut queue) = (PacedCommands::default(), CommandQueue::default());
+        let mut paced = PacedCommands::default();
+        let mut queue = CommandQueue::default();
         paced.set_share(4);
         (0..3).for_each(|_| paced.push(Pacing::Claim, 'c'));
         assert_eq!(send_due(&mut paced, &mut queue), "ccc");

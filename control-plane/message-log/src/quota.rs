@@ -137,7 +137,8 @@ impl TenantQuota {
     /// `reject`, offline and stalled queues share one margin. Each of them may hold up to half of what
     /// remains of that margin, so small queues are the last to become full.
     pub(crate) fn allowance(&self, usage: u64, is_consumed: bool) -> u64 {
-        let (margin, excess) = (self.margin(), usage.saturating_sub(self.queue_bytes));
+        let margin = self.margin();
+        let excess = usage.saturating_sub(self.queue_bytes);
         match (self.overflow, is_consumed) {
             (QueueOverflowPolicy::DropOldest, true) => self.threshold(),
             (QueueOverflowPolicy::Reject, true) if excess <= 2 * margin => self.threshold(),
@@ -241,7 +242,8 @@ impl ClusterQuotas {
     /// Returns the limits of a tenant with these settings and this usage.
     #[must_use]
     pub fn for_tenant(&self, own: &QuotaSettings, usage: &TenantUsage) -> TenantQuota {
-        let (defaults, share) = (&self.defaults, self.share_bytes);
+        let defaults = &self.defaults;
+        let share = self.share_bytes;
         // Retained messages cannot be evicted, and must not leave the queues without any space.
         let queue_share = share.saturating_sub(usage.retained_usage()).max(share / 8);
         TenantQuota {

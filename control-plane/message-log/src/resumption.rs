@@ -45,7 +45,8 @@ impl ChangeHistory {
         if effects.is_empty() {
             return;
         }
-        let (mut interest, mut queues) = (Vec::new(), Vec::new());
+        let mut interest = Vec::new();
+        let mut queues = Vec::new();
         for effect in effects {
             if let Effect::Stored { filters, .. } = effect {
                 queues.extend_from_slice(filters);

@@ -89,9 +89,11 @@ mod tests {
             is_open in any::<bool>(),
         ) {
             let filter = if is_open { format!("{filter}/#") } else { filter };
-            let (topic, parsed): (Topic, TopicFilter) =
-                (topic.parse().expect("a topic"), filter.parse().expect("a filter"));
-            let (levels, shape, mut found) = (TopicLevels::of(&topic), shape(&filter), Vec::new());
+            let topic: Topic = topic.parse().expect("a topic");
+            let parsed: TopicFilter = filter.parse().expect("a filter");
+            let levels = TopicLevels::of(&topic);
+            let shape = shape(&filter);
+            let mut found = Vec::new();
             if levels.fit(&shape) {
                 levels.put_filter(&shape, &mut found);
             }

@@ -9,9 +9,9 @@ use std::collections::BTreeSet;
 use minicbor::{Decode, Encode};
 use revoq_credentials::bridge::BridgeRule;
 
-use crate::Position;
 use crate::bridge::{self, BridgeProgress, BridgeRules};
 use crate::set_aside::{Refusal, SetAsideRemoval};
+use crate::{Position, QueueRef};
 
 /// Identifies a webhook or a bridge.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Encode, Decode)]
@@ -108,6 +108,12 @@ pub struct WebhookSubscription {
 }
 
 impl WebhookSubscription {
+    /// Returns the subscription's queue.
+    #[must_use]
+    pub fn queue_ref(&self) -> QueueRef<'_> {
+        QueueRef { tenant: &self.id.tenant, number: self.queue }
+    }
+
     /// Whether these rules of a bridge are in force.
     #[must_use]
     pub fn has_rules(&self, rules: &[BridgeRule]) -> bool {

@@ -60,7 +60,8 @@ fn cross_sign(
     previous: &ServerKey,
     sharers: Sharers,
 ) -> Result<Vec<Vec<u8>>, rcgen::Error> {
-    let (current, previous) = (KeyPair::try_from(&current.key[..])?, KeyPair::try_from(&previous.key[..])?);
+    let current = KeyPair::try_from(&current.key[..])?;
+    let previous = KeyPair::try_from(&previous.key[..])?;
     // The clients' trust anchors have the default subject.
     let mut anchor = CertificateParams::default();
     anchor.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));

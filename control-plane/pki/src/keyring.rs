@@ -58,7 +58,8 @@ impl Keyring {
 
     /// Loads a keyring. Its current key is the cluster's first, until [`Keyring::activate`] names another.
     pub fn decode(bytes: &[u8]) -> Result<Keyring, Error> {
-        let (mut hash_keys, mut keys) = (Zeroizing::new([[0; 32]; PURPOSES.len()]), HeldKeys::default());
+        let mut hash_keys = Zeroizing::new([[0; 32]; PURPOSES.len()]);
+        let mut keys = HeldKeys::default();
         if let Some(rest) = bytes.strip_prefix(FORMAT) {
             let (hashes, entries) = rest.split_at_checked(PURPOSES.len() * 32).ok_or(Error::Sealed)?;
             hash_keys.as_flattened_mut().copy_from_slice(hashes);
@@ -193,7 +194,8 @@ mod tests {
     #[test]
     fn hashes_outlast_the_first_key_and_ciphertexts_do_not() -> Result<(), Error> {
         let ring = Keyring::generate()?;
-        let (old, before) = (Keyring::decode(&ring.encode())?, ring.seal(b"before")?);
+        let old = Keyring::decode(&ring.encode())?;
+        let before = ring.seal(b"before")?;
         rotate(&ring)?;
         let after = ring.seal(b"after")?;
         let exported = ring.export(SealingKeys { current: SECOND, ..SealingKeys::default() })?;
@@ -211,7 +213,8 @@ mod tests {
 
     #[test]
     fn a_key_that_cannot_be_persisted_is_not_used() -> Result<(), Error> {
-        let (ring, key) = (Keyring::generate()?, Arc::new(KeyEncryptionKey::generate()?));
+        let ring = Keyring::generate()?;
+        let key = Arc::new(KeyEncryptionKey::generate()?);
         ring.activate(SECOND);
         assert_eq!(ring.update(|keys| drop(keys.insert(SECOND, key)), |_| Err("full")), Err("full"));
         assert!(matches!(ring.seal(b"a"), Err(Error::MissingKey(SECOND))));

@@ -106,7 +106,8 @@ impl ControlPlane {
         }
         let messages =
             Arc::new(MessageLogHost::new(config, address, data.clone(), memory, to_messages, group.clone()));
-        let (peers, tasks) = (Arc::new(PeerClients::new(dial)), Tasks::default());
+        let peers = Arc::new(PeerClients::new(dial));
+        let tasks = Tasks::default();
         let state = Arc::new(CredentialState { group, clock, features, data, peers, counts });
         let fencing = Arc::new(Fencing::new(&state, machine, feed, tasks.clone()));
         let brokers = Arc::new(BrokerNodes::new(state.clone(), fencing.clone(), tasks.clone()));
@@ -157,7 +158,8 @@ impl ControlPlane {
 
     fn spawn_drivers(self: &Arc<Self>, marks: Arc<ChangeTracker>) {
         let ControlPlane { state, fencing, cluster, messages, .. } = &**self;
-        let (tasks, stop) = (&self.tasks, || self.tasks.stop.clone());
+        let tasks = &self.tasks;
+        let stop = || self.tasks.stop.clone();
         tasks.spawn_graceful(fencing.leases.clone().run(stop()));
         tasks.spawn_graceful(fencing.links.liaison.clone().run(
             state.group.leadership(),
@@ -201,7 +203,9 @@ impl ControlPlane {
             plane.stopped().await;
             plane.fencing.watchers.close(&Status::unavailable(STOPPED));
         });
-        let (watched, nodes, removed) = (fencing.clone(), marks.watch_nodes(), self.removed.clone());
+        let watched = fencing.clone();
+        let nodes = marks.watch_nodes();
+        let removed = self.removed.clone();
         tasks.spawn(async move {
             removal::detect(&watched, nodes).await;
             removed.cancel();

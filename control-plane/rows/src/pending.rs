@@ -3,7 +3,7 @@
 use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
-use std::ops::Bound;
+use std::ops::{Bound, Range};
 
 use crate::{ReadError, Reader, Rows, Write};
 
@@ -95,7 +95,7 @@ impl WriteBuffer {
         }
         let changes = self.rows.range::<[u8], _>((Bound::Included(from), Bound::Excluded(to)));
         let changes = changes.map(|(key, change)| (key.as_slice(), change.value().map(Cow::from)));
-        scan_with_changes(store, (from, to), limit, changes)
+        scan_with_changes(store, from..to, limit, changes)
     }
 
     /// Returns the writes in key order.
@@ -108,19 +108,20 @@ impl WriteBuffer {
     }
 }
 
-/// Returns up to `limit` rows in `from..to` as if `changes` had been applied to `store`. `changes` must yield
+/// Returns up to `limit` rows in `range` as if `changes` had been applied to `store`. `changes` must yield
 /// each changed key of that range in order, with its value, or with `None` if it is deleted.
 ///
 /// # Errors
 /// Fails if reading from `store` fails.
 pub fn scan_with_changes<'c>(
     store: &dyn Reader,
-    (from, to): (&[u8], &[u8]),
+    range: Range<&[u8]>,
     limit: usize,
     mut changes: impl Iterator<Item = (&'c [u8], Option<Cow<'c, [u8]>>)>,
 ) -> Result<Rows, ReadError> {
     // The result ends no later than with the first `limit` puts.
-    let (mut changed, mut puts) = (Vec::new(), Rows::new());
+    let mut changed = Vec::new();
+    let mut puts = Rows::new();
     while puts.len() < limit
         && let Some((key, value)) = changes.next()
     {
@@ -128,7 +129,7 @@ pub fn scan_with_changes<'c>(
         puts.extend(value.map(|value| (key.to_vec(), value.into_owned())));
     }
     // Each deletion hides at most one stored row.
-    let mut rows = store.scan(from, to, limit.saturating_add(changed.len() - puts.len()))?;
+    let mut rows = store.scan(range.start, range.end, limit.saturating_add(changed.len() - puts.len()))?;
     if !changed.is_empty() {
         rows.retain(|(key, _)| changed.binary_search(&key.as_slice()).is_err());
         rows.append(&mut puts);

@@ -65,3 +65,4 @@ pub use error::Error;
 pub use logins::{BridgeDevice, NewPassword, NewToken};
 pub use policies::runs::{ConfigurationRun, OVERTAKEN_RUN};
 pub use recovery::{RecalledCertificate, ReplayProgress, RestoreState};
+pub use transaction::RevisionTime;

@@ -11,6 +11,15 @@ use crate::command::Command;
 use crate::counts::ClusterRowCounts;
 use crate::{counts, format, keys};
 
+/// A revision with its time.
+#[derive(Debug, Clone, Copy)]
+pub struct RevisionTime {
+    /// The revision.
+    pub revision: Revision,
+    /// The cluster time at that revision.
+    pub time: Millis,
+}
+
 /// A command in progress. Dropping it discards its writes.
 pub(crate) struct CommandTransaction<'a> {
     reader: CachedReader<'a>,

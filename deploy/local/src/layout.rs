@@ -101,7 +101,8 @@ impl Layout {
         let mut allocator = PortAllocator::new(ports);
         while layout.replicas.len() < replicas {
             let n = layout.replicas.len();
-            let (grpc, http) = (allocator.address(7400, n)?, allocator.address(7440, n)?);
+            let grpc = allocator.address(7400, n)?;
+            let http = allocator.address(7440, n)?;
             let grpc = recovered.get(n).copied().unwrap_or(grpc);
             layout.replicas.push(ReplicaAddresses { grpc, http, console: None });
         }
@@ -277,7 +278,8 @@ mod tests {
     #[test]
     fn a_lost_layout_is_recovered_from_the_replicas() -> Result<()> {
         let directory = tempfile::tempdir()?;
-        let (data, file) = (directory.path(), directory.path().join(FILE));
+        let data = directory.path();
+        let file = directory.path().join(FILE);
         let load = |replicas| Layout::load_or_draw(data, Ports::Free, replicas, 1, false);
         let grpc = |layout: &Layout| layout.replicas.iter().map(|replica| replica.grpc).collect::<Vec<_>>();
         let first = grpc(&load(3)?);

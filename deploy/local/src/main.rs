@@ -68,7 +68,8 @@ struct LocalClusterArguments {
 
 #[tokio::main]
 async fn main() -> Result<()> {
-    let (hangup, has_terminal) = (signal(SignalKind::hangup())?, stderr().is_terminal());
+    let hangup = signal(SignalKind::hangup())?;
+    let has_terminal = stderr().is_terminal();
     let arguments = LocalClusterArguments::try_parse()
         .unwrap_or_else(|error| revoq_process::version::exit(&error, revoq_process::commit!()));
     revoq_process::logging::init(

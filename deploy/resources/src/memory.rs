@@ -77,7 +77,8 @@ mod tests {
     #[test]
     fn the_lowest_limit_applies() {
         let machine = ("proc/meminfo", "MemTotal:        2048 kB\nMemFree:         1024 kB\n");
-        let (v1, v2) = ("5:cpu,cpuacct:/a\n4:memory:/a/b\n0::/\n", "0::/a/b\n");
+        let v1 = "5:cpu,cpuacct:/a\n4:memory:/a/b\n0::/\n";
+        let v2 = "0::/a/b\n";
         for (groups, limits, expected) in [
             (v2, &[][..], 2_097_152),
             (v2, &[("sys/fs/cgroup/a/b/memory.max", "1000\n")], 1000),

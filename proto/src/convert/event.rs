@@ -95,7 +95,8 @@ fn attached(
     attachment: &Attachment,
     attached: bool,
 ) -> v1::change::PolicyAttached {
-    let (tenant, policy) = (tenant.to_string(), policy.to_string());
+    let tenant = tenant.to_string();
+    let policy = policy.to_string();
     v1::change::PolicyAttached { tenant, policy, clients: Some(attachment.into()), attached }
 }
 

@@ -24,8 +24,8 @@ impl TryFrom<v1::DeviceDenial> for DeviceDenial {
     type Error = ConvertError;
 
     fn try_from(wire: v1::DeviceDenial) -> Result<DeviceDenial, ConvertError> {
-        let (state, reason) =
-            (state("device.state", wire.state)?, revocation_reason("device.reason", wire.reason)?);
+        let state = state("device.state", wire.state)?;
+        let reason = revocation_reason("device.reason", wire.reason)?;
         let before_suspension = (state == State::Suspended).then_some(State::Active);
         let status =
             Status::from_parts(state, before_suspension, (state == State::Revoked).then_some(reason));
@@ -80,8 +80,8 @@ impl TryFrom<v1::LineageChange> for LineageChange {
     fn try_from(wire: v1::LineageChange) -> Result<LineageChange, ConvertError> {
         Ok(match wire.change.ok_or(ConvertError::missing("lineage.change"))? {
             Wire::Definition(of) => {
-                let (authorities, paths) =
-                    (names(&of.authorities)?, of.paths.iter().map(path).collect::<Result<_, _>>()?);
+                let authorities = names(&of.authorities)?;
+                let paths = of.paths.iter().map(path).collect::<Result<_, _>>()?;
                 let lineage = parse_optional("lineage.issuer", &of.issuer)?
                     .map(|issuer| Box::new(Lineage { issuer, authorities, paths }));
                 LineageChange::Definition(

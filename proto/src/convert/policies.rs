@@ -17,7 +17,8 @@ pub fn to_policy(tenant: &TenantName, policy: &Policy) -> v1::Policy {
 /// # Errors
 /// Fails if a name or statement is invalid. For a statement, the error gives the line number.
 pub fn policy(wire: &v1::Policy) -> Result<(TenantName, Policy), ConvertError> {
-    let (tenant, name) = (parse("policy.tenant", &wire.tenant)?, parse("policy.name", &wire.name)?);
+    let tenant = parse("policy.tenant", &wire.tenant)?;
+    let name = parse("policy.name", &wire.name)?;
     let policy = Policy::parse(name, &wire.text).map_err(|error| {
         ConvertError::new("policy.text", &error.found, format!("line {}: {}", error.line, error.remedy))
     })?;

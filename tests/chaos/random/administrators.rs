@@ -225,7 +225,8 @@ async fn follow(mut client: CredentialsClient<Channel>, revision: u64) -> Option
 }
 
 fn complete<'a>(nodes: impl Iterator<Item = (&'a str, v1::FenceState)>) -> OperationOutcome {
-    let (mut fenced, mut unconfirmed) = (BrokerSet::default(), BrokerSet::default());
+    let mut fenced = BrokerSet::default();
+    let mut unconfirmed = BrokerSet::default();
     for (name, state) in nodes {
         let Some(broker) = broker(name) else { continue };
         match state {

@@ -32,7 +32,8 @@ async fn run_command(
 ) {
     let change = choose(credential, random);
     let number = workload.recorder.invoke(process, credential.number, OperationRequest::StateChange(change));
-    let (verb, comment) = (change.to_string(), comment(number));
+    let verb = change.to_string();
+    let comment = comment(number);
     let id = &credential.device.certificate.id;
     let arguments = ["certificate", &verb, "--id", id, "--comment", &comment, "--wait"];
     let limits = ["--wait-timeout", "8s", "--timeout", "5s", "--output", "json"];

@@ -109,7 +109,8 @@ impl LeaderChangeCounts {
         let workload = Arc::clone(workload);
         let counting: JoinHandle<Result<LeaderChangeCounts>> = tokio::spawn(async move {
             let first = term(&workload).await?;
-            let (mut last, mut changes) = (None, 0);
+            let mut last = None;
+            let mut changes = 0;
             while workload.is_running() {
                 if let Ok(Ok(leader)) = timeout(POLL_INTERVAL * 5, workload.fleet.leader()).await {
                     changes += u64::from(last.is_some_and(|last| last != leader));

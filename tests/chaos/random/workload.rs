@@ -47,8 +47,9 @@ pub(super) struct WorkloadCredential {
 
 impl WorkloadCredential {
     fn new(number: u32, device: DeviceWithCertificate, tls: Arc<ClientConfig>) -> WorkloadCredential {
-        let (seen, sessions, fenced) =
-            (Mutex::new(CredentialState::Inactive), AtomicU32::new(0), Notify::new());
+        let seen = Mutex::new(CredentialState::Inactive);
+        let sessions = AtomicU32::new(0);
+        let fenced = Notify::new();
         WorkloadCredential { number, device, tls, seen, sessions, fenced }
     }
 

@@ -130,7 +130,8 @@ impl MessageFeed {
         device: &DeviceWithCertificate,
         stop: &CancellationToken,
     ) -> Result<()> {
-        let (mut client, begun) = (self.connect(fleet, device, false).await?, Instant::now());
+        let mut client = self.connect(fleet, device, false).await?;
+        let begun = Instant::now();
         while !stop.is_cancelled() && !self.is_complete() {
             let number = self.acknowledged.load(SeqCst);
             let is_sent = client.send(&self.message(number)?).await.is_ok();
@@ -163,7 +164,8 @@ impl MessageFeed {
         if self.consumer_pause.is_none() {
             operated.cancelled().await;
         }
-        let (mut client, mut progress) = (self.connect(fleet, device, true).await?, Instant::now());
+        let mut client = self.connect(fleet, device, true).await?;
+        let mut progress = Instant::now();
         while !finished.is_cancelled() || self.delivered() < self.acknowledged.load(SeqCst) {
             let expected = self.delivered();
             ensure!(progress.elapsed() < STEP_TIMEOUT, "{} {expected} is not delivered", self.topic);

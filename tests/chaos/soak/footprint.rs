@@ -25,7 +25,8 @@ pub(super) async fn watch(
     feeds: &[MessageFeed],
     drained: &CancellationToken,
 ) -> Result<()> {
-    let (mut recent, mut peaks) = (VecDeque::new(), [0; 3]);
+    let mut recent = VecDeque::new();
+    let mut peaks = [0; 3];
     loop {
         recent.push_back((Instant::now(), feeds.iter().map(MessageFeed::live_bytes).sum::<u64>()));
         recent.retain(|(time, _)| time.elapsed() < RECLAIM_TIME);

@@ -110,8 +110,10 @@ async fn revoke(fleet: &ProcessFleet, device: &DeviceWithCertificate) -> Result<
 /// Replaces and restarts processes in turn, with a revocation after each step. Every kind of step is taken at
 /// least once, and steps continue until the time is over and the backlog is complete.
 async fn operate(fleet: &ProcessFleet, scale: &SoakScale, camera: &MessageFeed) -> Result<()> {
-    let (device, begun) = (fleet.issue("revoked").await?, Instant::now());
-    let (steps, mut fences) = (2 * REPLICAS + BROKERS, Vec::new());
+    let device = fleet.issue("revoked").await?;
+    let begun = Instant::now();
+    let steps = 2 * REPLICAS + BROKERS;
+    let mut fences = Vec::new();
     while fences.len() < steps || begun.elapsed() < scale.duration || !camera.is_complete() {
         sleep(scale.pause).await;
         match fences.len() % steps {
@@ -141,15 +143,18 @@ async fn nothing_is_lost_and_replicas_stay_small_while_they_are_replaced_under_l
         broker_environment: vec![("REVOQ_BROKER_PACKET_SIZE_MAX", "4194304")],
         ..FleetConfig::default()
     };
-    let (fleet, scale) = (ProcessFleet::start(config).await?, SoakScale::of_this_run());
-    let (device, feeds) = (fleet.issue("device").await?, scale.feeds());
+    let fleet = ProcessFleet::start(config).await?;
+    let scale = SoakScale::of_this_run();
+    let device = fleet.issue("device").await?;
+    let feeds = scale.feeds();
     try_join_all(feeds.iter().map(|feed| feed.subscribe(&fleet, &device))).await?;
     // The default quotas assume that each replica has a disk of its own.
     for key in ["quota_total_bytes", "quota_queue_bytes"] {
         let is_set = || async { Ok(fleet.set(key, "16GiB").await.ok()) };
         until("quotas are enabled", STEP_TIMEOUT, is_set).await?;
     }
-    let (operated, drained) = (CancellationToken::new(), CancellationToken::new());
+    let operated = CancellationToken::new();
+    let drained = CancellationToken::new();
     let operations = async {
         operate(&fleet, &scale, &feeds[2]).await?;
         operated.cancel();

@@ -120,15 +120,22 @@ async fn an_export_of_every_kind_of_object_recreates_them_in_an_empty_cluster() 
     let (one, other) =
         tokio::try_join!(InProcessTestCluster::start(1, 0), InProcessTestCluster::start(1, 0))?;
     let ca = ExternalAuthority::root("Factory")?;
-    let (leaf, url) =
-        (ca.leaf("bridge", 1)?, serve(ca.crl(1, [(9, RevocationReason::KeyCompromise)])?).await?);
+    let leaf = ca.leaf("bridge", 1)?;
+    let url = serve(ca.crl(1, [(9, RevocationReason::KeyCompromise)])?).await?;
     for lab in [&one, &other] {
         lab.wait_feature("format-6").await?;
         lab.set("sessions", "replicated").await?;
         write(lab, "key.pem", pem::encode(pem::PRIVATE_KEY, leaf.key.secret_der()))?;
     }
     write(&one, "leaf.pem", pem::encode(pem::CERTIFICATE, &leaf.chain[0]))?;
-    write(&one, "public.pem", pem::encode("PUBLIC KEY", &KeyPair::generate()?.subject_public_key_info()))?;
+    write(
+        &one,
+        "public.pem",
+        pem::encode(
+            "PUBLIC KEY",
+            &KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?.subject_public_key_info(),
+        ),
+    )?;
     for (name, content) in [("ca.pem", ca.pem().as_str()), ("secret", SECRET), ("header", "Bearer hunter2")] {
         write(&one, name, content)?;
     }

@@ -91,7 +91,8 @@ async fn a_new_leader_continues_the_chain_and_every_replica_reports_it() -> Resu
         expect_archived(&fleet, n, archive.path()).await?;
         expect_status(&fleet, n, "lag 0 ms, base backup of").await?;
     }
-    let (bases, leader) = (files(archive.path(), ".backup")?, fleet.leader().await?);
+    let bases = files(archive.path(), ".backup")?;
+    let leader = fleet.leader().await?;
     let revision = fleet.status(leader).await?.revision;
     fleet.replica_process(leader).kill().await?;
     succeed(&fleet, &format!("--timeout 60s cluster fence {revision} --archived")).await?;
@@ -102,7 +103,8 @@ async fn a_new_leader_continues_the_chain_and_every_replica_reports_it() -> Resu
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn only_an_archive_that_a_majority_shares_is_confirmed() -> Result<()> {
-    let (archive, private) = (TempDir::new()?, TempDir::new()?);
+    let archive = TempDir::new()?;
+    let private = TempDir::new()?;
     let fleet = ProcessFleet::start(archiving(&archive, 3, 0)).await?;
     let directory = |n: usize| format!("{}/{n}", private.path().display());
     restart(&fleet, 2, &[(ARCHIVE, "")]).await?;
@@ -254,11 +256,13 @@ async fn a_base_follows_a_truncated_segment() -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_archive_that_is_ahead_of_the_cluster_is_preserved_and_reported() -> Result<()> {
-    let (archive, saved) = (TempDir::new()?, TempDir::new()?);
+    let archive = TempDir::new()?;
+    let saved = TempDir::new()?;
     let fleet = ProcessFleet::start(archiving(&archive, 1, 0)).await?;
     wait_archived(&fleet).await?;
     fleet.replica_process(0).kill().await?;
-    let (copy, early) = (saved.path().join("data"), saved.path().join("archive"));
+    let copy = saved.path().join("data");
+    let early = saved.path().join("archive");
     ensure!(process::run("cp", [Path::new("-a"), archive.path(), &early]).await?.code == 0);
     ensure!(process::run("cp", [Path::new("-a"), fleet.data(0), &copy]).await?.code == 0);
     fleet.start_replica(0).await?;
@@ -374,7 +378,8 @@ async fn a_tenant_waits_for_the_archive_without_learning_its_location() -> Resul
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_replica_with_an_empty_disk_advises_a_restore_and_leaves_the_archive_alone() -> Result<()> {
-    let (archive, only_base) = (TempDir::new()?, TempDir::new()?);
+    let archive = TempDir::new()?;
+    let only_base = TempDir::new()?;
     let fleet = ProcessFleet::start(archiving(&archive, 1, 0)).await?;
     succeed(&fleet, "device create pump").await?;
     succeed(&fleet, &format!("cluster backup {}/state.backup", only_base.path().display())).await?;

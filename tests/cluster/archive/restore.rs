@@ -76,7 +76,8 @@ async fn every_change_is_restored_and_the_location_serves_a_second_restore() -> 
     let fleet = ProcessFleet::start(FleetConfig { settings, ..archiving(&archive, 1, 1) }).await?;
     fails(&fleet, "cluster open --yes", "never restored").await?;
     wait_archived(&fleet).await?;
-    let (honest, stolen) = (fleet.issue("honest").await?, fleet.issue("stolen").await?);
+    let honest = fleet.issue("honest").await?;
+    let stolen = fleet.issue("stolen").await?;
     let password = TestCredential::new(&fleet, CredentialKind::Password, "meter").await?;
     fs::write(fleet.directory().join("password"), "a long enough password")?;
     import_crl(&fleet).await?;
@@ -126,7 +127,8 @@ async fn a_running_broker_reports_the_denials_of_the_lost_tail() -> Result<()> {
     let fleet =
         ProcessFleet::start(FleetConfig { settings: vec![("stale_grace", "1h")], ..single_replica_plan() })
             .await?;
-    let (honest, stolen) = (fleet.issue("honest").await?, fleet.issue("stolen").await?);
+    let honest = fleet.issue("honest").await?;
+    let stolen = fleet.issue("stolen").await?;
     succeed(&fleet, SAVE).await?;
     // As if the cluster were lost between a base backup and its first segment.
     succeed(&fleet, "cluster backup backups/last.backup").await?;
@@ -240,11 +242,13 @@ async fn save_devices(fleet: &ProcessFleet, devices: &[&str]) -> Result<Vec<Path
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_damaged_segment_is_named_and_only_the_operator_can_leave_it_out() -> Result<()> {
     let start = || ProcessFleet::start(FleetConfig { brokers: 0, ..single_replica_plan() });
-    let (fleet, other) = (start().await?, start().await?);
+    let fleet = start().await?;
+    let other = start().await?;
     let foreign = save_devices(&other, &["foreign"]).await?.remove(0);
     import_crl(&fleet).await?;
     let segments = save_devices(&fleet, &["first", "second", "third"]).await?;
-    let (directory, second) = (fleet.directory().join("backups"), &segments[1]);
+    let directory = fleet.directory().join("backups");
+    let second = &segments[1];
     destroy_all_replicas(&fleet).await?;
 
     let stray = directory.join(file_name(&foreign)?);
@@ -253,7 +257,8 @@ async fn a_damaged_segment_is_named_and_only_the_operator_can_leave_it_out() -> 
     ensure!(error.contains(file_name(&foreign)?) && error.contains("another cluster"), "{error}");
     fs::remove_file(stray)?;
     let intact = fs::read(second)?;
-    let (truncated, mut modified) = (intact[..intact.len() - 1].to_vec(), intact.clone());
+    let truncated = intact[..intact.len() - 1].to_vec();
+    let mut modified = intact.clone();
     modified[intact.len() - 20] ^= 1;
     for content in
         [None, Some(truncated), Some(modified), Some(fs::read(&segments[2])?), Some(fs::read(&foreign)?)]
@@ -291,7 +296,8 @@ async fn a_damaged_segment_is_named_and_only_the_operator_can_leave_it_out() -> 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn verification_compares_rows_and_leaves_no_trace() -> Result<()> {
     let fleet = ProcessFleet::start(FleetConfig { brokers: 0, ..single_replica_plan() }).await?;
-    let (directory, temporary) = (fleet.directory().join("backups"), TempDir::new()?);
+    let directory = fleet.directory().join("backups");
+    let temporary = TempDir::new()?;
     save_devices(&fleet, &["first"]).await?;
     succeed(&fleet, "cluster backup later.backup").await?;
     let segments = save_devices(&fleet, &["second"]).await?;
@@ -400,7 +406,8 @@ async fn entries_that_an_interrupted_recovery_applied_do_not_count_as_committed(
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn forced_recovery_takes_changes_and_keys_from_the_archive() -> Result<()> {
-    let (archive, empty) = (TempDir::new()?, TempDir::new()?);
+    let archive = TempDir::new()?;
+    let empty = TempDir::new()?;
     let fleet = ProcessFleet::start(archiving(&archive, 3, 0)).await?;
     let retry = async |line: &str| {
         let line = format!("{} {line}", context(&fleet, 1));

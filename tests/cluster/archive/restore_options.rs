@@ -13,14 +13,14 @@ use crate::backup::{
 use crate::revoqctl::{fails, json, revision_of, run, stdout};
 
 const SAVE: &str = "cluster backup --keep 2 --every 1h backups";
-const DRILL: (&str, &str) = ("REVOQ_CONTROL_DRILL", "true");
-const DROP: (&str, &str) = ("REVOQ_CONTROL_DROP_LATER_DENIALS", "true");
+const DRILL: &str = "REVOQ_CONTROL_DRILL";
+const DROP: &str = "REVOQ_CONTROL_DROP_LATER_DENIALS";
 
 /// Replaces the replicas with restored ones. Returns the start of the command that opens them.
-async fn restore_with(fleet: &ProcessFleet, location: &str, option: (&str, &str)) -> Result<String> {
+async fn restore_with(fleet: &ProcessFleet, location: &str, option: &str, value: &str) -> Result<String> {
     destroy_all_replicas(fleet).await?;
     for n in 0..fleet.replicas() {
-        fleet.start_replica_with(n, &[("REVOQ_CONTROL_RESTORE", location), option]).await?;
+        fleet.start_replica_with(n, &[("REVOQ_CONTROL_RESTORE", location), (option, value)]).await?;
     }
     Ok(format!("{} cluster open", wait_restored(fleet, TIMEOUT).await?))
 }
@@ -59,7 +59,7 @@ async fn a_drill_contacts_no_bridge_or_webhook_even_after_a_restart() -> Result<
     succeed(&fleet, &format!("webhook create hook --filter up/# --url http://{address}/hidden")).await?;
     succeed(&fleet, SAVE).await?;
 
-    let open = restore_with(&fleet, &backups(&fleet), DRILL).await?;
+    let open = restore_with(&fleet, &backups(&fleet), DRILL, "true").await?;
     let outside = std::net::TcpListener::bind(address)?;
     outside.set_nonblocking(true)?;
     let warnings = succeed(&fleet, &format!("{open} --yes")).await?.err;
@@ -80,7 +80,7 @@ async fn a_drill_contacts_no_bridge_or_webhook_even_after_a_restart() -> Result<
     files(Path::new(&backups(&fleet)), ".json")?.into_iter().try_for_each(fs::remove_file)?;
     ensure!(outside.accept().is_err(), "the drill has connected");
 
-    let open = restore_with(&fleet, &backups(&fleet), (DRILL.0, "false")).await?;
+    let open = restore_with(&fleet, &backups(&fleet), DRILL, "false").await?;
     let warnings = succeed(&fleet, &format!("{open} --yes")).await?.err;
     ensure!(warnings.contains(&format!("uses these webhook receivers: http://{address}")), "{warnings}");
     ensure!(!warnings.contains("hidden"), "{warnings}");
@@ -91,7 +91,7 @@ async fn a_drill_contacts_no_bridge_or_webhook_even_after_a_restart() -> Result<
 async fn a_replica_of_an_ordinary_cluster_does_not_start_as_a_drill() -> Result<()> {
     let fleet = ProcessFleet::start(FleetConfig { brokers: 0, ..single_replica_plan() }).await?;
     fleet.replica_process(0).terminate(TIMEOUT).await?;
-    fleet.start_replica_with(0, &[("REVOQ_CONTROL_RESTORE", &backups(&fleet)), DRILL]).await?;
+    fleet.start_replica_with(0, &[("REVOQ_CONTROL_RESTORE", &backups(&fleet)), (DRILL, "true")]).await?;
     fleet.replica_process(0).wait_for_exit(TIMEOUT).await?;
     ensure!(fleet.replica_process(0).log().contains("is not a drill"));
     Ok(())
@@ -111,7 +111,7 @@ async fn a_running_broker_does_not_repeat_dropped_denials() -> Result<()> {
     }
     let before = revision_of(&fleet, "revoke", "authority default/plant").await? - 1;
 
-    let open = restore_with(&fleet, &format!("{}@{before}", backups(&fleet)), DROP).await?;
+    let open = restore_with(&fleet, &format!("{}@{before}", backups(&fleet)), DROP, "true").await?;
     let warnings = succeed(&fleet, &format!("{open} --dry-run")).await?.err;
     ensure!(warnings.contains("drops `revoke` of authority default/plant"), "{warnings}");
     ensure!(!warnings.contains("stolen"), "{warnings}");
@@ -134,7 +134,7 @@ async fn a_running_broker_repeats_later_denials_by_default() -> Result<()> {
     fleet.issue("stolen").await?;
     let location = format!("{}@{}", archive.path().display(), wait_archived(&fleet).await?);
     succeed(&fleet, "device revoke stolen --yes --wait --archived").await?;
-    let open = restore_with(&fleet, &location, ("REVOQ_CONTROL_ARCHIVE", "")).await?;
+    let open = restore_with(&fleet, &location, "REVOQ_CONTROL_ARCHIVE", "").await?;
     succeed(&fleet, &format!("{open} --yes")).await?;
     until("the denial is repeated", TIMEOUT, || async {
         Ok(stdout(&fleet, "device show stolen").await?.contains("revoked").then_some(()))
@@ -156,7 +156,7 @@ async fn a_time_selects_a_revision_inside_a_segment() -> Result<()> {
     let early = verify(format!("{}@{}", backups(&fleet), Millis(0)), &[]).await?;
     ensure!(early.code == 2 && early.err.contains("no base backup is as old"), "{early:?}");
 
-    let open = restore_with(&fleet, &location, DROP).await?;
+    let open = restore_with(&fleet, &location, DROP, "true").await?;
     succeed(&fleet, &format!("{open} --yes")).await?;
     let devices = stdout(&fleet, "device list").await?;
     ensure!(devices.contains("first") && !devices.contains("second"), "{devices}");

@@ -67,7 +67,8 @@ async fn a_lost_cluster_is_restored_over_https_with_s3() -> Result<()> {
     let mut environment = server.tls_environment();
     environment.push(("SSL_CERT_FILE", &*server.authority_file().display().to_string().leak()));
     let fleet = start(&environment, 1).await?;
-    let (honest, stolen) = (fleet.issue("honest").await?, fleet.issue("stolen").await?);
+    let honest = fleet.issue("honest").await?;
+    let stolen = fleet.issue("stolen").await?;
     // A running broker node would report the revocation to the restored cluster.
     fleet.broker_process(0).terminate(TIMEOUT).await?;
     succeed(&fleet, "device revoke stolen --yes --wait --archived").await?;

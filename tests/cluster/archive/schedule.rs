@@ -135,8 +135,8 @@ async fn a_gap_or_a_rotation_causes_one_early_backup() -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn segments_need_the_same_history_a_backup_and_a_valid_proof() -> Result<()> {
-    let (fleet, other) =
-        (ProcessFleet::start(one_replica()).await?, ProcessFleet::start(one_replica()).await?);
+    let fleet = ProcessFleet::start(one_replica()).await?;
+    let other = ProcessFleet::start(one_replica()).await?;
     back_up(&fleet).await?;
     let bases = catalog(&fleet).await?.bases;
     for n in 0..5 {

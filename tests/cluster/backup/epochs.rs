@@ -67,7 +67,8 @@ async fn expect_lost(fleet: &ProcessFleet, revision: u64) -> Result<()> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_broker_that_is_ahead_of_the_survivor_takes_a_snapshot() -> Result<()> {
     let fleet = &ProcessFleet::start(patient(FleetConfig::default())).await?;
-    let (stolen, honest) = (fleet.issue("stolen").await?, fleet.issue("honest").await?);
+    let stolen = fleet.issue("stolen").await?;
+    let honest = fleet.issue("honest").await?;
     let mut session = resume(fleet, &stolen).await?;
     stop_survivor(fleet).await?;
     for change in ["suspend", "reactivate"].repeat(8) {
@@ -99,7 +100,8 @@ async fn start_released(commit: &str, plan: FleetConfig, brokers: usize) -> Resu
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn forced_recovery_keeps_the_denials_that_a_broker_knows() -> Result<()> {
     let fleet = ProcessFleet::start(patient(FleetConfig::default())).await?;
-    let (stolen, honest) = (fleet.issue("stolen").await?, fleet.issue("honest").await?);
+    let stolen = fleet.issue("stolen").await?;
+    let honest = fleet.issue("honest").await?;
     stop_survivor(&fleet).await?;
     in_lost_history(&fleet, "device revoke stolen --yes --wait").await?;
     force_recovery(&fleet).await?;
@@ -118,7 +120,8 @@ async fn forced_recovery_keeps_the_denials_that_a_broker_knows() -> Result<()> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_broker_whose_join_was_lost_reports_its_denials_and_exits() -> Result<()> {
     let fleet = ProcessFleet::start(patient(FleetConfig::default())).await?;
-    let (stolen, honest) = (fleet.issue("stolen").await?, fleet.issue("honest").await?);
+    let stolen = fleet.issue("stolen").await?;
+    let honest = fleet.issue("honest").await?;
     fleet.broker_process(0).terminate(RESTORE_TIMEOUT).await?;
     stop_survivor(&fleet).await?;
     fleet.start_broker(0).await?;
@@ -381,7 +384,8 @@ async fn after_a_restore_the_wait_for_unknown_brokers_ends_with_the_grace_period
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_restarted_broker_waits_for_the_report_of_a_running_one() -> Result<()> {
     let fleet = ProcessFleet::start(FleetConfig { brokers: 2, ..patient(FleetConfig::default()) }).await?;
-    let (stolen, honest) = (fleet.issue("stolen").await?, fleet.issue("honest").await?);
+    let stolen = fleet.issue("stolen").await?;
+    let honest = fleet.issue("honest").await?;
     fleet.broker_process(0).terminate(RESTORE_TIMEOUT).await?;
     stop_survivor(&fleet).await?;
     in_lost_history(&fleet, "device revoke stolen --yes --wait").await?;

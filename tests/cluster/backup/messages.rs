@@ -81,7 +81,8 @@ async fn sessions_and_messages_survive_the_loss_of_the_cluster() -> Result<()> {
 
     fleet.start_broker(0).await?;
     fleet.broker_ready(0, RESTORE_TIMEOUT).await?;
-    let (mut reader, mut watcher) = (resume(&fleet, &reader).await?, resume(&fleet, &watcher).await?);
+    let mut reader = resume(&fleet, &reader).await?;
+    let mut watcher = resume(&fleet, &watcher).await?;
     ensure!(reader.is_session_present() && watcher.is_session_present(), "a session is lost");
     expect_message(&mut watcher, "honest").await?;
     let mut publisher = fleet.connect(0, &device, "publisher").await?;
@@ -147,7 +148,8 @@ async fn a_large_backup_streams_in_bounded_memory() -> Result<()> {
         succeed(&fleet, "setting set quota_total_bytes 16GiB").await?;
     }
     let reader = subscribe_offline(&fleet, "reader", "bulk").await?;
-    let (device, largest) = (fleet.issue("publisher").await?, "x".repeat(16 * 1024 * 1024));
+    let device = fleet.issue("publisher").await?;
+    let largest = "x".repeat(16 * 1024 * 1024);
     let mut publisher = resume(&fleet, &device).await?;
     for n in 0..count {
         publisher.publish_acknowledged("bulk", &payload(n)).await?;

@@ -90,7 +90,8 @@ async fn skipped_entries_are_not_taken_for_replayed() -> Result<()> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_replay_awaits_the_entries_that_were_saved_beside_the_segments() -> Result<()> {
     let fleet = ProcessFleet::start(FleetConfig { brokers: 0, ..single_replica_plan() }).await?;
-    let (keep, directory) = ("cluster backup --keep 1 --every 1h kept", fleet.directory().join("kept"));
+    let keep = "cluster backup --keep 1 --every 1h kept";
+    let directory = fleet.directory().join("kept");
     for command in [keep, "device create first", keep] {
         succeed(&fleet, command).await?;
     }

@@ -29,15 +29,19 @@ type Accepted = Arc<Mutex<BTreeSet<String>>>;
 
 /// Starts the model, and creates the bridge `aws` to it without ALPN.
 async fn start_aws(fleet: &ProcessFleet) -> Result<(Accepted, JoinSet<()>)> {
-    let (root, name) = (ExternalAuthority::root("aws")?, SanType::IpAddress([127, 0, 0, 1].into()));
+    let root = ExternalAuthority::root("aws")?;
+    let name = SanType::IpAddress([127, 0, 0, 1].into());
     let leaf = root.leaf_with("aws", |params| params.subject_alt_names.push(name))?;
     std::fs::write(fleet.directory().join("aws.pem"), root.pem())?;
     let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
     let builder = ServerConfig::builder_with_provider(provider).with_safe_default_protocol_versions()?;
     let mut config = builder.with_no_client_auth().with_single_cert(leaf.chain, leaf.key)?;
     config.alpn_protocols = vec![ALPN.into()];
-    let (acceptor, listener) = (TlsAcceptor::from(Arc::new(config)), TcpListener::bind("127.0.0.1:0").await?);
-    let (address, accepted, mut task) = (listener.local_addr()?, Accepted::default(), JoinSet::new());
+    let acceptor = TlsAcceptor::from(Arc::new(config));
+    let listener = TcpListener::bind("127.0.0.1:0").await?;
+    let address = listener.local_addr()?;
+    let accepted = Accepted::default();
+    let mut task = JoinSet::new();
     let messages = Arc::clone(&accepted);
     task.spawn(async move {
         while let Ok((socket, _)) = listener.accept().await {
@@ -53,7 +57,8 @@ async fn serve(acceptor: &TlsAcceptor, socket: TcpStream, accepted: &Accepted) -
     socket.set_nodelay(true)?;
     let mut stream = acceptor.accept(socket).await?;
     ensure!(stream.get_ref().1.alpn_protocol().is_some(), "port 443 needs ALPN");
-    let (mut input, mut second) = (BytesMut::new(), (Instant::now(), 0));
+    let mut input = BytesMut::new();
+    let mut second = (Instant::now(), 0);
     loop {
         let Peek::Frame(len) = peek(&input, PACKET_SIZE_MAX)? else {
             ensure!(stream.read_buf(&mut input).await? > 0, "closed");
@@ -92,7 +97,8 @@ async fn messages_on_which_aws_disconnects_are_set_aside() -> Result<()> {
     let (fleet, local) = start(1, 1).await?;
     let (accepted, _server) = start_aws(&fleet).await?;
     wait_for_error(&fleet, "aws", "").await?;
-    let (large, deep) = (format!("up/a {}", "x".repeat(140_000)), "up/1/2/3/4/5/6/7/8 deep".to_owned());
+    let large = format!("up/a {}", "x".repeat(140_000));
+    let deep = "up/1/2/3/4/5/6/7/8 deep".to_owned();
     local
         .publish(&[vec![large], numbered("up/a", 0..25), vec![deep], numbered("up/a", 25..50)].concat())
         .await?;

@@ -107,10 +107,12 @@ async fn a_common_name_counts_without_alternative_names_and_name_constraints() -
 /// mosquitto cannot be limited to TLS 1.2, so OpenSSL's server stands in, and prints the CONNECT packet.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_version_1_certificate_is_pinned_with_tls_1_2() -> Result<()> {
-    let ((fleet, _), (address, _reservation)) = (start(1, 1).await?, reserve_port().await?);
+    let (fleet, _) = start(1, 1).await?;
+    let (address, _reservation) = reserve_port().await?;
     let made = run_with(Command::new("sh").args(["-c", MAKE]).current_dir(fleet.directory())).await?;
     ensure!(made.code == 0 && made.out.contains("Version: 1 "), "{made:?}");
-    let (received, mut server) = (fleet.directory().join("received"), Command::new("openssl"));
+    let received = fleet.directory().join("received");
+    let mut server = Command::new("openssl");
     server.args("s_server -quiet -tls1_2 -cert server.pem -key server.key -accept".split(' '));
     server.arg(address.to_string()).current_dir(fleet.directory()).kill_on_drop(true);
     let _server = server.stdin(Stdio::piped()).stdout(File::create(&received)?).spawn()?;

@@ -105,7 +105,8 @@ impl Endpoint {
     }
 
     async fn retained(&self, filter: &str) -> Result<Vec<String>> {
-        let (mut client, mut found) = (self.connect_clean().await?, Vec::new());
+        let mut client = self.connect_clean().await?;
+        let mut found = Vec::new();
         client.subscribe(PROBE).await?;
         client.subscribe(filter).await?;
         client.publish(PROBE, "").await?;

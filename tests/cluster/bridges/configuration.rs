@@ -33,10 +33,12 @@ async fn api_token(cluster: &ClusterAccess, role: &str) -> Result<String> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn invalid_input_is_named_and_changes_nothing() -> Result<()> {
     let (lab, peer) = start_with_silent_peer().await?;
-    let (address, root) = (peer.local_addr()?, ExternalAuthority::root("root")?);
+    let address = peer.local_addr()?;
+    let root = ExternalAuthority::root("root")?;
     write_leaf(lab.directory(), "one", &root.leaf("one", 1)?)?;
     write_leaf(lab.directory(), "two", &root.leaf("two", 2)?)?;
-    let (longest, long) = ("p".repeat(32_768), "p".repeat(32_769));
+    let longest = "p".repeat(32_768);
+    let long = "p".repeat(32_769);
     for (file, text) in [("empty", "\n"), ("lines", "a\nb"), ("longest", &longest), ("long", &long)] {
         std::fs::write(lab.directory().join(file), text)?;
     }
@@ -110,16 +112,19 @@ async fn messages_at_the_peer_are_not_abandoned_by_accident() -> Result<()> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_bridge_and_its_backlog_are_managed_over_rest() -> Result<()> {
     let (lab, peer) = start_with_silent_peer().await?;
-    let (admin, operator) = (api_token(&lab, "administrator").await?, api_token(&lab, "operator").await?);
+    let admin = api_token(&lab, "administrator").await?;
+    let operator = api_token(&lab, "operator").await?;
     let call = async |token: &str, method: &str, path: &str, body: &Value| -> Result<Value> {
-        let (url, mut curl) = (format!("http://{}/api/v1/bridges{path}", lab.rest(0)?), Command::new("curl"));
+        let url = format!("http://{}/api/v1/bridges{path}", lab.rest(0)?);
+        let mut curl = Command::new("curl");
         curl.args(["-sS", "--oauth2-bearer", token, "--request", method, &url]);
         if !body.is_null() {
             curl.args(["--header", "content-type: application/json", "--data", &body.to_string()]);
         }
         Ok(serde_json::from_str(&run_with(&mut curl).await?.out)?)
     };
-    let (url, none) = (format!("mqtt://{}", peer.local_addr()?), Value::Null);
+    let url = format!("mqtt://{}", peer.local_addr()?);
+    let none = Value::Null;
     let rules = json!([{"direction": "both", "filter": "a/#"}]);
     let new = json!({"name": "plant", "url": url, "rules": rules, "username": "u", "password": PASSWORD});
     ensure!(call(&operator, "POST", "", &new).await?["status"] == 403);

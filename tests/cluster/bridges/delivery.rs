@@ -13,10 +13,11 @@ const RULES: &str = "--out # --out live/+ --in # --local-prefix here/ --remote-p
 
 with_every_peer!(messages_cross_once_and_survive_the_leader);
 async fn messages_cross_once_and_survive_the_leader(peer: Peer) -> Result<()> {
-    let ((fleet, local), remote) = (start(3, 2).await?, &peer.endpoint);
+    let (fleet, local) = start(3, 2).await?;
+    let remote = &peer.endpoint;
     let second = Endpoint { address: fleet.broker(1), ..local.clone() };
-    let (mut here, mut there) =
-        (second.subscribe("here/live/#").await?, remote.subscribe("there/live/#").await?);
+    let mut here = second.subscribe("here/live/#").await?;
+    let mut there = remote.subscribe("there/live/#").await?;
     local.retain(&["here/state/a old"]).await?;
     remote.retain(&["there/state/b old"]).await?;
     create(&fleet, "plant", &peer, RULES).await?;
@@ -26,8 +27,8 @@ async fn messages_cross_once_and_survive_the_leader(peer: Peer) -> Result<()> {
         .await?;
 
     // The leader dies with messages in flight, and the peer queues others before there is a new one.
-    let (mut outbound, mut inbound) =
-        (remote.subscribe("there/up").await?, local.subscribe("here/down").await?);
+    let mut outbound = remote.subscribe("there/up").await?;
+    let mut inbound = local.subscribe("here/down").await?;
     peer.set_frozen(true).await?;
     local.publish(&numbered("here/up", 0..100)).await?;
     kill_leader(&fleet).await?;
@@ -71,7 +72,8 @@ async fn expect_single_copies(
 
 with_every_peer!(deletions_of_retained_messages_are_forwarded);
 async fn deletions_of_retained_messages_are_forwarded(mut peer: Peer) -> Result<()> {
-    let ((fleet, local), remote) = (start(1, 1).await?, peer.endpoint.clone());
+    let (fleet, local) = start(1, 1).await?;
+    let remote = peer.endpoint.clone();
     create(&fleet, "plant", &peer, "--out s/# --in s/#").await?;
     let all = ["s/a on", "s/b on", "s/c on", "s/d on", "s/e on", "s/f on"];
     let expect_on_both = async |expected: &[&str]| {
@@ -102,7 +104,8 @@ async fn deletions_of_retained_messages_are_forwarded(mut peer: Peer) -> Result<
 
 with_every_peer!(a_new_session_keeps_retained_values_and_their_publisher);
 async fn a_new_session_keeps_retained_values_and_their_publisher(peer: Peer) -> Result<()> {
-    let ((fleet, local), remote) = (start(1, 1).await?, &peer.endpoint);
+    let (fleet, local) = start(1, 1).await?;
+    let remote = &peer.endpoint;
     succeed(&fleet, "setting set publisher_identity on --wait").await?;
     create(&fleet, "plant", &peer, "--out s/# --in s/#").await?;
     let before = ["s/own/changed old", "s/own/deleted old", "s/own/kept old"];
@@ -144,11 +147,13 @@ async fn two_clusters_that_bridge_to_each_other_do_not_loop() -> Result<()> {
     create(&fleet, "plant", &peer, "--out #").await?;
     write_leaf(other.directory(), "back", &fleet.issue("back").await?.leaf)?;
     std::fs::write(other.directory().join("ca.pem"), &fleet.bundle().authority)?;
-    let (port, files) = (fleet.broker(0).port(), "--ca ca.pem --certificate back.pem --key back.key");
+    let port = fleet.broker(0).port();
+    let files = "--ca ca.pem --certificate back.pem --key back.key";
     succeed(other, &format!("bridge create plant --url mqtts://localhost:{port} {files} --out #")).await?;
 
     // A message that circulated would pass again in every round.
-    let (mut here, mut there) = (local.subscribe("a").await?, peer.endpoint.subscribe("a").await?);
+    let mut here = local.subscribe("a").await?;
+    let mut there = peer.endpoint.subscribe("a").await?;
     for (message, endpoint) in numbered("a", 0..20).iter().zip([&local, &peer.endpoint].into_iter().cycle()) {
         endpoint.publish(&[message]).await?;
         here.expect(&[message]).await?;

@@ -163,7 +163,8 @@ async fn a_frozen_node_publishes_nothing_from_its_tunnel_after_the_fence() -> Re
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_fence_holds_when_the_leader_and_its_node_are_cut_off_together() -> Result<()> {
     let mut site = Box::pin(BridgedCluster::start(3, 2)).await?;
-    let (fleet, node) = (&site.fleet, site.serving_node().await?);
+    let fleet = &site.fleet;
+    let node = site.serving_node().await?;
     let leader = fleet.wait_messages_leader(TIMEOUT).await?;
     let nearby = Endpoint { address: fleet.broker(node), ..site.local.clone() };
     let witness = until("a subscription", TIMEOUT, || async {
@@ -175,7 +176,8 @@ async fn the_fence_holds_when_the_leader_and_its_node_are_cut_off_together() -> 
     fleet.hosts().partition(&[Replica(leader), Broker(node)], &majority).await?;
     site.suspend_at((leader + 1) % 3).await?;
 
-    let (late, mut leaked) = (numbered("down/late", 0..40), Vec::new());
+    let late = numbered("down/late", 0..40);
+    let mut leaked = Vec::new();
     site.peer.endpoint.publish(&late).await?;
     timeout(TIMEOUT, witness.listen(|message| leaked.push(text(&message)))).await?;
     ensure!(leaked.is_empty(), "{leaked:?}");

@@ -17,7 +17,8 @@ const TOPICS: &str = "topic down/# in 1   # orders\ntopic \"\" IN 2 down/renamed
                       topic # out 1 sensors/ up/north/\ntopic $SYS/broker/uptime";
 
 fn block(peer: &Peer) -> String {
-    let (port, files) = (peer.port, peer.directory().display());
+    let port = peer.port;
+    let files = peer.directory().display();
     let login = match peer.login {
         Login::Certificate => {
             format!("bridge_certfile {files}/bridge.pem\nbridge_keyfile {files}/bridge.key")
@@ -41,8 +42,10 @@ async fn import(fleet: &ProcessFleet, options: &str) -> Result<String> {
 }
 
 async fn expect_forwarding(
-    (local, here): (&Endpoint, &mut Subscriber),
-    (remote, there): (&Endpoint, &mut Subscriber),
+    local: &Endpoint,
+    here: &mut Subscriber,
+    remote: &Endpoint,
+    there: &mut Subscriber,
     payload: &str,
 ) -> Result<()> {
     let on = |topic: &str| format!("{topic} {payload}");
@@ -63,12 +66,14 @@ async fn a_block_with_a_certificate_is_carried_over() -> Result<()> {
 }
 
 async fn carry_over(peer: &Peer) -> Result<()> {
-    let (fleet, remote) = (ProcessFleet::start(fleet_config(1, 1)).await?, &peer.endpoint);
+    let fleet = ProcessFleet::start(fleet_config(1, 1)).await?;
+    let remote = &peer.endpoint;
     let directory = fleet.directory().join("site");
     std::fs::create_dir(&directory)?;
     let mut site = Mosquitto::install(&directory, &["tester"], ACL).await?;
     let mutual = "cafile ca.pem\nrequire_certificate true\nuse_identity_as_username true";
-    let (address, tester) = (site.add_tls_listener(mutual).await?, site.root.leaf("tester", 1)?);
+    let address = site.add_tls_listener(mutual).await?;
+    let tester = site.root.leaf("tester", 1)?;
     let old = Endpoint { address, tls: mqtt::tls(&site.root.chain[0], Some(&tester), rustls::ALL_VERSIONS)? };
     site.configure(&block(peer))?;
     remote.retain(&["down/ready yes"]).await?;
@@ -76,8 +81,9 @@ async fn carry_over(peer: &Peer) -> Result<()> {
     old.expect_retained("down/#", &["down/ready yes"]).await?;
     remote.retain(&["down/ready "]).await?;
     old.expect_retained("down/#", &[]).await?;
-    let (mut before, mut there) = (old.subscribe("down/#").await?, remote.subscribe("up/#").await?);
-    expect_forwarding((&old, &mut before), (remote, &mut there), "mosquitto").await?;
+    let mut before = old.subscribe("down/#").await?;
+    let mut there = remote.subscribe("up/#").await?;
+    expect_forwarding(&old, &mut before, remote, &mut there, "mosquitto").await?;
 
     expect_left_out(&fleet).await?;
     let new = Endpoint { address: fleet.broker(0), tls: fleet.tls(Some(&tester))? };
@@ -92,7 +98,7 @@ async fn carry_over(peer: &Peer) -> Result<()> {
     }
     // The peer repeats the messages that mosquitto had not acknowledged.
     while here.receive().await? != "down/a queued" {}
-    expect_forwarding((&new, &mut here), (remote, &mut there), "revoq").await?;
+    expect_forwarding(&new, &mut here, remote, &mut there, "revoq").await?;
 
     site.configure(&format!("{}\ntopic # in 1 down/added/ more/", block(peer)))?;
     import(&fleet, "").await?;
@@ -150,8 +156,8 @@ async fn publish(fleet: &ProcessFleet, messages: &[String], options: &str) -> Re
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_imported_rule_with_qos_0_replays_nothing_but_the_retained_value() -> Result<()> {
-    let (fleet, mut peer) =
-        (start_empty().await?, Peer::start(PeerKind::Mosquitto, Version::V311, Login::Password).await?);
+    let fleet = start_empty().await?;
+    let mut peer = Peer::start(PeerKind::Mosquitto, Version::V311, Login::Password).await?;
     import_block(&fleet, &peer, "topic W/# out 0\ntopic W1/# out 1").await?;
     peer.stop().await?;
     wait_for_error(&fleet, BRIDGE, "").await?;
@@ -167,8 +173,8 @@ async fn an_imported_rule_with_qos_0_replays_nothing_but_the_retained_value() ->
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_clean_session_no_retain_flag_and_a_state_topic_are_imported() -> Result<()> {
     for version in [Version::V311, Version::V5] {
-        let (fleet, mut peer) =
-            (start_empty().await?, Peer::start(PeerKind::Mosquitto, version, Login::Password).await?);
+        let fleet = start_empty().await?;
+        let mut peer = Peer::start(PeerKind::Mosquitto, version, Login::Password).await?;
         peer.stop().await?;
         peer.restart_with("retain_available false", &[]).await?;
         let mut there = peer.endpoint.subscribe("up/#").await?;

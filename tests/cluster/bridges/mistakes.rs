@@ -20,8 +20,10 @@ const UNSUBSCRIBE_DELAY: Duration = Duration::from_millis(600);
 
 with_every_peer!(a_mistake_is_named_and_loses_nothing);
 async fn a_mistake_is_named_and_loses_nothing(peer: Peer) -> Result<()> {
-    let ((fleet, local), (closed, _reservation)) = (start(1, 1).await?, reserve_port().await?);
-    let (mut here, mut there) = (local.subscribe("down/#").await?, peer.endpoint.subscribe("up/#").await?);
+    let (fleet, local) = start(1, 1).await?;
+    let (closed, _reservation) = reserve_port().await?;
+    let mut here = local.subscribe("down/#").await?;
+    let mut there = peer.endpoint.subscribe("up/#").await?;
     let stranger = ExternalAuthority::root("stranger")?;
     write_leaf(peer.directory(), "wrong", &stranger.leaf("bridge", 1)?)?;
     std::fs::write(peer.directory().join("wrong.password"), "wrong")?;
@@ -32,7 +34,8 @@ async fn a_mistake_is_named_and_loses_nothing(peer: Peer) -> Result<()> {
     let correct = format!("bridge update plant {} {BOTH_WAYS}", peer.options());
     expect_refusals(&fleet, &peer, &correct).await?;
 
-    let (port, closed) = (format!(":{}", peer.port), format!(":{}", closed.port()));
+    let port = format!(":{}", peer.port);
+    let closed = format!(":{}", closed.port());
     let mistakes = [
         (port.as_str(), closed.as_str(), "refused"),
         ("localhost", "127.0.0.1", "not valid for name"),
@@ -45,13 +48,14 @@ async fn a_mistake_is_named_and_loses_nothing(peer: Peer) -> Result<()> {
         if wrong == closed {
             expect_pointer_to_the_bridge(&fleet).await?;
         }
-        let (up, down) = (numbered(&format!("up/{n}"), 0..3), numbered(&format!("down/{n}"), 0..3));
+        let up = numbered(&format!("up/{n}"), 0..3);
+        let down = numbered(&format!("down/{n}"), 0..3);
         tokio::try_join!(local.publish(&up), peer.endpoint.publish(&down))?;
         succeed(&fleet, &correct).await?;
         tokio::try_join!(there.expect(&up), here.expect(&down))?;
         wait_until_drained(&fleet, "plant").await?;
     }
-    expect_mapping_errors((&fleet, &local), &peer, &mut here, &mut there).await
+    expect_mapping_errors(&fleet, &local, &peer, &mut here, &mut there).await
 }
 
 /// The connection of the bridge's device ends shortly after that to the peer.
@@ -65,7 +69,8 @@ async fn expect_pointer_to_the_bridge(fleet: &ProcessFleet) -> Result<()> {
 
 /// Maps topics to a prefix that the destination or the source denies.
 async fn expect_mapping_errors(
-    (fleet, local): (&ProcessFleet, &Endpoint),
+    fleet: &ProcessFleet,
+    local: &Endpoint,
     peer: &Peer,
     here: &mut Subscriber,
     there: &mut Subscriber,
@@ -74,7 +79,8 @@ async fn expect_mapping_errors(
         let rules = ["--topic", outbound, "--topic", inbound, "--topic", "other in 1"];
         fleet.revoqctl_ok(&[&["bridge", "update", "plant"], &rules[..]].concat()).await
     };
-    let (outbound, inbound) = ("up/# out 1", "down/# in 1");
+    let outbound = "up/# out 1";
+    let inbound = "down/# in 1";
     map(outbound, inbound).await?;
     wait_until_drained(fleet, "plant").await?;
     let mut mistakes = vec![(outbound, "down/# in 1 denied/", "denied/down")];
@@ -86,7 +92,8 @@ async fn expect_mapping_errors(
         mistakes.push((outbound, r#"down/# in 1 "" denied/"#, "denied/down/#"));
     }
     for (n, (wrong_outbound, wrong_inbound, cause)) in mistakes.into_iter().enumerate() {
-        let (up, down) = (numbered(&format!("up/m{n}"), 0..30), numbered(&format!("down/m{n}"), 0..30));
+        let up = numbered(&format!("up/m{n}"), 0..30);
+        let down = numbered(&format!("down/m{n}"), 0..30);
         // The bridge is paused meanwhile, so that the messages meet the new mapping.
         succeed(fleet, "device suspend bridge-plant --wait").await?;
         wait_for_status(fleet, "plant", |now| now["state"] == "paused").await?;

@@ -51,7 +51,8 @@ const BOTH_WAYS: &str = "--out up/# --in down/#";
 
 /// A cluster with default settings, on loopback, where it can reach its peer.
 fn fleet_config(replicas: usize, brokers: usize) -> FleetConfig {
-    let (settings, sized) = (vec![("sessions", "replicated")], FleetConfig::sized(replicas, brokers));
+    let settings = vec![("sessions", "replicated")];
+    let sized = FleetConfig::sized(replicas, brokers);
     FleetConfig { settings, is_on_loopback: true, has_static_peers: true, ..sized }
 }
 

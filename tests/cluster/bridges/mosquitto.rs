@@ -40,7 +40,8 @@ pub(super) struct Mosquitto {
 impl Mosquitto {
     /// Writes `ca.pem`, the server's certificate, `passwd` and `acl`.
     pub(super) async fn install(directory: &Path, users: &[&str], acl: &str) -> Result<Mosquitto> {
-        let (root, name) = (ExternalAuthority::root("root")?, SanType::DnsName("localhost".try_into()?));
+        let root = ExternalAuthority::root("root")?;
+        let name = SanType::DnsName("localhost".try_into()?);
         let server = root.leaf_with("server", |params| params.subject_alt_names.push(name))?;
         write_leaf(directory, "server", &server)?;
         std::fs::write(directory.join("ca.pem"), root.pem())?;

@@ -14,9 +14,11 @@ const BACKLOG: usize = 2_500;
 with_every_peer!(backlogs_are_delivered_and_a_full_queue_recovers);
 async fn backlogs_are_delivered_and_a_full_queue_recovers(mut peer: Peer) -> Result<()> {
     let (fleet, local) = start(1, 1).await?;
-    let (mut here, mut there) = (local.subscribe("down/#").await?, peer.endpoint.subscribe("up/#").await?);
+    let mut here = local.subscribe("down/#").await?;
+    let mut there = peer.endpoint.subscribe("up/#").await?;
     create(&fleet, "plant", &peer, BOTH_WAYS).await?;
-    let (up, down) = (numbered("up/a", 0..BACKLOG), numbered("down/a", 0..BACKLOG));
+    let up = numbered("up/a", 0..BACKLOG);
+    let down = numbered("down/a", 0..BACKLOG);
     succeed(&fleet, "device suspend bridge-plant --wait").await?;
     peer.endpoint.publish(&down).await?;
     peer.stop().await?;
@@ -44,7 +46,8 @@ async fn overflow(
 ) -> Result<()> {
     peer.stop().await?;
     fleet.set("quota_queue_messages", "40").await?;
-    let (mut publisher, mut acknowledged) = (local.connect_clean().await?, Vec::new());
+    let mut publisher = local.connect_clean().await?;
+    let mut acknowledged = Vec::new();
     let mut publish = async || {
         let number = acknowledged.len();
         ensure!(number < 20_000, "the quota has no effect");
@@ -73,7 +76,9 @@ async fn overflow(
 /// The bridges share a cluster, so that their timeouts run together.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_bridge_to_a_frozen_peer_is_failing_although_it_is_connected() -> Result<()> {
-    let ((fleet, local), mut peers, mut bridges) = (start(1, 1).await?, Vec::new(), Vec::new());
+    let (fleet, local) = start(1, 1).await?;
+    let mut peers = Vec::new();
+    let mut bridges = Vec::new();
     for kind in [PeerKind::Mosquitto, PeerKind::Revoq] {
         let mut peer = Peer::start(kind, Version::V5, Login::Certificate).await?;
         for version in [Version::V311, Version::V5] {

@@ -81,7 +81,8 @@ impl Peer {
 
     /// The options of `bridge create` that connect to this peer.
     pub(super) fn options(&self) -> String {
-        let (port, files) = (self.port, self.directory.path().display());
+        let port = self.port;
+        let files = self.directory.path().display();
         let protocol = if self.version.is_v5() { "5" } else { "3.1.1" };
         let login = match self.login {
             Login::Certificate => format!("--certificate {files}/bridge.pem --key {files}/bridge.key"),

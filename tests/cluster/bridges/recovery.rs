@@ -23,14 +23,16 @@ with_every_peer!(a_bridge_survives_a_restore_and_ends_with_its_tenant);
 async fn a_bridge_survives_a_restore_and_ends_with_its_tenant(peer: Peer) -> Result<()> {
     let (fleet, other_tenant) = start(1, 1).await?;
     let local = create_tenant(&fleet).await?;
-    let (mut here, mut there) = (local.subscribe("down/#").await?, peer.endpoint.subscribe("up/#").await?);
+    let mut here = local.subscribe("down/#").await?;
+    let mut there = peer.endpoint.subscribe("up/#").await?;
     let mut outsider = other_tenant.subscribe("down/#").await?;
     create(&fleet, BRIDGE, &peer, BOTH_WAYS).await?;
 
     // The allow list keeps the bridge away from its peer, so that both sides queue messages.
     fleet.set("outbound_allow", "none").await?;
     let status = wait_for_error(&fleet, BRIDGE, "outbound_allow").await?;
-    let (up, down) = (numbered("up/a", 0..30), numbered("down/a", 0..30));
+    let up = numbered("up/a", 0..30);
+    let down = numbered("down/a", 0..30);
     other_tenant.publish(&["up/a foreign"]).await?;
     tokio::try_join!(local.publish(&up), peer.endpoint.publish(&down))?;
     succeed(&fleet, "cluster backup --messages old.backup").await?;

@@ -56,7 +56,8 @@ async fn a_message_outside_the_acl_is_set_aside_and_can_be_resent() -> Result<()
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn topics_with_a_space_do_not_stop_a_bridge_to_nats() -> Result<()> {
-    let ((fleet, local), (address, _reservation)) = (start(1, 1).await?, reserve_port().await?);
+    let (fleet, local) = start(1, 1).await?;
+    let (address, _reservation) = reserve_port().await?;
     let config = format!(
         "server_name: peer, listen: '127.0.0.1:-1', jetstream {{ store_dir: nats }}, mqtt {{ listen: '{address}' }}"
     );

@@ -39,7 +39,8 @@ fn local_client(program: &str, socket: &Path) -> Command {
 /// Starts mosquitto, which serves only `socket` and bridges all topics to broker node 0.
 fn start_bridge(lab: &InProcessTestCluster, socket: &Path, protocol: &str) -> Result<OutputFollower> {
     let config = lab.directory().join("mosquitto.conf");
-    let (socket, address) = (socket.display(), lab.address(0, ListenerKind::Tcp)?);
+    let socket = socket.display();
+    let address = lab.address(0, ListenerKind::Tcp)?;
     let text = format!(
         "user root\nlistener 0 {socket}\nallow_anonymous true\nconnection revoq\naddress {address}\n\
          remote_clientid edge\nbridge_protocol_version {protocol}\ntopic # both 1\n"

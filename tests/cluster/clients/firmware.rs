@@ -84,8 +84,10 @@ async fn gets_connack(
 async fn only_the_suspended_clients_of_the_tenant_are_closed_without_connack() -> Result<()> {
     let lab = InProcessTestCluster::start(1, 1).await?;
     lab.wait_feature("format-7").await?;
-    let (factory, other) = (ExternalAuthority::root("Factory")?, ExternalAuthority::root("Other")?);
-    let (pending, registered) = (factory.leaf("pending", 1)?, other.leaf("registered", 1)?);
+    let factory = ExternalAuthority::root("Factory")?;
+    let other = ExternalAuthority::root("Other")?;
+    let pending = factory.leaf("pending", 1)?;
+    let registered = other.leaf("registered", 1)?;
     trust(&lab, "pumps", &factory, &["--registration", "on-approval"]).await?;
     lab.register("registered", &registered.chain[0]).await?;
     let line = ExternalAuthority::root("Line")?;

@@ -10,7 +10,8 @@ use super::{OUTPUT_TIMEOUT, mosquitto, paho_client, script, write_root_certifica
 /// Checks that `mosquitto_sub` receives every message from `mosquitto_pub` once, in order and at `qos`.
 async fn check_mosquitto_delivery(lab: &InProcessTestCluster, version: &str, qos: u8) -> Result<()> {
     const LAST: u32 = 200;
-    let (topic, qos) = (format!("count/{version}/{qos}"), qos.to_string());
+    let topic = format!("count/{version}/{qos}");
+    let qos = qos.to_string();
     let mut subscriber = Command::new("stdbuf");
     let inner = mosquitto("mosquitto_sub", lab, None, version)?;
     subscriber.arg("-oL").arg(inner.as_std().get_program()).args(inner.as_std().get_args());

@@ -187,7 +187,8 @@ async fn paho_over_websockets() -> Result<()> {
     let device = lab.issue("browser").await?;
     let directory = lab.write_pem(&device)?;
     let files = DevicePemFiles { chain: directory.join("chain.pem"), key: directory.join("key.pem") };
-    let (plain, secure) = (ListenerKind::WebSocket, ListenerKind::SecureWebSocket);
+    let plain = ListenerKind::WebSocket;
+    let secure = ListenerKind::SecureWebSocket;
     let long = "long ".repeat(20_000);
     for (kind, files) in [(plain, None), (secure, None), (secure, Some(&files))] {
         for (paho, version) in [("1.6.1", "3"), ("1.6.1", "5"), ("2.1.0", "3"), ("2.1.0", "5")] {
@@ -240,7 +241,8 @@ async fn a_certificate_from_an_openssl_csr_is_accepted() -> Result<()> {
     let lab = InProcessTestCluster::start(1, 1).await?;
     let directory = lab.directory().to_path_buf();
     for (name, key) in [("ec", "ec"), ("rsa", "rsa:2048")] {
-        let (key_file, csr) = (format!("{name}.key"), format!("{name}.csr"));
+        let key_file = format!("{name}.key");
+        let csr = format!("{name}.csr");
         let mut arguments = vec!["req", "-new", "-newkey", key, "-nodes", "-subj", "/CN=gauge"];
         if key == "ec" {
             arguments.extend(["-pkeyopt", "ec_paramgen_curve:prime256v1"]);

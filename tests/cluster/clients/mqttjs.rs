@@ -33,7 +33,8 @@ async fn fleet() -> Result<ProcessFleet> {
 fn client(
     name: &str,
     fleet: &ProcessFleet,
-    (scheme, kind): (&str, ListenerKind),
+    scheme: &str,
+    kind: ListenerKind,
     version: &str,
     device: &DeviceWithCertificate,
 ) -> Result<Command> {
@@ -53,9 +54,9 @@ fn client(
 async fn mqttjs_works_over_every_transport() -> Result<()> {
     let fleet = fleet().await?;
     let device = fleet.issue("browser").await?;
-    for kind in KINDS {
+    for (scheme, kind) in KINDS {
         for version in VERSIONS {
-            let mut command = client("talks.js", &fleet, kind, version, &device)?;
+            let mut command = client("talks.js", &fleet, scheme, kind, version, &device)?;
             let done = run_with(command.args(SIZES)).await?;
             let also = if version == "5" { V5_CHECKS } else { &[] };
             let expected = [CHECKS, also].concat();
@@ -71,11 +72,11 @@ async fn mqttjs_works_over_every_transport() -> Result<()> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn mqttjs_is_cut_and_rejected_until_reactivated() -> Result<()> {
     let fleet = fleet().await?;
-    for kind in KINDS.into_iter().filter(|(_, kind)| is_secure(*kind)) {
+    for (scheme, kind) in KINDS.into_iter().filter(|(_, kind)| is_secure(*kind)) {
         for version in VERSIONS {
             let device = fleet.issue("victim").await?;
             let context = || format!("{kind:?}, MQTT {version}");
-            let command = client("cut.js", &fleet, kind, version, &device)?;
+            let command = client("cut.js", &fleet, scheme, kind, version, &device)?;
             check_cut(&fleet, command, version, &device).await.with_context(context)?;
         }
     }

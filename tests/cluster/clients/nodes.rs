@@ -115,8 +115,9 @@ impl InteropFixture {
     }
 
     fn listener(&self, participant: &InteropClientConfig, address: SocketAddr) -> Result<Command> {
-        let (host, port, is_v5) =
-            (address.ip().to_string(), address.port().to_string(), participant.version == Version::V5);
+        let host = address.ip().to_string();
+        let port = address.port().to_string();
+        let is_v5 = participant.version == Version::V5;
         let mut command = match participant.library {
             ClientLibrary::Mosquitto => {
                 let mut command = self.mosquitto("mosquitto_sub", participant, address)?;
@@ -212,9 +213,10 @@ async fn start_quic_proxy(
     device: &DeviceWithCertificate,
     node: usize,
 ) -> Result<SocketAddr> {
-    let (listener, tls) =
-        (TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await?, fleet.tls(Some(&device.leaf))?);
-    let (address, broker) = (listener.local_addr()?, fleet.broker_at(node, ListenerKind::Quic));
+    let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await?;
+    let tls = fleet.tls(Some(&device.leaf))?;
+    let address = listener.local_addr()?;
+    let broker = fleet.broker_at(node, ListenerKind::Quic);
     tokio::spawn(async move {
         while let Ok((mut client, _)) = listener.accept().await {
             let opening = transports::open(ListenerKind::Quic, broker, tls.clone());

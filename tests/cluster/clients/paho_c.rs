@@ -24,7 +24,8 @@ const RETAINED: usize = 20;
 fn client(
     program: &str,
     lab: &InProcessTestCluster,
-    (scheme, kind): (&str, ListenerKind),
+    scheme: &str,
+    kind: ListenerKind,
     version: &str,
     device: &DeviceWithCertificate,
 ) -> Result<Command> {
@@ -53,21 +54,21 @@ async fn paho_c_receives_a_burst_of_retained_messages() -> Result<()> {
     lab.set("client_certificate", "optional").await?;
     let device = lab.issue("gateway").await?;
     let retain = async |n| {
-        let (topic, mut publisher) =
-            (format!("kept/{n}"), client("paho_c_pub", &lab, KINDS[0], "311", &device)?);
+        let topic = format!("kept/{n}");
+        let mut publisher = client("paho_c_pub", &lab, "tcp", ListenerKind::Tcp, "311", &device)?;
         publish(publisher.args(["-i", &topic, "-q", "1", "-r"]), &topic, "kept").await
     };
     try_join_all((0..RETAINED).map(&retain)).await?;
-    for kind in KINDS {
+    for (scheme, kind) in KINDS {
         for (publisher, subscriber) in APIS {
             for version in VERSIONS {
                 let context = || format!("{subscriber}, {kind:?}, MQTT {version}");
-                let mut receiver = client(subscriber, &lab, kind, version, &device)?;
+                let mut receiver = client(subscriber, &lab, scheme, kind, version, &device)?;
                 let mut receiver = OutputFollower::start(receiver.args(["-q", "2", "-t", "kept/#"]))?;
                 for _ in 0..RETAINED {
                     receiver.wait_for_line("kept", OUTPUT_TIMEOUT).await.with_context(context)?;
                 }
-                let mut sender = client(publisher, &lab, kind, version, &device)?;
+                let mut sender = client(publisher, &lab, scheme, kind, version, &device)?;
                 publish(sender.args(["-q", "2"]), "kept/new", "new").await.with_context(context)?;
                 receiver.wait_for_line("new", OUTPUT_TIMEOUT).await.with_context(context)?;
             }

@@ -138,7 +138,8 @@ async fn a_topic_map_gives_each_device_its_own_topics() -> Result<()> {
         let asked = |line: &&&String| {
             line.contains("v1/devices/me/rpc/request/7") && line.contains(&format!("for {device}"))
         };
-        let (own, asked) = (messages.iter().filter(own).count(), messages.iter().filter(asked).count());
+        let own = messages.iter().filter(own).count();
+        let asked = messages.iter().filter(asked).count();
         ensure!((own, asked, messages.len()) == (1, 1, 2), "{device}: {messages:?}");
         drop(process);
         let will = service.next_message().await?;

@@ -45,13 +45,15 @@ impl Backend {
 
     /// Returns the status and the body of a route below `/api/v1/`.
     pub(crate) async fn call(&self, method: &str, route: &str, body: Value) -> Result<(u16, Value)> {
-        let (Backend { address, token }, body) = (self, body.to_string());
+        let Backend { address, token } = self;
+        let body = body.to_string();
         let request = format!(
             "{method} /api/v1/{route} HTTP/1.0\r\nHost: {address}\r\nAuthorization: Bearer {token}\r\n\
              Content-Type: application/json\r\nContent-Length: {}\r\n\r\n{body}",
             body.len()
         );
-        let (mut stream, mut response) = (TcpStream::connect(address).await?, String::new());
+        let mut stream = TcpStream::connect(address).await?;
+        let mut response = String::new();
         stream.write_all(request.as_bytes()).await?;
         stream.read_to_string(&mut response).await?;
         let (head, body) = response.split_once("\r\n\r\n").context("the response has no end of headers")?;

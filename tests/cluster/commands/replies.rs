@@ -113,7 +113,8 @@ async fn check_properties(
         ensure!(seen["UserProperty"] == json!([["k", "v"]]), "{seen}");
         ensure!(seen["MessageExpiryInterval"].as_u64().is_some_and(|left| left <= 900), "{seen}");
     }
-    let (tenant, topic) = ("default".to_owned(), "b/new".to_owned());
+    let tenant = "default".to_owned();
+    let topic = "b/new".to_owned();
     let request = v1::PublishMessageRequest {
         tenant,
         topic,
@@ -128,7 +129,8 @@ async fn check_properties(
 
 async fn check_outcomes(lab: &InProcessTestCluster, backend: &Backend) -> Result<()> {
     let sleeper = lab.issue("sleeper").await?;
-    let (pem, port) = (lab.write_pem(&sleeper)?, lab.broker(1).port().to_string());
+    let pem = lab.write_pem(&sleeper)?;
+    let port = lab.broker(1).port().to_string();
     let subscribe = |option: &str| {
         let mut command = Command::new("mosquitto_sub");
         command.args(["-h", "localhost", "-p", &port, "-i", "sleeper", "-c", "-q", "1", "-t", "sleeper"]);
@@ -246,12 +248,15 @@ async fn open_requests_are_limited_and_end_when_their_broker_node_stops() -> Res
     lab.set("message_access", "allow").await?;
     let mut device = lab.connect(0, &lab.issue("slow").await?, "slow").await?;
     device.subscribe("slow").await?;
-    let (tenant, topic, payload) = ("default".to_owned(), "slow".to_owned(), vec![b'x'; 256 * 1024].into());
+    let tenant = "default".to_owned();
+    let topic = "slow".to_owned();
+    let payload = vec![b'x'; 256 * 1024].into();
     let request =
         v1::PublishMessageRequest { tenant, topic, payload, wait_ms: 300_000, ..Default::default() };
     let client = PublishingClient::new(lab.channel(0)?);
     let send = || {
-        let (mut client, request) = (client.clone(), request.clone());
+        let mut client = client.clone();
+        let request = request.clone();
         async move { client.publish(request).await }
     };
     let mut waiting = Vec::new();

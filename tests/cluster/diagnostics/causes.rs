@@ -171,7 +171,8 @@ async fn check_denials(cluster: &ClusterAccess) -> Result<()> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn noisy_devices_are_counted_and_displace_no_other() -> Result<()> {
     let fleet = start_fleet().await?;
-    let (quiet, noisy) = (fleet.issue("quiet").await?, fleet.issue("noisy").await?);
+    let quiet = fleet.issue("quiet").await?;
+    let noisy = fleet.issue("noisy").await?;
     mosquitto(&fleet, 1, &quiet, "mosquitto_pub -q 1 -t data/a -m x").await?;
     for n in 0..3 {
         mosquitto(&fleet, n, &noisy, "mosquitto_pub -t data/a -m x --repeat 18000").await?;

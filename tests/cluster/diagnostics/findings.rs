@@ -80,8 +80,8 @@ fn is_about(finding: &v1::Finding, device: &str) -> bool {
 
 async fn check_addresses(cluster: &ClusterAccess) -> Result<()> {
     let traveler = cluster.issue("traveler").await?;
-    for route in [("127.0.0.2", 0), ("127.0.0.3", 0), ("127.0.0.2", 1)] {
-        disconnect(connect_from(cluster, route, &traveler, "traveler").await?).await?;
+    for (source, n) in [("127.0.0.2", 0), ("127.0.0.3", 0), ("127.0.0.2", 1)] {
+        disconnect(connect_from(cluster, source, n, &traveler, "traveler").await?).await?;
     }
     let has_both = |found: &v1::Diagnosis| {
         [("127.0.0.2:", 2), ("127.0.0.3:", 1)].into_iter().all(|(address, count)| {
@@ -129,20 +129,23 @@ async fn subscribe_to_findings(cluster: &ClusterAccess) -> Result<MqttTestClient
 ///
 /// The healthy devices act before the suspicious devices, so a false finding would precede the true one.
 async fn cause_findings(cluster: &ClusterAccess) -> Result<Vec<MqttTestClient>> {
-    let (shared, roamer) = (cluster.issue("shared").await?, cluster.issue("roamer").await?);
-    let (cloned, flapper) = (cluster.issue("cloned").await?, cluster.issue("flapper").await?);
+    let shared = cluster.issue("shared").await?;
+    let roamer = cluster.issue("roamer").await?;
+    let cloned = cluster.issue("cloned").await?;
+    let flapper = cluster.issue("flapper").await?;
     succeed(cluster, "device label shared shared-login=yes --wait").await?;
     let mut clients = Vec::new();
     for device in [&roamer, &shared, &cloned] {
-        clients.push(connect_from(cluster, ("127.0.0.2", 0), device, "older").await?);
-        clients.push(connect_from(cluster, ("127.0.0.3", 1), device, "newer").await?);
+        clients.push(connect_from(cluster, "127.0.0.2", 0, device, "older").await?);
+        clients.push(connect_from(cluster, "127.0.0.3", 1, device, "newer").await?);
     }
-    let (robbed, meter) = (cluster.issue("robbed").await?, cluster.issue("meter").await?);
+    let robbed = cluster.issue("robbed").await?;
+    let meter = cluster.issue("meter").await?;
     succeed(cluster, "device label robbed dismiss-flapping=always").await?;
-    clients.push(connect_from(cluster, ("127.0.0.2", 0), &robbed, "original").await?);
+    clients.push(connect_from(cluster, "127.0.0.2", 0, &robbed, "original").await?);
     for (device, source, count) in [(&meter, "127.0.0.2", 20), (&robbed, "127.0.0.3", 12)] {
         for n in 0..count {
-            let mut brief = connect_from(cluster, (source, n % 3), device, "brief").await?;
+            let mut brief = connect_from(cluster, source, n % 3, device, "brief").await?;
             brief.publish_acknowledged("data/a", "x").await?;
             disconnect(brief).await?;
         }
@@ -155,9 +158,9 @@ async fn cause_findings(cluster: &ClusterAccess) -> Result<Vec<MqttTestClient>> 
         }
     }
     let twin = cluster.issue("twin").await?;
-    let mut current = connect_from(cluster, ("127.0.0.2", 0), &twin, "contested").await?;
-    for route in [("127.0.0.3", 0), ("127.0.0.2", 0)].repeat(5) {
-        let next = connect_from(cluster, route, &twin, "contested").await?;
+    let mut current = connect_from(cluster, "127.0.0.2", 0, &twin, "contested").await?;
+    for source in ["127.0.0.3", "127.0.0.2"].repeat(5) {
+        let next = connect_from(cluster, source, 0, &twin, "contested").await?;
         current.disconnected(ReasonCode::SessionTakenOver).await?;
         current = next;
     }

@@ -47,7 +47,8 @@ async fn every_command_and_route_reports_on_a_connected_client() -> Result<()> {
 }
 
 async fn check_queries(lab: &InProcessTestCluster, token: &str) -> Result<()> {
-    let (name, device) = ("/items/0/name", "/items/0/device");
+    let name = "/items/0/name";
+    let device = "/items/0/device";
     for (line, path, text, pointer, expected) in [
         ("device diagnose pump", "diagnosis?device=pump", "commands/+", "/total/published", json!(1)),
         ("device diagnose boxed", "diagnosis?device=boxed", "Not connected", "/is_connected", json!(false)),
@@ -86,7 +87,8 @@ async fn check_invalid_requests(lab: &InProcessTestCluster, token: &str) -> Resu
         ("device trace --address 127.0.0.1/33", "trace?address=127.0.0.1/33"),
         ("message subscribers #", "subscribers?topic=%23"),
     ] {
-        let (done, problem) = (lab.revoqctl(&words(line)).await?, get(lab, token, path).await?);
+        let done = lab.revoqctl(&words(line)).await?;
+        let problem = get(lab, token, path).await?;
         ensure!(done.code == 2 && problem["status"] == 400, "{line}: {done:?}, {problem}");
     }
     Ok(())

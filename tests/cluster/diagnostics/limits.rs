@@ -184,18 +184,26 @@ async fn check_connections(cluster: &ClusterAccess, pump: &DeviceWithCertificate
 }
 
 async fn check_addresses(cluster: &ClusterAccess, pump: &DeviceWithCertificate) -> Result<()> {
-    let (allowed, excepted, outside) = (("127.0.1.2", 0), ("127.0.1.200", 1), ("127.0.2.2", 2));
-    let mut inside = connect_from(cluster, allowed, pump, "inside").await?;
+    let allowed = "127.0.1.2";
+    let excepted = "127.0.1.200";
+    let outside = "127.0.2.2";
+    let mut inside = connect_from(cluster, allowed, 0, pump, "inside").await?;
     let excluded = [
-        (excepted, connect_from(cluster, excepted, pump, "excepted").await?),
-        (outside, connect_from(cluster, outside, pump, "outside").await?),
+        (excepted, 1, connect_from(cluster, excepted, 1, pump, "excepted").await?),
+        (outside, 2, connect_from(cluster, outside, 2, pump, "outside").await?),
     ];
     limit_pump(cluster, "limit addresses 127.0.1.0/24, 2001:db8::/32 except 127.0.1.128/25").await?;
-    for (route, client) in excluded {
-        client.ended().await.context(route.0)?;
-        expect_refusal(try_connect_from(cluster, route, pump, "again").await?, ReasonCode::NotAuthorized)?;
+    for (source, n, client) in excluded {
+        client.ended().await.context(source)?;
+        expect_refusal(
+            try_connect_from(cluster, source, n, pump, "again").await?,
+            ReasonCode::NotAuthorized,
+        )?;
     }
     inside.ping().await?;
-    connect_from(cluster, allowed, pump, "again").await?.subscribe("data/#").await?;
-    connect_from(cluster, outside, &cluster.issue("valve").await?, "valve").await?.subscribe("data/#").await
+    connect_from(cluster, allowed, 0, pump, "again").await?.subscribe("data/#").await?;
+    connect_from(cluster, outside, 2, &cluster.issue("valve").await?, "valve")
+        .await?
+        .subscribe("data/#")
+        .await
 }

@@ -11,7 +11,8 @@ use crate::revoqctl::succeed;
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn devices_are_listed_by_presence_and_by_subscription() -> Result<()> {
     let fleet = start_fleet().await?;
-    let (live, away) = (fleet.issue("live").await?, fleet.issue("away").await?);
+    let live = fleet.issue("live").await?;
+    let away = fleet.issue("away").await?;
     let mut clients = [
         (fleet.connect(0, &live, "clean").await?, "data/+"),
         (fleet.connect(1, &live, "shared").await?, "$share/group/data/#"),
@@ -75,7 +76,9 @@ async fn check_presence(cluster: &ClusterAccess) -> Result<()> {
         (any, "", 3_600_000, ""),
         (v1::State::Suspended, "", 0, "held offline"),
     ] {
-        let (tenant, state, presence) = (TENANT.into(), state.into(), presence.into());
+        let tenant = TENANT.into();
+        let state = state.into();
+        let presence = presence.into();
         let request = v1::ListPresenceRequest { tenant, state, presence, offline_ms, ..Default::default() };
         let fetch =
             || async { anyhow::Ok(diagnostics(cluster)?.list_presence(request.clone()).await?.into_inner()) };

@@ -106,7 +106,8 @@ async fn mosquitto(
 /// Connects to broker node `n` from the loopback address `source`. A rejection is the inner error.
 async fn try_connect_from(
     cluster: &ClusterAccess,
-    (source, n): (&str, usize),
+    source: &str,
+    n: usize,
     device: &DeviceWithCertificate,
     client_id: &str,
 ) -> Result<Result<MqttTestClient, ConnectRejection>> {
@@ -120,12 +121,13 @@ async fn try_connect_from(
 
 async fn connect_from(
     cluster: &ClusterAccess,
-    route: (&str, usize),
+    source: &str,
+    n: usize,
     device: &DeviceWithCertificate,
     client_id: &str,
 ) -> Result<MqttTestClient> {
-    let attempt = try_connect_from(cluster, route, device, client_id).await?;
-    attempt.map_err(|rejection| anyhow!("{client_id} at {route:?}: {rejection:?}"))
+    let attempt = try_connect_from(cluster, source, n, device, client_id).await?;
+    attempt.map_err(|rejection| anyhow!("{client_id} from {source} to node {n}: {rejection:?}"))
 }
 
 async fn disconnect(mut client: MqttTestClient) -> Result<()> {

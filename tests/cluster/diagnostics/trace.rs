@@ -93,7 +93,8 @@ async fn a_trace_follows_reconnects_and_hides_secrets_and_other_tenants() -> Res
 }
 
 async fn check_role_audit_and_end(cluster: &ClusterAccess) -> Result<()> {
-    let (tenant, device) = (TENANT.into(), "pump".into());
+    let tenant = TENANT.into();
+    let device = "pump".into();
     let request = v1::TraceRequest { tenant, device, duration_ms: 1_000, ..Default::default() };
     let mut operator = with_role(cluster, "otto", v1::Role::Operator).await?;
     let mut updates = operator.trace(request.clone()).await?.into_inner();
@@ -111,7 +112,8 @@ async fn check_role_audit_and_end(cluster: &ClusterAccess) -> Result<()> {
 async fn check_selectors(cluster: &ClusterAccess, pump: &DeviceWithCertificate) -> Result<()> {
     succeed(cluster, "tenant create acme").await?;
     succeed(cluster, "authority create ca --tenant acme").await?;
-    let (stranger, valve) = (cluster.issue_in("acme", "ca", "pump").await?, cluster.issue("valve").await?);
+    let stranger = cluster.issue_in("acme", "ca", "pump").await?;
+    let valve = cluster.issue("valve").await?;
     restrict_topics(cluster).await?;
     let in_tenant = || v1::TraceRequest { tenant: TENANT.into(), ..Default::default() };
     let mut traces = Vec::new();
@@ -123,7 +125,7 @@ async fn check_selectors(cluster: &ClusterAccess, pump: &DeviceWithCertificate) 
         traces.push(Trace::start(diagnostics(cluster)?, request).await?);
     }
     // The events of these two would precede the expected ones.
-    let mut namesake = connect_from(cluster, (SOURCE, 0), &stranger, "traced").await?;
+    let mut namesake = connect_from(cluster, SOURCE, 0, &stranger, "traced").await?;
     namesake.publish_acknowledged("data/unseen", "x").await?;
     cluster.connect(0, &valve, "valve").await?.publish_acknowledged("data/unseen", "x").await?;
     visit_every_node(cluster, pump).await?;
@@ -147,14 +149,14 @@ async fn check_selectors(cluster: &ClusterAccess, pump: &DeviceWithCertificate) 
 
 /// Exchanges a message on the first node, is denied on the second, and is refused on the third.
 async fn visit_every_node(cluster: &ClusterAccess, pump: &DeviceWithCertificate) -> Result<()> {
-    let mut first = connect_from(cluster, (SOURCE, 0), pump, "traced").await?;
+    let mut first = connect_from(cluster, SOURCE, 0, pump, "traced").await?;
     first.subscribe("data/a").await?;
     first.publish("data/a", "21.5").await?;
     first.next_message().await?;
     disconnect(first).await?;
-    connect_from(cluster, (SOURCE, 1), pump, "traced").await?.publish_acknowledged("secret/a", "x").await?;
+    connect_from(cluster, SOURCE, 1, pump, "traced").await?.publish_acknowledged("secret/a", "x").await?;
     succeed(cluster, "device suspend pump --wait").await?;
-    ensure!(try_connect_from(cluster, (SOURCE, 2), pump, "traced").await?.is_err());
+    ensure!(try_connect_from(cluster, SOURCE, 2, pump, "traced").await?.is_err());
     Ok(())
 }
 
@@ -167,8 +169,8 @@ async fn check_payloads_and_secrets(lab: &InProcessTestCluster) -> Result<()> {
     lab.set("message_access", "allow").await?;
     let request = v1::TraceRequest { address: "127.0.0.0/8".into(), ..Default::default() };
     let mut trace = Trace::start(diagnostics(lab)?, request).await?;
-    let (unnamed, token_topic) =
-        (Connect::new(Version::V5, "kaa".parse()?), format!("kp1/app/dcx/{TOKEN}/json"));
+    let unnamed = Connect::new(Version::V5, "kaa".parse()?);
+    let token_topic = format!("kp1/app/dcx/{TOKEN}/json");
     for (payload, address, connect, topic) in [
         ("by password", lab.broker(0), login(Version::V5, "hush-user", Some("hush-password"))?, "data/a"),
         ("by token", lab.broker(1), login(Version::V5, TOKEN, None)?, "data/a"),
@@ -205,10 +207,13 @@ async fn a_token_is_masked_in_topics_and_client_ids() -> Result<()> {
     }
     lab.wait_message_log().await?;
     let token = lab.create_token("meter", TOKEN).await?;
-    let (real_id, shown_id) = (format!("kaa-{TOKEN}-1"), format!("kaa-{{token:{}}}-1", token.id));
-    let (filter, topic) = (FILTER.replace("{token}", TOKEN), format!("kp1/app/dcx/{TOKEN}/command"));
+    let real_id = format!("kaa-{TOKEN}-1");
+    let shown_id = format!("kaa-{{token:{}}}-1", token.id);
+    let filter = FILTER.replace("{token}", TOKEN);
+    let topic = format!("kp1/app/dcx/{TOKEN}/command");
     let connect = async |filter: &str| {
-        let (address, connect) = (lab.topic_token_address(0)?, packets::persistent(&real_id, 3_600)?);
+        let address = lab.topic_token_address(0)?;
+        let connect = packets::persistent(&real_id, 3_600)?;
         let attempt = MqttTestClient::connect_with(address, lab.tls(None)?, connect).await?;
         let mut client = attempt.map_err(|rejection| anyhow!("{rejection:?}"))?;
         client.subscribe(filter).await?;

@@ -22,7 +22,7 @@ async fn subscribe_to_changes(
     monitor: &DeviceWithCertificate,
     is_persistent: bool,
 ) -> Result<MqttTestClient> {
-    let mut client = connect(cluster, (0, monitor), session("m", is_persistent)?, &[]).await?;
+    let mut client = connect(cluster, 0, monitor, session("m", is_persistent)?, &[]).await?;
     client.send(&packets::subscribe(PacketId::FIRST, CHANGES, QoS::AtLeastOnce)?).await?;
     loop {
         match client.receive().await? {
@@ -48,7 +48,8 @@ async fn next_change(subscriber: &mut MqttTestClient) -> Result<Value> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_change_and_its_fence_reach_only_their_tenant() -> Result<()> {
     let lab = lab(1, 2).await?;
-    let ((monitor, pump), (stranger, _)) = (prepare(&lab).await?, prepare_acme(&lab).await?);
+    let (monitor, pump) = prepare(&lab).await?;
+    let (stranger, _) = prepare_acme(&lab).await?;
     let mut own = subscribe_to_changes(&lab, &monitor, false).await?;
     let mut other = subscribe_to_changes(&lab, &stranger, false).await?;
     run(&lab, "device create before --tenant acme").await?;
@@ -56,7 +57,8 @@ async fn a_change_and_its_fence_reach_only_their_tenant() -> Result<()> {
 
     let _cut = lab.connect(1, &pump, "pump").await?;
     let revision = lab.change(0, Transition::Suspend, pump.selector()).await?.revision;
-    let (change, fence) = (next_change(&mut own).await?, next_change(&mut own).await?);
+    let change = next_change(&mut own).await?;
+    let fence = next_change(&mut own).await?;
     ensure!(change["type"] == "credential.changed" && change["revision"] == revision, "{change}");
     ensure!(change["device"] == "pump" && change["after"] == "suspended", "{change}");
     ensure!(fence["type"] == "fence.completed" && fence["revision"] == revision, "{fence}");
@@ -77,7 +79,7 @@ async fn a_change_and_its_fence_reach_only_their_tenant() -> Result<()> {
 async fn a_steady_flow_of_changes_does_not_hold_back_fence_events() -> Result<()> {
     let lab = lab(1, 1).await?;
     let (monitor, pump) = prepare(&lab).await?;
-    let mut subscriber = connect(&lab, (0, &monitor), session("m", false)?, &CHANGES[1..]).await?;
+    let mut subscriber = connect(&lab, 0, &monitor, session("m", false)?, &CHANGES[1..]).await?;
     // These are too few to fill a batch of stored fences.
     let changes = async {
         for transition in [Transition::Suspend, Transition::Reactivate].repeat(400) {
@@ -115,8 +117,9 @@ async fn changes_do_not_wait_for_their_events_which_survive_a_leader_change() ->
     fleet.start_broker(0).await?;
     fleet.broker_ready(0, TIMEOUT).await?;
 
-    let mut subscriber = connect(&fleet, (0, &monitor), session("m", true)?, &[]).await?;
-    let (mut changes, mut fences) = (Vec::new(), Vec::new());
+    let mut subscriber = connect(&fleet, 0, &monitor, session("m", true)?, &[]).await?;
+    let mut changes = Vec::new();
+    let mut fences = Vec::new();
     while fences.len() < revisions.len() {
         let event = next_change(&mut subscriber).await?;
         let seen = if event["type"] == "fence.completed" { &mut fences } else { &mut changes };
@@ -152,7 +155,7 @@ async fn a_denial_by_time_warns_of_a_future_date_and_has_a_fence_event() -> Resu
     let warned = revoqctl::succeed(&fleet, denial).await?;
     ensure!(warned.err.contains(CAUSE), "{warned:?}");
     let revision = revoqctl::revision_of(&fleet, "suspend", "").await?;
-    let mut subscriber = connect(&fleet, (0, &monitor), session("m", true)?, &[]).await?;
+    let mut subscriber = connect(&fleet, 0, &monitor, session("m", true)?, &[]).await?;
     while !is_fence_of(&next(&mut subscriber).await?, revision) {}
     fleet.change(0, Transition::Revoke, misdated.selector()).await?;
     let repeated = revoqctl::succeed(&fleet, denial).await?;

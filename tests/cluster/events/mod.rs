@@ -76,7 +76,8 @@ fn with_will(connect: Connect, topic: &str) -> Result<Connect> {
 /// Connects to broker node `n`, retrying while it is not serving, and subscribes.
 async fn connect(
     cluster: &ClusterAccess,
-    (n, device): (usize, &DeviceWithCertificate),
+    n: usize,
+    device: &DeviceWithCertificate,
     connect: Connect,
     filters: &[&str],
 ) -> Result<MqttTestClient> {

@@ -15,25 +15,30 @@ use super::{
 async fn every_kind_of_subscriber_sees_takeovers_in_order() -> Result<()> {
     let lab = lab(1, 3).await?;
     let (monitor, pump) = prepare(&lab).await?;
-    let (mut plain, mut shared) = (Vec::new(), Vec::new());
+    let mut plain = Vec::new();
+    let mut shared = Vec::new();
     for n in 0..6 {
-        let (at, group) = ((n % 3, &monitor), format!("$share/{n}/{PUMP}"));
-        plain.push(connect(&lab, at, session(&format!("plain{n}"), n >= 3)?, &[PUMP, "data"]).await?);
-        shared.push(connect(&lab, at, session(&format!("shared{n}"), n >= 3)?, &[&group]).await?);
+        let group = format!("$share/{n}/{PUMP}");
+        plain.push(
+            connect(&lab, n % 3, &monitor, session(&format!("plain{n}"), n >= 3)?, &[PUMP, "data"]).await?,
+        );
+        shared
+            .push(connect(&lab, n % 3, &monitor, session(&format!("shared{n}"), n >= 3)?, &[&group]).await?);
     }
     disconnect(plain.remove(5)).await?;
     disconnect(shared.remove(5)).await?;
 
-    let (id, mut connections) = ("a/+/#\"ü", Vec::new());
+    let id = "a/+/#\"ü";
+    let mut connections = Vec::new();
     for n in 0..6 {
-        let mut client = connect(&lab, (n % 3, &pump), with_will(session(id, true)?, "data")?, &[]).await?;
+        let mut client = connect(&lab, n % 3, &pump, with_will(session(id, true)?, "data")?, &[]).await?;
         client.publish_acknowledged("data", "message").await?;
         connections.push(client);
     }
     disconnect(connections.remove(5)).await?;
 
-    plain.push(connect(&lab, (0, &monitor), session("plain5", true)?, &[]).await?);
-    shared.push(connect(&lab, (1, &monitor), session("shared5", true)?, &[]).await?);
+    plain.push(connect(&lab, 0, &monitor, session("plain5", true)?, &[]).await?);
+    shared.push(connect(&lab, 1, &monitor, session("shared5", true)?, &[]).await?);
     let all =
         format!("new_session message {}client_disconnect", "will taken_over resumed message ".repeat(5));
     for subscriber in &mut plain {
@@ -53,7 +58,8 @@ async fn every_kind_of_subscriber_sees_takeovers_in_order() -> Result<()> {
 
 /// Reads up to the message `end`, and checks that connections alternate and that the last one is open.
 async fn expect_alternation(subscriber: &mut MqttTestClient, tenant: &str) -> Result<()> {
-    let (mut online, mut latest) = (None, None);
+    let mut online = None;
+    let mut latest = None;
     loop {
         let event = next(subscriber).await?;
         if event["reason"] == "end" {
@@ -76,7 +82,7 @@ async fn racing_connections_alternate_and_stay_in_their_tenant() -> Result<()> {
     let lab = lab(1, 3).await?;
     let tenants = [("default", prepare(&lab).await?), ("acme", prepare_acme(&lab).await?)];
     let (monitor, pump) = &tenants[1].1;
-    let mut disabled = connect(&lab, (0, monitor), session("early", false)?, &[PUMP, "data"]).await?;
+    let mut disabled = connect(&lab, 0, monitor, session("early", false)?, &[PUMP, "data"]).await?;
     let mut unseen = lab.connect(1, pump, "unseen").await?;
     unseen.publish_acknowledged("data", "first").await?;
     expect(&mut disabled, "first").await?;
@@ -86,13 +92,13 @@ async fn racing_connections_alternate_and_stay_in_their_tenant() -> Result<()> {
         let mut subscribers = Vec::new();
         for n in 0..4 {
             let session = session(&n.to_string(), n == 3)?;
-            subscribers.push(connect(&lab, (n % 3, monitor), session, &[PUMP, "data"]).await?);
+            subscribers.push(connect(&lab, n % 3, monitor, session, &[PUMP, "data"]).await?);
         }
         for _ in 0..20 {
             // The losers of a race are rejected or cut.
             join_all((0..3).map(|n| lab.try_connect(n, pump, "same"))).await;
         }
-        let mut last = connect(&lab, (0, pump), session("same", false)?, &[]).await?;
+        let mut last = connect(&lab, 0, pump, session("same", false)?, &[]).await?;
         last.publish_acknowledged("data", "end").await?;
         try_join_all(subscribers.iter_mut().map(|subscriber| expect_alternation(subscriber, tenant))).await
     }))
@@ -105,17 +111,17 @@ async fn racing_connections_alternate_and_stay_in_their_tenant() -> Result<()> {
 async fn the_reason_says_how_a_connection_ended() -> Result<()> {
     let lab = lab(1, 2).await?;
     let (monitor, pump) = prepare(&lab).await?;
-    let mut subscriber = connect(&lab, (0, &monitor), session("monitor", false)?, &[PUMP]).await?;
+    let mut subscriber = connect(&lab, 0, &monitor, session("monitor", false)?, &[PUMP]).await?;
     drop(lab.connect(1, &pump, "lost").await?);
     expect(&mut subscriber, "new_session connection_lost").await?;
     let _silent =
-        connect(&lab, (1, &pump), Connect { keepalive_s: 1, ..session("silent", false)? }, &[]).await?;
+        connect(&lab, 1, &pump, Connect { keepalive_s: 1, ..session("silent", false)? }, &[]).await?;
     expect(&mut subscriber, "new_session keep_alive_timeout").await?;
     let _suspended = lab.connect(1, &pump, "suspended").await?;
     run(&lab, "device suspend pump --wait").await?;
     expect(&mut subscriber, "new_session denied").await?;
     run(&lab, "device reactivate pump --wait").await?;
-    let _revoked = connect(&lab, (1, &pump), session("revoked", true)?, &[]).await?;
+    let _revoked = connect(&lab, 1, &pump, session("revoked", true)?, &[]).await?;
     lab.change(0, revoq_proto::v1::Transition::Revoke, pump.selector()).await?;
     expect(&mut subscriber, "new_session denied").await?;
     lab.cluster.shutdown().await;
@@ -131,17 +137,18 @@ async fn the_clients_of_a_killed_node_are_reported() -> Result<()> {
     let (monitor, pump) = prepare(&fleet).await?;
     let mut clients = Vec::new();
     for n in 0..=CLIENTS {
-        clients.push(connect(&fleet, (2, &pump), session(&n.to_string(), n % 2 == 0)?, &[]).await?);
+        clients.push(connect(&fleet, 2, &pump, session(&n.to_string(), n % 2 == 0)?, &[]).await?);
     }
     let mut subscribers = [
-        connect(&fleet, (0, &monitor), session("clean", false)?, &[PUMP]).await?,
-        connect(&fleet, (1, &monitor), session("persistent", true)?, &[PUMP]).await?,
-        connect(&fleet, (1, &monitor), session("shared", true)?, &[&format!("$share/g/{PUMP}")]).await?,
+        connect(&fleet, 0, &monitor, session("clean", false)?, &[PUMP]).await?,
+        connect(&fleet, 1, &monitor, session("persistent", true)?, &[PUMP]).await?,
+        connect(&fleet, 1, &monitor, session("shared", true)?, &[&format!("$share/g/{PUMP}")]).await?,
     ];
     fleet.broker_process(2).kill().await?;
-    let _moved = connect(&fleet, (0, &pump), session("0", true)?, &[]).await?;
+    let _moved = connect(&fleet, 0, &pump, session("0", true)?, &[]).await?;
     for subscriber in &mut subscribers {
-        let (mut lost, mut moved) = (BTreeSet::new(), Vec::new());
+        let mut lost = BTreeSet::new();
+        let mut moved = Vec::new();
         while lost.len() < CLIENTS || moved.len() < 2 {
             let event = next(subscriber).await?;
             if event["client_id"] == "0" {
@@ -162,10 +169,11 @@ async fn the_clients_of_a_killed_node_are_reported() -> Result<()> {
 async fn events_have_the_node_and_unless_withheld_the_address() -> Result<()> {
     let lab = lab(1, 2).await?;
     let (monitor, pump) = prepare(&lab).await?;
-    let mut reader = connect(&lab, (0, &monitor), session("reader", true)?, &[PUMP]).await?;
+    let mut reader = connect(&lab, 0, &monitor, session("reader", true)?, &[PUMP]).await?;
     let mut visit = async || {
-        let stream = connect(&lab, (1, &pump), session("pump", false)?, &[]).await?.into_stream();
-        let (address, connected) = (stream.get_ref().0.local_addr()?, next(&mut reader).await?);
+        let stream = connect(&lab, 1, &pump, session("pump", false)?, &[]).await?.into_stream();
+        let address = stream.get_ref().0.local_addr()?;
+        let connected = next(&mut reader).await?;
         drop(stream);
         anyhow::Ok((address.to_string(), [connected, next(&mut reader).await?]))
     };

@@ -13,8 +13,8 @@ async fn numbers(
 ) -> Result<[Option<u64>; 2]> {
     set_events(fleet, &["on", "--tenant=default", "--wait"]).await?;
     // Unlike a clean session, a persistent one is accepted only once the node uses the restored message log.
-    let mut monitor = connect(fleet, (0, monitor), session(id, true)?, &[PUMP]).await?;
-    let _pump = connect(fleet, (0, pump), session(id, false)?, &[]).await?;
+    let mut monitor = connect(fleet, 0, monitor, session(id, true)?, &[PUMP]).await?;
+    let _pump = connect(fleet, 0, pump, session(id, false)?, &[]).await?;
     loop {
         let event = next(&mut monitor).await?;
         if event["client_id"] == id {

@@ -86,7 +86,8 @@ async fn chips_without_a_name_of_their_own_become_separate_devices() -> Result<(
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_certificate_that_openssl_accepts_connects_or_is_refused_with_its_cause() -> Result<()> {
     let lab = start("unusual").await?;
-    let (table, mut trusted) = (read(&lab, "unusual.tsv")?, Vec::new());
+    let table = read(&lab, "unusual.tsv")?;
+    let mut trusted = Vec::new();
     for row in table.lines() {
         let [name, root, cause] = row.split('\t').collect::<Vec<_>>()[..] else { anyhow::bail!("{row}") };
         if !trusted.contains(&root) {

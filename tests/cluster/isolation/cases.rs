@@ -17,7 +17,8 @@ use super::transport::grpc;
 async fn administrators_and_tokens_stop_working_with_their_tenant() -> Result<()> {
     let lab = start_lab().await?;
     call::<()>(&lab, "Tenants.Create", message!(CreateTenantRequest, name: ACME)).await?;
-    let (olga, token) = (administrator(&lab, ACME, "olga").await?, api_client(&lab, ACME, "ci").await?);
+    let olga = administrator(&lab, ACME, "olga").await?;
+    let token = api_client(&lab, ACME, "ci").await?;
     let console = browser(&lab, olga.clone()).await?;
     let follow = message!(FollowRequest, of: v1::follow_request::Of::Filter("#".to_owned()));
     let mut followed = TopicsClient::new(olga.clone()).follow(follow).await?.into_inner();
@@ -58,8 +59,10 @@ async fn administrators_and_tokens_stop_working_with_their_tenant() -> Result<()
 async fn an_explanation_does_not_reveal_the_first_use_rule_of_another_tenant() -> Result<()> {
     const EXPLAIN: &str = "Recoveries.ExplainFirstUse";
     let fixture = IsolationFixture::start().await?;
-    let (lab, chain) = (&fixture.lab, &fixture.rival.credentials.first_use);
-    let (olga, request) = (administrator(lab, ACME, "olga").await?, prost::Message::encode_to_vec(chain));
+    let lab = &fixture.lab;
+    let chain = &fixture.rival.credentials.first_use;
+    let olga = administrator(lab, ACME, "olga").await?;
+    let request = prost::Message::encode_to_vec(chain);
     let without_rule = grpc(olga.clone(), EXPLAIN, None, &request).await?.to_string();
     let rule = message!(SetFirstUseRequest, tenant: RIVAL, name: "plant", first_use: v1::FirstUse::default());
     call::<()>(lab, "Authorities.SetFirstUse", rule).await?;

@@ -30,7 +30,8 @@ async fn tenants(lab: &InProcessTestCluster, variable: &str, line: &str) -> Resu
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_flag_and_the_variable_limit_commands_that_name_no_tenant() -> Result<()> {
     let fixture = IsolationFixture::start().await?;
-    let (lab, rival) = (&fixture.lab, &fixture.rival);
+    let lab = &fixture.lab;
+    let rival = &fixture.rival;
     let before = fixture.state_outside_acme().await?;
     for line in ["session list", "session show online", "session refused", "access list"] {
         ensure!(tenants(lab, "", line).await? == [ACME, RIVAL], "{line}");

@@ -234,7 +234,8 @@ impl IsolationFixture {
         sso.mappings.retain(|one| one.tenant != ACME);
         tenants.tenants.retain(|one| one.name != ACME);
         administrators.administrators.retain(|one| one.tenant != ACME);
-        let (rival, default) = (state_of(observer, RIVAL).await?, state_of(observer, "default").await?);
+        let rival = state_of(observer, RIVAL).await?;
+        let default = state_of(observer, "default").await?;
         Ok(format!(
             "{:?}\n{:?}\n{:?}\n{:?}\n{rival}{default}",
             tenants.tenants, settings.settings, administrators.administrators, sso.mappings
@@ -244,7 +245,8 @@ impl IsolationFixture {
     /// The state of all tenants and of the cluster, including the length of the audit log.
     pub(super) async fn whole_state(&self) -> Result<String> {
         let audit: v1::ListAuditResponse = call_on(self.observer.clone(), "Audit.List", ()).await?;
-        let (others, acme) = (self.state_outside_acme().await?, state_of(&self.observer, ACME).await?);
+        let others = self.state_outside_acme().await?;
+        let acme = state_of(&self.observer, ACME).await?;
         Ok(format!("{} audit entries\n{others}{acme}", audit.last))
     }
 
@@ -414,7 +416,8 @@ async fn leave_messages(
         Ok(shown.sessions.iter().any(|session| session.away_ms > 0).then_some(()))
     })
     .await?;
-    let (topic, payload) = (format!("state/{mark}"), mark.to_owned());
+    let topic = format!("state/{mark}");
+    let payload = mark.to_owned();
     let retained =
         message!(PublishRequest, tenant: tenant, topic: topic, payload: payload, qos: 1_u32, retain: true);
     call(lab, "Topics.Publish", retained).await

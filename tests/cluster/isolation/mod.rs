@@ -48,8 +48,8 @@ struct IsolationCase<R> {
 /// Fails unless the table has a case for everything that is served, and for nothing else.
 fn check_coverage<R>(table: &[IsolationCase<R>], served: &BTreeSet<String>) -> Result<()> {
     let covered: BTreeSet<_> = table.iter().map(|case| case.name.to_owned()).collect();
-    let (missing, stale): (Vec<_>, Vec<_>) =
-        (served.difference(&covered).collect(), covered.difference(served).collect());
+    let missing: Vec<_> = served.difference(&covered).collect();
+    let stale: Vec<_> = covered.difference(served).collect();
     ensure!(missing.is_empty() && stale.is_empty(), "add cases for {missing:?}; remove those for {stale:?}");
     Ok(())
 }

@@ -423,8 +423,8 @@ async fn every_route_honours_or_refuses_a_dry_run() -> Result<()> {
 async fn routes_for_sessions_messages_and_nodes_report_their_effect() -> Result<()> {
     let fixture = IsolationFixture::start().await?;
     let client = api_client(&fixture.lab, "", "caller").await?;
-    let (session, retained) =
-        ("/persistent-sessions/offline?tenant=acme&device=pump", "/retained?tenant=acme&filter=%23");
+    let session = "/persistent-sessions/offline?tenant=acme&device=pump";
+    let retained = "/retained?tenant=acme&filter=%23";
     let disconnect = ("/sessions/disconnect?tenant=acme", r#"{"client_id": "online"}"#);
     for (method, (path, body), pointer, expected) in [
         ("GET", (session, ""), "/items/0/client_id", json!("offline")),
@@ -475,7 +475,8 @@ async fn every_route_follows_the_common_rules_and_its_description() -> Result<()
         ["DELETE /nodes/{node}", "PUT /replicas", "POST /cluster-authority/retire"];
     let fixture = IsolationFixture::start().await?;
     let client = api_client(&fixture.lab, "", "caller").await?;
-    let (mut document, mut responses) = (Value::Null, Vec::new());
+    let mut document = Value::Null;
+    let mut responses = Vec::new();
     for (number, mut case) in table(&fixture.acme_target(), ACME).into_iter().enumerate() {
         if case.expect == Refused && !DESTRUCTIVE.contains(&case.name) {
             case.request.tenant.clear();

@@ -205,7 +205,8 @@ fn jwt_changes(&RequestTarget { tenant, .. }: &RequestTarget<'_>, dry: bool) -> 
 }
 
 fn crls(&RequestTarget { tenant, of, .. }: &RequestTarget<'_>) -> Vec<RpcCase> {
-    let (name, crl) = ("plant", of.credentials.crl_pem.clone());
+    let name = "plant";
+    let crl = of.credentials.crl_pem.clone();
     let configure = message!(ConfigureCrlSourceRequest, tenant: tenant, name: name, interval_ms: 60_000_u64);
     vec![
         rpc("CrlFiles.Import", OwnOnly, message!(ImportCrlRequest, tenant: tenant, name: "new", crl: crl)),
@@ -219,7 +220,8 @@ fn crls(&RequestTarget { tenant, of, .. }: &RequestTarget<'_>) -> Vec<RpcCase> {
 }
 
 fn webhooks(&RequestTarget { tenant, .. }: &RequestTarget<'_>) -> Vec<RpcCase> {
-    let (name, url) = ("hook", super::fixture::WEBHOOK_URL);
+    let name = "hook";
+    let url = super::fixture::WEBHOOK_URL;
     let create = message!(CreateWebhookRequest, tenant: tenant, name: "new", filter: "unused", url: url);
     let authorized = v1::CreateAuthorizedWebhookRequest {
         webhook: Some(v1::CreateWebhookRequest { name: "authorized".to_owned(), ..create.clone() }),
@@ -256,10 +258,8 @@ fn forwarding(&RequestTarget { tenant, .. }: &RequestTarget<'_>) -> Vec<RpcCase>
         bridge: Some(bridge),
         options: Some(message!(BridgeOptions, rate: 5_u32)),
     };
-    let (create, update) = (
-        super::fixture::new_bridge(tenant, "paced", "unused"),
-        message!(ConfigureBridgeRequest, tenant: tenant, name: "link"),
-    );
+    let create = super::fixture::new_bridge(tenant, "paced", "unused");
+    let update = message!(ConfigureBridgeRequest, tenant: tenant, name: "link");
     let all = message!(SetAsideSelection, tenant: tenant, webhook: "hook", all: true);
     vec![
         rpc("Forwarding.CreateBridge", OwnOnly, with_rate(create)),
@@ -405,7 +405,8 @@ fn issuing(&RequestTarget { tenant, spare, .. }: &RequestTarget<'_>) -> Vec<RpcC
 }
 
 fn certificates(&RequestTarget { tenant, of, fresh, spare }: &RequestTarget<'_>, csr: &[u8]) -> Vec<RpcCase> {
-    let (authority, leaf) = (spare.authority_pem.clone(), spare.leaf_pem.clone());
+    let authority = spare.authority_pem.clone();
+    let leaf = spare.leaf_pem.clone();
     let first_use = v1::FirstUse::default();
     let sign = message!(SignCertificateRequest, tenant: tenant, device: fresh, authority: "factory", csr: csr.to_vec());
     let list = message!(ListCertificatesRequest, tenant: tenant);
@@ -690,7 +691,10 @@ fn served(with_field: Option<&str>) -> Result<BTreeSet<String>> {
 
 async fn check(is_bound: bool) -> Result<()> {
     let mut fixture = IsolationFixture::start().await?;
-    let csr = CertificateParams::default().serialize_request(&KeyPair::generate()?)?.der().to_vec();
+    let csr = CertificateParams::default()
+        .serialize_request(&KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?)?
+        .der()
+        .to_vec();
     let table = |target: &RequestTarget<'_>| table(target, &csr);
     check_coverage(&table(&fixture.acme_target()), &served(None)?)?;
     let (channel, scope) = match is_bound {

@@ -32,8 +32,10 @@ async fn expect_errors(lab: &ClusterAccess, line: &str, errors: &[&str]) -> Resu
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_fleet_is_imported_and_revoked_with_one_fence() -> Result<()> {
-    let (lab, root) = (InProcessTestCluster::start(1, 2).await?, ExternalAuthority::root("plant")?);
-    let (line, count) = (root.intermediate("line")?, BULK_ENTRIES_MAX + 1);
+    let lab = InProcessTestCluster::start(1, 2).await?;
+    let root = ExternalAuthority::root("plant")?;
+    let line = root.intermediate("line")?;
+    let count = BULK_ENTRIES_MAX + 1;
     let leaves = (1..=count as u64).map(|n| line.leaf(&n.to_string(), n)).collect::<Result<Vec<_>>>()?;
     let expired = line.leaf_with("old", |params| params.not_after = rcgen::date_time_ymd(2020, 1, 1))?;
     write(&lab, "root.pem", root.pem())?;
@@ -90,10 +92,12 @@ async fn a_fleet_is_imported_and_revoked_with_one_fence() -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn serial_numbers_revoke_registered_unseen_and_ca_certificates() -> Result<()> {
-    let (lab, root) = (InProcessTestCluster::start(1, 1).await?, ExternalAuthority::root("plant")?);
+    let lab = InProcessTestCluster::start(1, 1).await?;
+    let root = ExternalAuthority::root("plant")?;
     let line = root.intermediate_with("line", |params| params.serial_number = Some(0x30.into()))?;
-    let (known, unseen, below) =
-        (root.leaf("known", 0x10)?, root.leaf("unseen", 0x20)?, line.leaf("below", 1)?);
+    let known = root.leaf("known", 0x10)?;
+    let unseen = root.leaf("unseen", 0x20)?;
+    let below = line.leaf("below", 1)?;
     write(&lab, "root.pem", root.pem())?;
     write(&lab, "fleet.pem", bundle([&known, &below]) + &line.pem())?;
     json(
@@ -112,8 +116,8 @@ async fn serial_numbers_revoke_registered_unseen_and_ca_certificates() -> Result
     ensure!(json(&lab, &format!("{revoke} CN=plant --dry-run")).await?["live_sessions"] == 2);
     let done = json(&lab, &format!("{revoke} root.pem --wait")).await?;
     ensure!(done["credentials"] == 3 && done["unregistered"] == 2, "{done}");
-    let (of_ca, of_batch) =
-        (revision_of(&lab, "revoke", "serial").await?, revision_of(&lab, "revoke", "m-known").await?);
+    let of_ca = revision_of(&lab, "revoke", "serial").await?;
+    let of_batch = revision_of(&lab, "revoke", "m-known").await?;
     ensure!(of_ca < of_batch, "the fence of the batch does not cover the certificates below the CA");
     for leaf in [&known, &unseen, &below] {
         ensure!(lab.connect_leaf(0, leaf, "").await?.is_none());
@@ -146,7 +150,8 @@ async fn serial_numbers_revoke_registered_unseen_and_ca_certificates() -> Result
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_revocation_can_be_repeated_after_the_leader_is_killed() -> Result<()> {
     let fleet = ProcessFleet::start(FleetConfig { settings: Vec::new(), ..FleetConfig::sized(3, 1) }).await?;
-    let (root, count) = (ExternalAuthority::root("plant")?, 2 * BULK_ENTRIES_MAX + 1);
+    let root = ExternalAuthority::root("plant")?;
+    let count = 2 * BULK_ENTRIES_MAX + 1;
     let leaves = (1..=count as u64).map(|n| root.leaf(&n.to_string(), n)).collect::<Result<Vec<_>>>()?;
     let rows: String = leaves.iter().map(|leaf| format!("{}\n", Fingerprint::of(&leaf.chain[0]))).collect();
     write(&fleet, "root.pem", root.pem())?;

@@ -180,9 +180,10 @@ async fn connected_devices_outlast_the_first_cluster_authority() -> Result<()> {
     site.expect_expiring("authority", 1).await?;
     ensure!(!site.succeed("cluster status").await?.contains("move its devices"));
     tokio::try_join!(site.start_broker(0), site.start_broker(1))?;
-    let (old, leaf) = (site.succeed("cluster root").await?, site.issue().await?);
-    let (mut subscriber, mut publisher) =
-        (site.connect(0, &old, &leaf).await?, site.connect(1, &old, &leaf).await?);
+    let old = site.succeed("cluster root").await?;
+    let leaf = site.issue().await?;
+    let mut subscriber = site.connect(0, &old, &leaf).await?;
+    let mut publisher = site.connect(1, &old, &leaf).await?;
     subscriber.subscribe("readings").await?;
 
     std::fs::remove_file(site.fleet.data(0).join("cluster-root-key.pem"))?;
@@ -237,8 +238,9 @@ async fn a_cluster_returns_after_its_authority_expired_while_it_was_off() -> Res
 async fn a_retired_cluster_authority_is_no_longer_trusted() -> Result<()> {
     let site = Site::start(3, 1, false).await?;
     let fleet = &site.fleet;
-    let (old, leaf, leader) =
-        (site.succeed("cluster root").await?, site.issue().await?, fleet.leader().await?);
+    let old = site.succeed("cluster root").await?;
+    let leaf = site.issue().await?;
+    let leader = fleet.leader().await?;
     site.succeed("cluster authority renew").await?;
     fleet.replica_process(leader).kill().await?;
     fleet.start_replica(leader).await?;
@@ -287,7 +289,8 @@ async fn a_retired_cluster_authority_is_no_longer_trusted() -> Result<()> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_backup_restores_the_cluster_authority_of_its_time() -> Result<()> {
     let mut site = Site::start(1, 1, true).await?;
-    let (old, leaf) = (site.succeed("cluster root").await?, site.issue().await?);
+    let old = site.succeed("cluster root").await?;
+    let leaf = site.issue().await?;
     site.fleet.broker_process(0).terminate(TIMEOUT).await?;
     site.repeat("cluster authority retire", |done| done.err.contains("no previous authority")).await?;
     site.succeed("cluster backup before.backup").await?;
@@ -322,8 +325,8 @@ async fn a_backup_restores_the_cluster_authority_of_its_time() -> Result<()> {
 async fn restore(site: &Site, backup: &str) -> Result<()> {
     site.fleet.replica_process(0).kill().await?;
     std::fs::remove_dir_all(site.fleet.data(0))?;
-    let (clock, path) =
-        (site.clock.environment()?, site.fleet.directory().join(backup).display().to_string());
+    let clock = site.clock.environment()?;
+    let path = site.fleet.directory().join(backup).display().to_string();
     let mut variables: Vec<_> = clock.iter().map(|(name, value)| (*name, value.as_str())).collect();
     variables.push(("REVOQ_CONTROL_RESTORE", &path));
     site.fleet.start_replica_with(0, &variables).await?;

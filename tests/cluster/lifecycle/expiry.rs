@@ -16,7 +16,8 @@ const YEAR_S: i64 = 365 * 86_400;
 
 /// A self-signed certificate that is a year old.
 fn expiring_in(days: u32) -> Result<(Certificate, KeyPair)> {
-    let (mut parameters, key) = (CertificateParams::new(["localhost".to_owned()])?, KeyPair::generate()?);
+    let mut parameters = CertificateParams::new(["localhost".to_owned()])?;
+    let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?;
     parameters.not_before = (SystemTime::now() - DAY * 365).into();
     parameters.not_after = (SystemTime::now() + DAY * days).into();
     Ok((parameters.self_signed(&key)?, key))

@@ -71,7 +71,8 @@ async fn settled_keys(fleet: &ProcessFleet) -> Result<Value> {
     until("every replica holds only the current key, and signs", TIMEOUT, || async {
         let keys: Value = serde_json::from_str(&succeed(fleet, "cluster keys --output json").await?.out)?;
         for n in 0..fleet.replicas() {
-            let (tenant, device) = ("default".to_owned(), "probe".to_owned());
+            let tenant = "default".to_owned();
+            let device = "probe".to_owned();
             let request = v1::IssueCertificateRequest { tenant, device, ..Default::default() };
             if keys["replicas"][n]["keys"] != json!([keys["key"]])
                 || CertificatesClient::new(fleet.channel(n)?).issue(request).await.is_err()

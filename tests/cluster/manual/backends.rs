@@ -66,7 +66,8 @@ async fn follow(section: &str) -> Result<()> {
     let lab = InProcessTestCluster::start(1, 1).await?;
     lab.wait_feature("format-6").await?;
     let token = lab.revoqctl_ok(&["api-token", "create", "backend", "--role", "administrator"]).await?;
-    let (reader, factory) = (Reader { lab: &lab, token }, ExternalAuthority::root("Factory")?);
+    let reader = Reader { lab: &lab, token };
+    let factory = ExternalAuthority::root("Factory")?;
     std::fs::write(lab.directory().join("backend.py"), block(section, "python")?)?;
     std::fs::write(lab.directory().join("factory.pem"), factory.pem())?;
     std::fs::create_dir(lab.directory().join("fleet"))?;

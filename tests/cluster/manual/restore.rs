@@ -62,7 +62,8 @@ impl ReplicaHost {
     /// Starts a cluster, and archives the device `pump-7`.
     async fn with_archive() -> Result<ReplicaHost> {
         let mut host = ReplicaHost { replica: None, directory: TempDir::new()? };
-        let (path, secret) = (host.directory.path(), fleet::SECRET);
+        let path = host.directory.path();
+        let secret = fleet::SECRET;
         let config = format!(
             "name = 'one'\ndata = '{DATA}'\nlisten = '127.0.0.1:0'\nsecret = '{secret}'\narchive = 'revoq'"
         );

@@ -24,7 +24,7 @@ async fn token(lab: &InProcessTestCluster) -> Result<String> {
 /// Creates the files for a node that starts with a certificate instead of a join token. The certificate is
 /// valid only for client authentication.
 async fn identity(lab: &InProcessTestCluster, name: &str) -> Result<IdentityFiles> {
-    let key = rcgen::KeyPair::generate()?;
+    let key = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?;
     let csr = rcgen::CertificateParams::default().serialize_request(&key)?;
     let request = v1::JoinRequest {
         token: token(lab).await?,

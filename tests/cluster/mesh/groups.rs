@@ -76,8 +76,8 @@ async fn local_first_uses_other_nodes_only_without_a_local_member() -> Result<()
     let fleet = ProcessFleet::start(FleetConfig { broker_environment, ..FleetConfig::sized(1, 2) }).await?;
     fleet.wait_linked().await?;
     let device = fleet.issue("device").await?;
-    let (mut near, mut far) =
-        (fleet.connect(0, &device, "near").await?, fleet.connect(1, &device, "far").await?);
+    let mut near = fleet.connect(0, &device, "near").await?;
+    let mut far = fleet.connect(1, &device, "far").await?;
     for member in [&mut near, &mut far] {
         member.subscribe("$share/workers/jobs").await?;
     }

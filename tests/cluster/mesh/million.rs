@@ -73,7 +73,8 @@ async fn wait_for_interest(
 async fn filters_of_other_nodes_use_little_memory_and_reach_a_joining_node() -> Result<()> {
     let (sessions, buffers) = if is_long() { (100, 1_024) } else { (10, BUFFERS_KIB) };
     let filters = sessions * FILTERS_PER_SESSION;
-    let (settings, broker_environment) = (Vec::new(), vec![SUBSCRIPTIONS_MAX]);
+    let settings = Vec::new();
+    let broker_environment = vec![SUBSCRIPTIONS_MAX];
     let fleet =
         ProcessFleet::start(FleetConfig { settings, broker_environment, ..FleetConfig::sized(1, 3) }).await?;
     let device = fleet.issue("gate").await?;

@@ -26,7 +26,8 @@ async fn sessions_on_all_nodes_are_listed_and_disconnected_with_their_subscripti
     let sessions = list().await?;
     let items = sessions["items"].as_array().context("a list")?;
     for node in 1..=NODES {
-        let (name, client_id) = (format!("broker-{node}"), format!("subscriber-{}", node - 1));
+        let name = format!("broker-{node}");
+        let client_id = format!("subscriber-{}", node - 1);
         let is_it = |item: &&Value| item["node_name"] == *name && item["client_id"] == *client_id;
         ensure!(items.iter().filter(is_it).count() == 1, "{name}: {sessions:#}");
     }

@@ -50,7 +50,8 @@ async fn subscribe(client: &mut MqttTestClient, filter: &str) -> Result<()> {
 }
 
 async fn unsubscribe(client: &mut MqttTestClient, filter: &str) -> Result<()> {
-    let (packet_id, user_properties) = (PacketId::FIRST, UserProperties::default());
+    let packet_id = PacketId::FIRST;
+    let user_properties = UserProperties::default();
     let unsubscribe = Unsubscribe { packet_id, user_properties, filters: vec![filter.parse()?] };
     send_and_await_ack(client, &Packet::Unsubscribe(unsubscribe)).await
 }
@@ -92,7 +93,8 @@ async fn messages_published_after_suback_arrive_from_every_node() -> Result<()> 
         let subscriber = fixture.client(lane % NODES, &format!("sub-{lane}")).await?;
         let publisher = fixture.client((lane + 1) % NODES, &format!("pub-{lane}")).await?;
         lanes.spawn(async move {
-            let (topic, sent) = (format!("race/{lane}"), AtomicUsize::new(0));
+            let topic = format!("race/{lane}");
+            let sent = AtomicUsize::new(0);
             tokio::select! {
                 stopped = count_up(publisher, &topic, &sent) => stopped,
                 caught = subscribe_repeatedly(subscriber, lane, &topic, &sent) => caught,

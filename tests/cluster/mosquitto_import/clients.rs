@@ -58,8 +58,8 @@ impl Transcript {
             match &packet {
                 Packet::Publish(publish) if publish.payload.starts_with(self.round.as_bytes()) => {
                     let verb = if publish.retain { "finds retained" } else { "receives" };
-                    let (topic, payload) =
-                        (publish.topic.as_str(), String::from_utf8_lossy(&publish.payload));
+                    let topic = publish.topic.as_str();
+                    let payload = String::from_utf8_lossy(&publish.payload);
                     self.lines.insert(format!("{} {verb} {topic}: {payload}", client.name));
                 }
                 Packet::SubAck(ack) => {

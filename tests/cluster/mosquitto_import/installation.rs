@@ -75,7 +75,8 @@ impl Installation {
                     max_keepalive 600\npersistent_client_expiration 2m\ninclude_dir conf.d\n";
         self.write("mosquitto.conf", main)?;
         for (n, (_, lines)) in LISTENERS.iter().enumerate() {
-            let (at, lines) = (address(n), lines.join("\n"));
+            let at = address(n);
+            let lines = lines.join("\n");
             let text =
                 format!("listener {} {}\nacl_file acl\nmax_connections 500\n{lines}\n", at.port(), at.ip());
             self.write(&format!("conf.d/{n}.conf"), &text)?;
@@ -92,8 +93,12 @@ impl Installation {
         self.write("server.key", &pem::encode(pem::PRIVATE_KEY, server.key.secret_der()))?;
         let [hashed, unhashed, no_crl, expired] =
             ["hashed", "unhashed", "no CRL", "expired"].map(ExternalAuthority::root);
-        let (hashed, unhashed, no_crl, expired) = (hashed?, unhashed?, no_crl?, expired?);
-        let (listed, unlisted) = (root.intermediate("listed")?, root.intermediate("unlisted")?);
+        let hashed = hashed?;
+        let unhashed = unhashed?;
+        let no_crl = no_crl?;
+        let expired = expired?;
+        let listed = root.intermediate("listed")?;
+        let unlisted = root.intermediate("unlisted")?;
         self.write("ca.pem", &[&listed, root, &no_crl, &expired].map(ExternalAuthority::pem).concat())?;
         self.write("cas/hashed.pem", &hashed.pem())?;
         ensure!(run("openssl", [PathBuf::from("rehash"), self.directory.join("cas")]).await?.code == 0);

@@ -91,7 +91,8 @@ async fn the_same_clients_connect_and_receive_the_same_messages() -> Result<()> 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_container_layout_with_many_user_blocks_is_imported_once() -> Result<()> {
     let lab = InProcessTestCluster::start(1, 1).await?;
-    let (source, at) = (Installation::new(&lab)?, address(0));
+    let source = Installation::new(&lab)?;
+    let at = address(0);
     let files = "password_file /mosquitto/config/passwd\r\nacl_file /mosquitto/config/acl";
     source.write(
         "mosquitto.conf",

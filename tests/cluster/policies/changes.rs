@@ -14,7 +14,8 @@ fn device(name: &str) -> Clients {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn live_sessions_keep_only_the_permissions_that_remain() -> Result<()> {
     let lab = InProcessTestCluster::start(1, 1).await?;
-    let (reader, other) = (lab.issue("reader").await?, lab.issue("other").await?);
+    let reader = lab.issue("reader").await?;
+    let other = lab.issue("other").await?;
     let mut reading = client(&lab, 0, &reader, connect(Version::V5, "reader")?).await?;
     let mut others = client(&lab, 0, &other, connect(Version::V5, "other")?).await?;
     for filter in ["a/#", "b/#", "$share/g/a/#"] {
@@ -51,7 +52,8 @@ async fn live_sessions_keep_only_the_permissions_that_remain() -> Result<()> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn persistent_sessions_are_authorized_again_when_resumed() -> Result<()> {
     let lab = InProcessTestCluster::start(1, 1).await?;
-    let (reader, other) = (lab.issue("reader").await?, lab.issue("other").await?);
+    let reader = lab.issue("reader").await?;
+    let other = lab.issue("other").await?;
     let persistent = |clean_start| -> Result<Connect> {
         let mut connect = Connect { clean_start, ..connect(Version::V5, "reader")? };
         connect.properties.session_expiry_s = Some(600);
@@ -84,7 +86,8 @@ async fn persistent_sessions_are_authorized_again_when_resumed() -> Result<()> {
 async fn label_policies_apply_to_clients_that_are_already_connected() -> Result<()> {
     let lab = InProcessTestCluster::start(1, 1).await?;
     lab.revoqctl_ok(&["device", "create", "reader", "--label", "site=north"]).await?;
-    let (reader, other) = (lab.issue("reader").await?, lab.issue("other").await?);
+    let reader = lab.issue("reader").await?;
+    let other = lab.issue("other").await?;
     let mut reading = client(&lab, 0, &reader, connect(Version::V5, "reader")?).await?;
     subscribe(&mut reading, "north/#", QoS::AtLeastOnce).await?;
     subscribe(&mut reading, "south/#", QoS::AtLeastOnce).await?;

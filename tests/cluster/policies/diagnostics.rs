@@ -73,7 +73,8 @@ async fn refused_clients_are_listed_with_device_address_and_cause() -> Result<()
     let lab = InProcessTestCluster::start(1, 1).await?;
     lab.set("client_certificate", "optional").await?;
     set_password(&lab, "pump", "pump", "pencil").await?;
-    let (held, gone) = (lab.issue("held").await?.leaf, lab.issue("gone").await?.leaf);
+    let held = lab.issue("held").await?.leaf;
+    let gone = lab.issue("gone").await?.leaf;
     lab.revoqctl_ok(&["device", "suspend", "held", "--wait"]).await?;
     lab.revoqctl_ok(&["device", "revoke", "gone", "--yes", "--wait"]).await?;
     let factory = ExternalAuthority::root("Pump factory")?;

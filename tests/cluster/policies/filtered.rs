@@ -22,7 +22,8 @@ impl Fixture {
     async fn start(sessions: &str) -> Result<Fixture> {
         let lab = InProcessTestCluster::start(1, 2).await?;
         lab.set("sessions", sessions).await?;
-        let (reader, writer) = (lab.issue("reader").await?, lab.issue("writer").await?);
+        let reader = lab.issue("reader").await?;
+        let writer = lab.issue("writer").await?;
         open_to_all(&lab).await?;
         lab.wait_linked().await?;
         let mut writers = Vec::new();
@@ -94,7 +95,8 @@ impl Fixture {
     }
 
     async fn check_changes(&mut self, is_persistent: bool) -> Result<()> {
-        let (root, qos) = (format!("change-{is_persistent}"), QoS::AtLeastOnce);
+        let root = format!("change-{is_persistent}");
+        let qos = QoS::AtLeastOnce;
         self.apply("allow connect").await?;
         let mut reading = self.reader(&root, is_persistent).await?;
         subscribe(&mut reading, &format!("{root}/+"), qos).await?;

@@ -23,7 +23,8 @@ async fn with_site_policy() -> Result<InProcessTestCluster> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn live_and_new_sessions_use_the_new_labels_once_the_fence_is_complete() -> Result<()> {
     let lab = with_site_policy().await?;
-    let (pump, other) = (lab.issue("pump").await?, lab.issue("other").await?);
+    let pump = lab.issue("pump").await?;
+    let other = lab.issue("other").await?;
     let mut live = client(&lab, 0, &pump, connect(Version::V5, "live")?).await?;
     let mut writer = client(&lab, 1, &other, connect(Version::V5, "writer")?).await?;
     let mut sites = ["north", "Hall 3"];

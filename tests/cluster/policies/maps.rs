@@ -25,7 +25,8 @@ async fn changing_a_topic_map_ends_only_the_affected_sessions() -> Result<()> {
     let lab = InProcessTestCluster::start(1, 1).await?;
     // The dry run must count sessions that are stored on broker nodes.
     lab.set("sessions", "node").await?;
-    let (pump, other) = (lab.issue("pump").await?, lab.issue("other").await?);
+    let pump = lab.issue("pump").await?;
+    let other = lab.issue("other").await?;
     for (client_id, filter) in [("touched", "v1/devices/me/#"), ("apart", "news/#")] {
         let (mut raw, _) = connect_persistent(&lab, &pump, client_id).await?;
         subscribe(&mut raw, filter, QoS::AtLeastOnce).await?;
@@ -153,7 +154,8 @@ async fn response_topics_are_mapped_with_their_messages() -> Result<()> {
     for filter in ["v1/devices/me/rpc/+", "news"] {
         subscribe(&mut requester, filter, QoS::AtLeastOnce).await?;
     }
-    let (mapped, other) = ("devices/pump/rpc/1", "devices/pump/rpc/2");
+    let mapped = "devices/pump/rpc/1";
+    let other = "devices/pump/rpc/2";
     publish_request(&mut observer, mapped, "devices/pump/answer").await?;
     expect_request(&mut requester, mapped, "v1/devices/me/rpc/1", "v1/devices/me/answer").await?;
     publish_request(&mut observer, other, "devices/service/answer").await?;

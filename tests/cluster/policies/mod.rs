@@ -67,7 +67,8 @@ async fn subscribe(raw: &mut RawMqttClient, filter: &str, qos: QoS) -> Result<Re
 
 /// Publishes and completes the QoS exchange. Returns the reason code of PUBACK or PUBREC.
 async fn publish(raw: &mut RawMqttClient, mut publish: Publish) -> Result<ReasonCode> {
-    let (qos, packet_id) = (publish.qos, raw.next_id());
+    let qos = publish.qos;
+    let packet_id = raw.next_id();
     publish.packet_id = (qos != QoS::AtMostOnce).then_some(packet_id);
     raw.send_packet(&Packet::Publish(publish)).await?;
     match qos {

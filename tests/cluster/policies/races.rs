@@ -34,7 +34,9 @@ struct PolicyRaceWorker {
 impl PolicyRaceWorker {
     async fn round(&mut self) -> Result<()> {
         let PolicyRaceWorker { lab, number, device, writer, early } = self;
-        let (from, to, policy) = (format!("from/{number}"), format!("to/{number}"), format!("lane-{number}"));
+        let from = format!("from/{number}");
+        let to = format!("to/{number}");
+        let policy = format!("lane-{number}");
         let clients = Clients::Device(format!("talker-{number}"));
         device.subscribe(&to).await?;
         let fenced = AtomicBool::new(false);

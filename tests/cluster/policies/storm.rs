@@ -91,7 +91,8 @@ async fn median_suspension_time(access: &ClusterAccess, victim: &DeviceWithCerti
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn policy_changes_do_not_starve_a_suspension() -> Result<()> {
     let fleet = ProcessFleet::start(FleetConfig::single("required", [])).await?;
-    let (received, changes) = (Arc::default(), AtomicU64::new(0));
+    let received = Arc::default();
+    let changes = AtomicU64::new(0);
     let mut subscribers = connect_subscribers(&fleet, &received).await?;
     let victim = fleet.issue("victim").await?;
     let mut writer = fleet.connect(0, &fleet.issue("writer").await?, "writer").await?;
@@ -107,7 +108,8 @@ async fn policy_changes_do_not_starve_a_suspension() -> Result<()> {
         beside = suspensions => beside?,
         Err(error) = change_policies(&fleet, &mut writer, &changes) => return Err(error),
     };
-    let (changes, received) = (changes.into_inner(), received.load(Ordering::Relaxed));
+    let changes = changes.into_inner();
+    let received = received.load(Ordering::Relaxed);
     println!("{alone:.1?} when idle, {beside:.1?} during {changes} changes; {received} messages received");
     ensure!(subscribers.try_join_next().is_none(), "a subscriber was cut");
     Ok(())

@@ -31,10 +31,11 @@ async fn publishers_survive_a_killed_node_and_leader_a_revocation_and_a_restore(
         ProcessFleet::start(FleetConfig { has_static_peers: true, settings, ..FleetConfig::default() })
             .await?;
     fleet.wait_feature("complete-delivery").await?;
-    let (pump, backend) = (fleet.issue("pump").await?, fleet.issue("backend").await?);
+    let pump = fleet.issue("pump").await?;
+    let backend = fleet.issue("backend").await?;
     connect(&fleet, 0, &backend, "backend").await?.subscribe("data/#").await?;
-    let (wills, mut clients) =
-        ([("data/killed", 0), ("data/delayed", 1), ("data/revoked", 3000)], Vec::new());
+    let wills = [("data/killed", 0), ("data/delayed", 1), ("data/revoked", 3000)];
+    let mut clients = Vec::new();
     for (id, delay_s) in wills {
         clients.push(fleet.connect_retrying(1, &pump.leaf, with_will(id, delay_s)?, TIMEOUT).await?);
     }
@@ -93,7 +94,8 @@ async fn the_setting_applies_to_one_tenant_until_its_deletion() -> Result<()> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn properties_forged_before_an_upgrade_are_removed_with_releases() -> Result<()> {
     let released = UnpackedRelease::find(THIRD)?;
-    let (binaries, settings) = (released.binaries(0..1, 0..1), vec![("sessions", "replicated")]);
+    let binaries = released.binaries(0..1, 0..1);
+    let settings = vec![("sessions", "replicated")];
     let fleet = ProcessFleet::start(FleetConfig { settings, binaries, ..FleetConfig::sized(1, 1) }).await?;
     let pump = fleet.issue("pump").await?;
     connect(&fleet, 0, &pump, "backend").await?.subscribe("data/#").await?;

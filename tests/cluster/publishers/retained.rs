@@ -27,17 +27,18 @@ async fn fill(client: &mut MqttTestClient, name: &str, count: usize, size: usize
 }
 
 /// Checks the numbers of listed messages, and of skipped messages without a publisher.
-async fn expect_listed(lab: &ClusterAccess, arguments: &str, expected: (usize, u64)) -> Result<()> {
+async fn expect_listed(lab: &ClusterAccess, arguments: &str, listed: usize, skipped: u64) -> Result<()> {
     let list = json(lab, &format!("retained list --limit 1000000 {arguments}")).await?;
     let found = list["items"].as_array().map(Vec::len).zip(list["unrecorded"].as_u64());
-    ensure!(found == Some(expected) && list["next"].is_null(), "{arguments}: {found:?}");
+    ensure!(found == Some((listed, skipped)) && list["next"].is_null(), "{arguments}: {found:?}");
     Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_selection_covers_every_topic_and_reports_unrecorded_messages() -> Result<()> {
     let lab = start("replicated", 1).await?;
-    let (stolen, spare) = (lab.issue("pump").await?, lab.issue("pump").await?);
+    let stolen = lab.issue("pump").await?;
+    let spare = lab.issue("pump").await?;
     let mut thief = connect(&lab, 0, &stolen, "thief").await?;
     retain(&mut thief, "before").await?;
     lab.set(KEY, "on").await?;
@@ -51,10 +52,10 @@ async fn a_selection_covers_every_topic_and_reports_unrecorded_messages() -> Res
         .await?;
 
     let credential = format!("--fingerprint {}", fingerprint(&stolen));
-    expect_listed(&lab, "--device pump", (4, 1)).await?;
-    expect_listed(&lab, "--device victim", (0, 1)).await?;
-    expect_listed(&lab, "--device pump state", (1, 0)).await?;
-    expect_listed(&lab, "--unrecorded", (1, 0)).await?;
+    expect_listed(&lab, "--device pump", 4, 1).await?;
+    expect_listed(&lab, "--device victim", 0, 1).await?;
+    expect_listed(&lab, "--device pump state", 1, 0).await?;
+    expect_listed(&lab, "--unrecorded", 1, 0).await?;
     for command in ["list --device victim", "delete --device pump --dry-run"] {
         let done = succeed(&lab, &format!("retained {command}")).await?;
         ensure!(done.err.contains("may be incomplete"), "{done:?}");
@@ -73,7 +74,7 @@ async fn a_selection_covers_every_topic_and_reports_unrecorded_messages() -> Res
     let detail = format!("3 retained messages from credential {}", fingerprint(&stolen));
     ensure!(stdout(&lab, "audit list --output json").await?.contains(&detail));
     succeed(&lab, "device delete pump --yes --wait").await?;
-    expect_listed(&lab, "--device pump", (1, 1)).await?;
+    expect_listed(&lab, "--device pump", 1, 1).await?;
     lab.cluster.shutdown().await;
     Ok(())
 }
@@ -92,12 +93,12 @@ async fn a_selection_spans_many_pages() -> Result<()> {
     fill(&mut connect("pump").await?, "pump", many, 1).await?;
     fill(&mut connect("camera").await?, "camera", large, 1_000_000).await?;
     crate::backup::retain(&mut connect("last").await?, "zone", "x").await?;
-    expect_listed(&lab, "--device last", (1, 1_500)).await?;
-    expect_listed(&lab, "--device pump", (many, 1_500)).await?;
+    expect_listed(&lab, "--device last", 1, 1_500).await?;
+    expect_listed(&lab, "--device pump", many, 1_500).await?;
     let deleted = json(&lab, "retained delete --device pump").await?;
     ensure!(deleted["messages"] == many && deleted["unrecorded"] == 1_500, "{deleted}");
-    expect_listed(&lab, "--device pump", (0, 1_500)).await?;
-    expect_listed(&lab, "--device camera", (large, 1_500)).await?;
+    expect_listed(&lab, "--device pump", 0, 1_500).await?;
+    expect_listed(&lab, "--device camera", large, 1_500).await?;
     lab.cluster.shutdown().await;
     Ok(())
 }

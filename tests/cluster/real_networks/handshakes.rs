@@ -27,8 +27,8 @@ async fn a_slow_handshake_survives_a_flood_of_idle_sockets() -> Result<()> {
     let broker =
         ConfiguredBroker::start("required", "tls_listen = '0.0.0.0:8883'\nhandshakes_max = 8").await?;
     let (slow, device, node) = relayed_client(&broker).await?;
-    let ((mut from_device, mut to_device), (mut from_broker, mut to_broker)) =
-        (device.into_split(), node.into_split());
+    let (mut from_device, mut to_device) = device.into_split();
+    let (mut from_broker, mut to_broker) = node.into_split();
     let mut flight = vec![0; 16 * 1024];
     let hello = from_device.read(&mut flight).await?;
     to_broker.write_all(&flight[..hello]).await?;
@@ -89,7 +89,8 @@ async fn every_end_before_connack_is_reported_with_its_cause() -> Result<()> {
         send(broker.at(port), bytes).await?;
         broker.expect_refused(cause).await?;
     }
-    let (host, root) = (broker.address.to_string(), broker.files.join("root.pem"));
+    let host = broker.address.to_string();
+    let root = broker.files.join("root.pem");
     let mut anonymous = tokio::process::Command::new("mosquitto_pub");
     run_with(anonymous.args(["-h", &host, "-p", "8883", "--insecure", "--cafile"]).arg(root).args(PUBLISH))
         .await?;

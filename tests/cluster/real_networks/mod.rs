@@ -41,14 +41,15 @@ struct ConfiguredBroker {
 impl ConfiguredBroker {
     /// In `config`, 0.0.0.0 is replaced by the broker's address.
     async fn start(client_certificate: &str, config: &str) -> Result<ConfiguredBroker> {
-        let (lab, address) = (InProcessTestCluster::start(1, 0).await?, private_address());
+        let lab = InProcessTestCluster::start(1, 0).await?;
+        let address = private_address();
         lab.set("client_certificate", client_certificate).await?;
         let files = lab.write_pem(&lab.issue("device").await?)?;
         let request = v1::CreateJoinTokenRequest { kind: v1::NodeKind::Broker.into(), uses: 1, ttl_ms: 0 };
         let token = ClusterClient::new(lab.channel(0)?).create_join_token(request).await?.into_inner().token;
         std::fs::write(files.join("broker.toml"), config.replace("0.0.0.0", &address.to_string()))?;
-        let (mut command, log) =
-            (Command::new(binary("revoq-broker")?), File::create(files.join("broker.log"))?);
+        let mut command = Command::new(binary("revoq-broker")?);
+        let log = File::create(files.join("broker.log"))?;
         command.args([
             "--name",
             "broker",

@@ -112,7 +112,9 @@ fn start_nodes(directory: &Path) -> Result<Vec<Child>> {
     };
     let roster = [1, 2, 3].map(|n| format!("replica-{n}={}", replica_address(n))).join(",");
     let replicas = (1..=3).map(|n| {
-        let (grpc, http, advertise) = (loopback(7400 + n), loopback(7440 + n), replica_address(n));
+        let grpc = loopback(7400 + n);
+        let http = loopback(7440 + n);
+        let advertise = replica_address(n);
         let arguments =
             format!("--name replica-{n} --data replica-{n} --listen {grpc} --http-listen {http} --advertise {advertise}");
         let variables = [
@@ -129,7 +131,9 @@ fn start_nodes(directory: &Path) -> Result<Vec<Child>> {
     });
     let control_plane = [1, 2, 3].map(replica_address).join(",");
     let brokers = (1..=2).map(|n| {
-        let (tls, http, mesh) = (loopback(8880 + n), loopback(7480 + n), loopback(7490 + n));
+        let tls = loopback(8880 + n);
+        let http = loopback(7480 + n);
+        let mesh = loopback(7490 + n);
         let arguments = format!(
             "--name broker-{n} --control-plane {control_plane} --tls-listen {tls} --http-listen {http} \
              --mesh-listen {mesh} --advertise broker-{n}.revoq.test --tls-names localhost"
@@ -172,8 +176,8 @@ async fn download(cluster: &ClusterAccess) -> Result<()> {
 
 /// Sends a message to a webhook and through a bridge.
 async fn forward(cluster: &ClusterAccess) -> Result<()> {
-    let (receiver, peer) =
-        (TcpListener::bind(loopback(8080)).await?, TcpListener::bind(loopback(1883)).await?);
+    let receiver = TcpListener::bind(loopback(8080)).await?;
+    let peer = TcpListener::bind(loopback(1883)).await?;
     tokio::try_join!(
         succeed(cluster, "webhook create hook --filter up --url http://web.revoq.test:8080 --timeout 3m"),
         succeed(cluster, "bridge create site --url mqtt://peer.revoq.test:1883 --out up --timeout 3m"),

@@ -213,7 +213,8 @@ async fn health_checks_are_not_reported() -> Result<()> {
     for client_certificate in ["required", "optional", "off"] {
         let broker = ConfiguredBroker::start(client_certificate, &config).await?;
         let old = if client_certificate == "required" { "" } else { TLS_12_CHECK };
-        let (backends, directory) = (format!("{HEALTH_CHECKS}{old}"), tempfile::tempdir()?);
+        let backends = format!("{HEALTH_CHECKS}{old}");
+        let directory = tempfile::tempdir()?;
         let socket = directory.path().join("stats");
         let stats = format!("global\n    stats socket {}\n", socket.display());
         let _proxy = Proxy::haproxy(&broker, &format!("{}{backends}{stats}", block("frontend")?)).await?;
@@ -273,7 +274,8 @@ impl ProxiedConsole {
 
     /// Connects to nginx, whatever the host name resolves to.
     fn curl(&self, path: &str) -> Command {
-        let (mut curl, jar) = (Command::new("curl"), self.lab.directory().join("cookies"));
+        let mut curl = Command::new("curl");
+        let jar = self.lab.directory().join("cookies");
         curl.args([
             "-sSN",
             "--insecure",

@@ -53,11 +53,14 @@ async fn relay_tcp(relay: TcpListener, broker: SocketAddr, qos: u8) -> Result<()
 
 /// Relays one client's datagrams. Those that do not fit in the link's queue are lost.
 async fn relay_udp(near: UdpSocket, broker: SocketAddr) -> Result<()> {
-    let (near, far) = (Arc::new(near), UdpSocket::bind("127.0.0.1:0").await?);
-    let (mut up, mut down) = (vec![0; 65_536], vec![0; 65_536]);
+    let near = Arc::new(near);
+    let far = UdpSocket::bind("127.0.0.1:0").await?;
+    let mut up = vec![0; 65_536];
+    let mut down = vec![0; 65_536];
     near.connect(near.peek_from(&mut up).await?.1).await?;
     far.connect(broker).await?;
-    let ((queue, mut queued), link) = (mpsc::channel::<Vec<u8>>(LINK_DATAGRAMS), near.clone());
+    let (queue, mut queued) = mpsc::channel::<Vec<u8>>(LINK_DATAGRAMS);
+    let link = near.clone();
     tokio::spawn(async move {
         while let Some(datagram) = queued.recv().await {
             transmit(datagram.len()).await;
@@ -88,10 +91,7 @@ async fn relay_quic(relay: TcpListener, broker: SocketAddr, tls: Arc<rustls::Cli
     Ok(())
 }
 
-async fn subscribe(
-    broker: &ConfiguredBroker,
-    ((scheme, port), qos): ((&str, u16), u8),
-) -> Result<OutputFollower> {
+async fn subscribe(broker: &ConfiguredBroker, scheme: &str, port: u16, qos: u8) -> Result<OutputFollower> {
     let relay = TcpListener::bind("127.0.0.1:0").await?;
     let mut command = node_script("backlog.js")?;
     let path = if scheme.starts_with("ws") { "/mqtt" } else { "" };
@@ -115,8 +115,9 @@ async fn a_backlog_arrives_on_one_connection_over_every_transport() -> Result<()
     let broker = ConfiguredBroker::start("optional", CONFIG).await?;
     let listeners = [("mqtt", 1883), ("mqtts", 8883), ("ws", 8083), ("wss", 8084), ("mqtt", 14567)];
     let cases: Vec<_> =
-        listeners.into_iter().flat_map(|listener| [0, 1, 2].map(|qos| (listener, qos))).collect();
-    let clients = try_join_all(cases.iter().map(|case| subscribe(&broker, *case))).await?;
+        listeners.into_iter().flat_map(|(scheme, port)| [0, 1, 2].map(|qos| (scheme, port, qos))).collect();
+    let clients =
+        try_join_all(cases.iter().map(|&(scheme, port, qos)| subscribe(&broker, scheme, port, qos))).await?;
     let tls = broker.lab.tls(None)?;
     let publisher =
         transports::connect(ListenerKind::Tcp, broker.at(1883), &tls, Version::V311, "publisher").await?;

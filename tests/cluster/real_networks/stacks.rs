@@ -17,16 +17,29 @@ use super::{ConfiguredBroker, TIMEOUT};
 /// The most that encryption adds to a record's content.
 const OVERHEAD: usize = 24;
 
-/// Each library and variant, the TLS version that it should get, and the most data that it should get in a record.
-const STACKS: [(&str, &str, &str, usize); 7] = [
-    ("mbedtls", "default", "1.2", 2048),
-    ("wolfssl", "default", "1.3", 2048),
-    ("wolfssl", "1.2", "1.2", 2048),
-    ("bearssl", "default", "1.2", 2048),
-    ("bearssl", "small", "1.2", 512),
-    ("gnutls", "default", "1.3", 2048),
-    ("gnutls", "1.2", "1.2", 2048),
+/// Each stack, the TLS version that it should get, and the most data that it should get in a record.
+const STACKS: [(TlsStack, &str, usize); 7] = [
+    (TlsStack::new("mbedtls", "default"), "1.2", 2048),
+    (TlsStack::new("wolfssl", "default"), "1.3", 2048),
+    (TlsStack::new("wolfssl", "1.2"), "1.2", 2048),
+    (TlsStack::new("bearssl", "default"), "1.2", 2048),
+    (TlsStack::new("bearssl", "small"), "1.2", 512),
+    (TlsStack::new("gnutls", "default"), "1.3", 2048),
+    (TlsStack::new("gnutls", "1.2"), "1.2", 2048),
 ];
+
+/// A TLS library, and the variant of its configuration.
+#[derive(Clone, Copy, Debug)]
+struct TlsStack {
+    library: &'static str,
+    variant: &'static str,
+}
+
+impl TlsStack {
+    const fn new(library: &'static str, variant: &'static str) -> TlsStack {
+        TlsStack { library, variant }
+    }
+}
 
 /// Builds the device on one library into `directory`, unless it is there.
 async fn compile(library: &str, directory: &Path) -> Result<()> {
@@ -52,12 +65,14 @@ struct Device {
 impl Device {
     /// Starts a device whose client ID and topic are `id`. `files` holds `root.pem`, `chain.pem` and `key.pem`.
     async fn start(
-        (library, variant): (&str, &str),
-        (address, name): (SocketAddr, &str),
+        stack: TlsStack,
+        address: SocketAddr,
+        name: &str,
         files: &Path,
         id: &str,
         lab: &InProcessTestCluster,
     ) -> Result<Device> {
+        let TlsStack { library, variant } = stack;
         compile(library, lab.directory()).await?;
         let mut command = Command::new(lab.directory().join(library));
         command.args([address.ip().to_string(), address.port().to_string()]);
@@ -95,21 +110,25 @@ impl Device {
 }
 
 /// Starts a device with the broker's files, which are for the device `device`.
-async fn device_at(broker: &ConfiguredBroker, stack: (&str, &str), port: u16, name: &str) -> Result<Device> {
-    let id = format!("{}-{}-{port}", stack.0, stack.1);
-    Device::start(stack, (broker.at(port), name), &broker.files, &id, &broker.lab).await
+async fn device_at(broker: &ConfiguredBroker, stack: TlsStack, port: u16, name: &str) -> Result<Device> {
+    let id = format!("{}-{}-{port}", stack.library, stack.variant);
+    Device::start(stack, broker.at(port), name, &broker.files, &id, &broker.lab).await
 }
 
 async fn check_life_cycle(
     lab: &InProcessTestCluster,
-    (library, variant, version, data_max): (&str, &str, &str, usize),
+    stack: TlsStack,
+    version: &str,
+    data_max: usize,
     name: &str,
 ) -> Result<()> {
-    let (id, tls) = (format!("{library}-{variant}-{name}"), format!("TLS {version}"));
+    let TlsStack { library, variant } = stack;
+    let id = format!("{library}-{variant}-{name}");
+    let tls = format!("TLS {version}");
     let mut backend = lab.connect(0, &lab.issue(&format!("backend-{id}")).await?, "backend").await?;
     let issued = lab.issue(&id).await?;
     let files = lab.write_pem(&issued)?;
-    let mut device = Device::start((library, variant), (lab.broker(0), name), &files, &id, lab).await?;
+    let mut device = Device::start(stack, lab.broker(0), name, &files, &id, lab).await?;
     device.expect(&[&tls, "connack 0", "subscribed"]).await?;
     backend.send(&message(&id, "sleep", None)?).await?;
     device.closed().await?;
@@ -146,9 +165,11 @@ async fn check_life_cycle(
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn every_stack_connects_resumes_reads_a_backlog_and_is_cut() -> Result<()> {
     let lab = InProcessTestCluster::start(1, 1).await?;
-    for stack in STACKS {
+    for (stack, version, data_max) in STACKS {
         for name in ["localhost", "127.0.0.1"] {
-            check_life_cycle(&lab, stack, name).await.with_context(|| format!("{stack:?} to {name}"))?;
+            check_life_cycle(&lab, stack, version, data_max, name)
+                .await
+                .with_context(|| format!("{stack:?} to {name}"))?;
         }
     }
     lab.cluster.shutdown().await;
@@ -162,8 +183,9 @@ async fn listeners_limit_records_and_a_device_that_gives_up_is_explained() -> Re
     };
     let config = [table(8883, "off"), table(8884, "1024"), table(8885, "512")].concat();
     let broker = ConfiguredBroker::start("required", &config).await?;
-    for (library, variant, ..) in STACKS {
-        let mut device = device_at(&broker, (library, variant), 8884, "localhost").await?;
+    for (stack, ..) in STACKS {
+        let TlsStack { library, variant } = stack;
+        let mut device = device_at(&broker, stack, 8884, "localhost").await?;
         device
             .expect(&["TLS", "connack 0", "subscribed"])
             .await
@@ -182,15 +204,24 @@ async fn listeners_limit_records_and_a_device_that_gives_up_is_explained() -> Re
         ("mbedtls", 8883, "other", "server certificate refused; TLS alert BadCertificate"),
         ("bearssl", 8883, "other", "connection closed; the client left without an alert, and may not accept"),
     ] {
-        device_at(&broker, (library, "default"), port, name).await?.expect(&["failed", "closed"]).await?;
+        device_at(&broker, TlsStack::new(library, "default"), port, name)
+            .await?
+            .expect(&["failed", "closed"])
+            .await?;
         let is_named = || async { Ok(broker.refused().await?.contains(cause).then_some(())) };
         until(cause, TIMEOUT, is_named).await.with_context(|| broker.log())?;
     }
 
     let files = broker.lab.write_pem(&broker.lab.issue("modem").await?)?;
-    let mut modem =
-        Device::start(("gnutls", "overflow"), (broker.at(8883), "localhost"), &files, "modem", &broker.lab)
-            .await?;
+    let mut modem = Device::start(
+        TlsStack::new("gnutls", "overflow"),
+        broker.at(8883),
+        "localhost",
+        &files,
+        "modem",
+        &broker.lab,
+    )
+    .await?;
     modem.expect(&["TLS", "connack 0", "subscribed"]).await?;
     publish(&broker, "modem", "1").await?;
     let is_diagnosed = || async {
@@ -231,10 +262,13 @@ async fn each_device_gets_the_certificate_that_it_supports() -> Result<()> {
     let broker = with_two_certificates(directory.path()).await?;
     for (variant, trusted) in [("default", "ecdsa.pem"), ("rsa-only", "rsa.pem")] {
         std::fs::copy(directory.path().join(trusted), broker.files.join("root.pem"))?;
-        let mut device = device_at(&broker, ("mbedtls", variant), 8883, "localhost").await?;
+        let mut device = device_at(&broker, TlsStack::new("mbedtls", variant), 8883, "localhost").await?;
         device.expect(&["TLS", "connack 0"]).await.with_context(|| broker.log())?;
     }
-    device_at(&broker, ("mbedtls", "default"), 8883, "localhost").await?.expect(&["failed"]).await?;
+    device_at(&broker, TlsStack::new("mbedtls", "default"), 8883, "localhost")
+        .await?
+        .expect(&["failed"])
+        .await?;
     broker.expect_refused("the client does not trust the issuer").await?;
     ensure!(!broker.log().contains("never used"), "{}", broker.log());
     broker.stop().await

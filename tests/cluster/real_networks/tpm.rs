@@ -72,7 +72,8 @@ async fn connects(broker: &ConfiguredBroker, directory: &Path, handle: &str, ver
         .spawn()?;
     // The client may have exited already.
     let _ = client.stdin.as_mut().context("stdin is piped")?.write_all(CONNECT).await;
-    let (mut output, mut response) = (client.stdout.take().context("stdout is piped")?, [0; 4]);
+    let mut output = client.stdout.take().context("stdout is piped")?;
+    let mut response = [0; 4];
     Ok(tokio::time::timeout(TIMEOUT, output.read_exact(&mut response)).await?.is_ok() && response == ACCEPTED)
 }
 
@@ -80,9 +81,11 @@ async fn connects(broker: &ConfiguredBroker, directory: &Path, handle: &str, ver
 async fn keys_that_sign_only_with_sha_256_connect() -> Result<()> {
     let directory = tempfile::tempdir()?;
     let directory = directory.path();
-    let (broker, _tpm) = (with_two_certificates(directory).await?, start_tpm(directory).await?);
+    let broker = with_two_certificates(directory).await?;
+    let _tpm = start_tpm(directory).await?;
     for (number, (key, works)) in KEYS.into_iter().enumerate() {
-        let (handle, device) = (format!("0x8100000{number}"), format!("tpm-{number}"));
+        let handle = format!("0x8100000{number}");
+        let device = format!("tpm-{number}");
         for line in [
             format!(
                 "tpm2_createprimary -G {key}:null -a fixedtpm|fixedparent|sensitivedataorigin|userwithauth|sign -c key"

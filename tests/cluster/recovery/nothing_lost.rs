@@ -65,9 +65,11 @@ fn describe(done: &ProcessOutput) -> String {
 
 /// Runs each operation twice, in a seeded order. After each, the device presents its certificates and a new one.
 async fn seeded_operations(fleet: &ProcessFleet, depot: &ExternalAuthority) -> Result<Vec<String>> {
-    let (mut random, mut operations) = (SmallRng::seed_from_u64(SEED), OPERATIONS.repeat(2));
+    let mut random = SmallRng::seed_from_u64(SEED);
+    let mut operations = OPERATIONS.repeat(2);
     operations.shuffle(&mut random);
-    let (mut results, mut leaves) = (Vec::new(), Vec::new());
+    let mut results = Vec::new();
+    let mut leaves = Vec::new();
     for (serial, device) in (1..).zip(DEVICES) {
         let external = depot.leaf(device, serial)?;
         session(fleet, &external).await?;
@@ -89,7 +91,8 @@ async fn seeded_operations(fleet: &ProcessFleet, depot: &ExternalAuthority) -> R
 /// Starts a cluster, optionally moves it to a new data directory, and returns the results of routine operations.
 async fn routine_results(is_moved: bool) -> Result<Vec<String>> {
     let fleet = &ProcessFleet::start(patient(single_replica_plan())).await?;
-    let (plant, depot) = (set_up_plant(fleet).await?, trust(fleet, "depot", "--label unit=${cn}").await?);
+    let plant = set_up_plant(fleet).await?;
+    let depot = trust(fleet, "depot", "--label unit=${cn}").await?;
     write(fleet, "depot.crl", depot.crl(1, [(101, KeyCompromise)])?)?;
     succeed(fleet, "crl import depot depot.crl").await?;
     fleet.broker_process(0).terminate(TIMEOUT).await?;

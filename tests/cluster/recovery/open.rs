@@ -73,7 +73,8 @@ async fn every_selector_rejects_an_offline_device_whose_certificate_has_no_recor
     succeed_all(fleet, &[SAVE, "renewal enable", "device create labelled --label site=east"]).await?;
     let plant = trust(fleet, "plant", "--label unit=${cn}").await?;
     write(fleet, "plant.crl", plant.crl(1, [(2, KeyCompromise)])?)?;
-    let (honest, mut lost) = (fleet.issue("honest").await?, Vec::new());
+    let honest = fleet.issue("honest").await?;
+    let mut lost = Vec::new();
     for (device, denial) in LOST_RENEWALS {
         fleet.create_authority(device).await?;
         let leaf = fleet.issue_by(device, device).await?.leaf;
@@ -111,7 +112,8 @@ async fn every_selector_rejects_an_offline_device_whose_certificate_has_no_recor
 async fn after_a_forced_recovery_only_first_use_waits() -> Result<()> {
     let fleet = &ProcessFleet::start(patient(FleetConfig::default())).await?;
     let plant = trust(fleet, "plant", "").await?;
-    let (known, new) = (plant.leaf("pump", 1)?, plant.leaf("valve", 2)?);
+    let known = plant.leaf("pump", 1)?;
+    let new = plant.leaf("valve", 2)?;
     session(fleet, &known).await?;
     stop_survivor(fleet).await?;
     force_recovery(fleet).await?;

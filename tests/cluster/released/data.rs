@@ -94,7 +94,8 @@ async fn the_data_of_the_first_release_opens_without_loss_and_can_switch_to_repl
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_data_of_the_second_release_opens_without_loss_and_is_migrated() -> Result<()> {
-    let (release, commands) = (UnpackedRelease::find(SECOND)?, [SINCE_FIRST, SINCE_SECOND]);
+    let release = UnpackedRelease::find(SECOND)?;
+    let commands = [SINCE_FIRST, SINCE_SECOND];
     let fleet = start_released(&release, current(3)).await?;
     let run = async |line: &str| release.revoqctl_ok(&fleet, &words(line)).await;
     populate(&release, &fleet, &commands).await?;
@@ -214,7 +215,8 @@ fn the_layouts_that_revoq_local_has_stored_keep_their_addresses() -> Result<()> 
         );
         std::fs::write(directory.path().join("local.toml"), stored)?;
         let layout = Layout::load_or_draw(directory.path(), Ports::Free, 1, 1, false)?;
-        let (replica, broker) = (&layout.replicas[0], &layout.brokers[0]);
+        let replica = &layout.replicas[0];
+        let broker = &layout.brokers[0];
         ensure!(
             [replica.grpc, replica.http, broker.tls, broker.http].map(|address| address.port())
                 == [1, 2, 3, 4]

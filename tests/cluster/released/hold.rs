@@ -41,7 +41,8 @@ async fn expect_exit(
 ) -> Result<()> {
     let offset = process.log_length();
     start.await?;
-    let (ended, log) = (process.wait_for_exit(TIMEOUT).await?, process.log_since(offset));
+    let ended = process.wait_for_exit(TIMEOUT).await?;
+    let log = process.log_since(offset);
     ensure!(!ended.success() && log.contains(reason), "{ended}: {log}");
     Ok(())
 }
@@ -62,7 +63,8 @@ async fn nodes_without_the_latest_feature_postpone_it_and_exit_once_it_is_in_use
     let release = UnpackedRelease::find(PREVIOUS)?;
     let binaries = release.binaries(0..1, 1..2);
     let fleet = &ProcessFleet::start(FleetConfig { binaries, ..FleetConfig::sized(1, 2) }).await?;
-    let (replica, broker) = (fleet.replica_process(0), fleet.broker_process(1));
+    let replica = fleet.replica_process(0);
+    let broker = fleet.broker_process(1);
     // The upgraded replica has never seen this node.
     broker.terminate(TIMEOUT).await?;
     fleet.upgrade_replica(0).await?;

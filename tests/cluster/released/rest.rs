@@ -115,7 +115,8 @@ async fn routes_of_the_sixth_release_respond_as_they_did() -> Result<()> {
 async fn compare(commit: &str, calls: &str) -> Result<Vec<(String, String)>> {
     let peer = std::net::TcpListener::bind("127.0.0.1:0")?;
     let calls = calls.replace("{peer}", &peer.local_addr()?.to_string());
-    let (release, mut config) = (UnpackedRelease::find(commit)?, current(1));
+    let release = UnpackedRelease::find(commit)?;
+    let mut config = current(1);
     config.settings.extend([("sessions", "replicated"), ("message_access", "allow")]);
     config.replica_environment.push(("REVOQ_CONTROL_WEB_LISTEN", "127.0.0.1:0"));
     let fleets = (start_released(&release, config.clone()).await?, ProcessFleet::start(config).await?);
@@ -124,7 +125,8 @@ async fn compare(commit: &str, calls: &str) -> Result<Vec<(String, String)>> {
     let live = async |fleet: &ProcessFleet| fleet.connect(0, &fleet.issue("live").await?, "live").await;
     let _sessions = (live(&fleets.0).await?, live(&fleets.1).await?);
 
-    let (then, now) = (old.call("GET /openapi.json").await?.1, new.call("GET /openapi.json").await?.1);
+    let then = old.call("GET /openapi.json").await?.1;
+    let now = new.call("GET /openapi.json").await?.1;
     let mut routes = Vec::new();
     for (path, methods) in then["paths"].as_object().context("the release describes no paths")? {
         for method in methods.as_object().context("a path has no methods")?.keys() {

@@ -44,7 +44,8 @@ async fn manufacture(
     name: &str,
     count: u64,
 ) -> Result<(ExternalAuthority, Vec<RenewedDevice>)> {
-    let (authority, mut devices) = (ExternalAuthority::root(name)?, Vec::new());
+    let authority = ExternalAuthority::root(name)?;
+    let mut devices = Vec::new();
     std::fs::write(fleet.directory().join("ca.pem"), authority.pem())?;
     run(fleet, &format!("authority trust {name} --certificate ca.pem")).await?;
     for serial in 1..=count {
@@ -58,7 +59,7 @@ async fn manufacture(
 }
 
 pub(crate) async fn renew(fleet: &ProcessFleet, leaf: &LeafCertificate) -> Result<LeafCertificate> {
-    let key = KeyPair::generate()?;
+    let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?;
     let csr = CertificateParams::default().serialize_request(&key)?.pem()?;
     let response = until("the renewal is answered", TIMEOUT, || async {
         let Some(mut client) = connect(fleet, leaf).await? else { return Ok(None) };

@@ -41,7 +41,8 @@ impl MixedCluster {
     async fn start(config: FleetConfig) -> Result<MixedCluster> {
         let release = UnpackedRelease::find(PREVIOUS)?;
         let fleet = start_released(&release, FleetConfig { brokers: 2, ..config }).await?;
-        let (meter, pump) = (fleet.issue("meter").await?.leaf, fleet.issue("pump").await?.leaf);
+        let meter = fleet.issue("meter").await?.leaf;
+        let pump = fleet.issue("pump").await?.leaf;
         let cluster = MixedCluster { fleet, release, meter, pump, acknowledged: watch::Sender::new(0) };
         for (id, filter) in SUBSCRIBERS {
             cluster.resume(&cluster.meter, id).await?.subscribe(filter).await?;
@@ -53,7 +54,8 @@ impl MixedCluster {
     #[boxed]
     async fn resume(&self, leaf: &LeafCertificate, id: &str) -> Result<MqttTestClient> {
         until(&format!("{id} connects"), TIMEOUT, || async {
-            let (connect, tls) = (packets::persistent(id, 3_600)?, self.fleet.tls(Some(leaf))?);
+            let connect = packets::persistent(id, 3_600)?;
+            let tls = self.fleet.tls(Some(leaf))?;
             Ok(MqttTestClient::connect_with(self.fleet.broker(0), tls, connect)
                 .await
                 .ok()
@@ -84,7 +86,8 @@ impl MixedCluster {
         }
         let acknowledged = *self.acknowledged.borrow();
         for (id, _) in SUBSCRIBERS {
-            let (mut client, mut expected) = (self.resume(&self.meter, id).await?, 0);
+            let mut client = self.resume(&self.meter, id).await?;
+            let mut expected = 0;
             while expected < acknowledged {
                 let number: u64 = std::str::from_utf8(&client.next_message().await?.payload)?.parse()?;
                 ensure!(number <= expected, "{id} received message {number}, but not {expected}");
@@ -106,7 +109,8 @@ impl MixedCluster {
     async fn receive_across_the_mesh(&self, n: usize) -> Result<MqttTestClient> {
         let connect =
             |n| until("the pump connects", TIMEOUT, move || self.fleet.connect_leaf(n, &self.pump, ""));
-        let (mut subscriber, mut publisher) = (connect(n).await?, connect(1 - n).await?);
+        let mut subscriber = connect(n).await?;
+        let mut publisher = connect(1 - n).await?;
         let topic = format!("mesh/{n}");
         subscriber.subscribe(&topic).await?;
         // The link to a restarted node may not be up yet.
@@ -177,7 +181,8 @@ impl MixedCluster {
 
     /// Registers certificates by concurrent first uses, which are batched, and revokes the first of them.
     async fn register_and_revoke(&self) -> Result<Vec<LeafCertificate>> {
-        let (fleet, authority) = (&self.fleet, ExternalAuthority::root("maker")?);
+        let fleet = &self.fleet;
+        let authority = ExternalAuthority::root("maker")?;
         std::fs::write(fleet.directory().join("ca.pem"), authority.pem())?;
         succeed(fleet, "authority trust maker --certificate ca.pem --registration on-first-use").await?;
         let leaves =
@@ -205,7 +210,9 @@ impl MixedCluster {
     /// Makes replica `n` the leader of both groups, by leaving it with one other replica whose logs are behind.
     #[boxed]
     async fn elect(&self, n: usize) -> Result<()> {
-        let (fleet, behind, other) = (&self.fleet, (n + 1) % 3, (n + 2) % 3);
+        let fleet = &self.fleet;
+        let behind = (n + 1) % 3;
+        let other = (n + 2) % 3;
         until("the replica leads both groups", ATTEMPTS_TIMEOUT, || async {
             if self.leaders().await? == [n, n] {
                 return Ok(Some(()));
@@ -240,8 +247,8 @@ impl MixedCluster {
             std::fs::remove_dir_all(fleet.data(receiver))?;
             fleet.start_replica(receiver).await?;
             self.expect_service().await?;
-            let (sent, received) =
-                (self.snapshots(sender, "sent").await?, self.snapshots(receiver, "received").await?);
+            let sent = self.snapshots(sender, "sent").await?;
+            let received = self.snapshots(receiver, "received").await?;
             Ok((0..GROUPS.len())
                 .all(|group| sent[group] > before[group] && received[group] > 0)
                 .then_some(()))

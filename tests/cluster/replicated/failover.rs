@@ -63,9 +63,11 @@ async fn listen(
 impl SubscriberPool {
     async fn connect(fleet: &ProcessFleet, size: usize) -> Result<SubscriberPool> {
         let (sender, received) = mpsc::unbounded_channel();
-        let (permits, mut arriving) = (Arc::new(Semaphore::new(CONCURRENT_CONNECTS)), JoinSet::new());
+        let permits = Arc::new(Semaphore::new(CONCURRENT_CONNECTS));
+        let mut arriving = JoinSet::new();
         for n in 0..size {
-            let (permits, address) = (permits.clone(), fleet.broker_tcp(n % fleet.brokers()));
+            let permits = permits.clone();
+            let address = fleet.broker_tcp(n % fleet.brokers());
             arriving.spawn(async move {
                 let _permit = permits.acquire_owned().await?;
                 connect_subscriber(address, n).await
@@ -73,7 +75,8 @@ impl SubscriberPool {
         }
         let mut listening = JoinSet::new();
         while let Some(client) = arriving.join_next().await {
-            let (client, sender) = (client??, sender.clone());
+            let client = client??;
+            let sender = sender.clone();
             listening.spawn(async move {
                 if let Err(end) = listen(client, &sender).await {
                     let _ = sender.send(Err(end));
@@ -125,7 +128,8 @@ async fn delivery_resumes_after_the_leader_is_killed() -> Result<()> {
     let (fleet, mut subscribers) = start().await?;
     let mut publisher = fleet.connect(0, &fleet.issue("publisher").await?, "publisher").await?;
     for round in 0..if is_long() { 5 } else { 1 } {
-        let (before, after) = (format!("before {round}"), format!("after {round}"));
+        let before = format!("before {round}");
+        let after = format!("after {round}");
         publisher.publish_acknowledged(TOPIC, &before).await?;
         subscribers.expect_message(&before, Deadline::now() + TIMEOUT).await?;
         let leader = message_log_leader(&fleet).await?;

@@ -60,7 +60,8 @@ async fn messages_up_to_16_mib_are_queued_and_retained() -> Result<()> {
     let (mut connected, _) = connect_persistent(&fleet, 0, &device, "connected").await?;
     connected.subscribe("large/#").await?;
     connect_persistent(&fleet, 0, &device, "offline").await?.0.subscribe("large/+").await?;
-    let (sizes, mut publisher) = ([2_000_000, LARGEST, 1], connect_v3(&fleet, &device, "publisher").await?);
+    let sizes = [2_000_000, LARGEST, 1];
+    let mut publisher = connect_v3(&fleet, &device, "publisher").await?;
     for (number, size) in sizes.into_iter().enumerate() {
         publish_retained(&mut publisher, &format!("large/{number}"), size).await?;
     }
@@ -143,10 +144,12 @@ async fn receive_unacknowledged(client: &mut MqttTestClient) -> Result<Publish> 
 
 /// Leaves 600 messages of 8 kB unacknowledged on broker node 0, and resumes the session on node `n`.
 async fn resume_in_flight(fleet: &ProcessFleet, n: usize, qos: QoS) -> Result<()> {
-    let (name, device) = (format!("qos-{}", qos as u8), fleet.issue(&format!("device-{}", qos as u8)).await?);
+    let name = format!("qos-{}", qos as u8);
+    let device = fleet.issue(&format!("device-{}", qos as u8)).await?;
     let (mut client, _) = connect_persistent(fleet, 0, &device, &name).await?;
     client.subscribe_at(&name, qos).await?;
-    let (mut publisher, mut sent) = (fleet.connect(0, &device, "publisher").await?, Vec::new());
+    let mut publisher = fleet.connect(0, &device, "publisher").await?;
+    let mut sent = Vec::new();
     for batch in 0..6_u16 {
         for number in batch * 100..(batch + 1) * 100 {
             let Packet::Publish(publish) = retained(&name, &format!("{number:8000}"))? else {
@@ -215,7 +218,9 @@ async fn a_session_resumes_with_megabytes_of_subscriptions() -> Result<()> {
 
 /// Returns the replica's peak response bytes and peak resident memory in KiB while `work` runs.
 async fn peaks(fleet: &ProcessFleet, work: impl Future<Output = Result<()>>) -> Result<(f64, u64)> {
-    let (mut work, mut responses, mut resident) = (std::pin::pin!(work), 0.0_f64, 0);
+    let mut work = std::pin::pin!(work);
+    let mut responses = 0.0_f64;
+    let mut resident = 0;
     loop {
         responses = responses.max(fleet.replica_metric(0, "revoq_control_messages_response_bytes").await?);
         resident = resident.max(fleet.replica_process(0).resident_kib().await?);

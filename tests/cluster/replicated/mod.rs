@@ -95,7 +95,8 @@ async fn expect_no_message(client: &mut MqttTestClient) -> Result<()> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_session_resumes_on_any_node() -> Result<()> {
     let lab = lab(1, 2).await?;
-    let (device, other) = (lab.issue("device").await?, lab.issue("other").await?);
+    let device = lab.issue("device").await?;
+    let other = lab.issue("other").await?;
     let (mut client, present) = connect_persistent(&lab, 0, &device, "lasting").await?;
     ensure!(!present, "Session Present is set for a new session");
     client.subscribe_at("commands/+", QoS::ExactlyOnce).await?;
@@ -121,7 +122,8 @@ async fn a_session_resumes_on_any_node() -> Result<()> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn one_client_id_of_a_device_has_one_connection() -> Result<()> {
     let lab = lab(1, 2).await?;
-    let (device, other) = (lab.issue("device").await?, lab.issue("other").await?);
+    let device = lab.issue("device").await?;
+    let other = lab.issue("other").await?;
     let (first, _) = connect_persistent(&lab, 0, &device, "same").await?;
     let (mut undisturbed, _) = connect_persistent(&lab, 0, &other, "same").await?;
     let (mut second, present) = connect_persistent(&lab, 1, &device, "same").await?;
@@ -136,7 +138,8 @@ async fn one_client_id_of_a_device_has_one_connection() -> Result<()> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_full_restart_preserves_sessions_and_retained_messages() -> Result<()> {
     let lab = lab(1, 1).await?;
-    let (device, other) = (lab.issue("device").await?, lab.issue("other").await?);
+    let device = lab.issue("device").await?;
+    let other = lab.issue("other").await?;
     let (mut client, _) = connect_persistent(&lab, 0, &device, "lasting").await?;
     client.subscribe("news").await?;
     drop(client);
@@ -196,7 +199,8 @@ async fn retained_messages_are_shared_by_all_nodes() -> Result<()> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_will_reaches_every_kind_of_subscriber_once() -> Result<()> {
     let lab = lab(1, 2).await?;
-    let (device, other) = (lab.issue("device").await?, lab.issue("other").await?);
+    let device = lab.issue("device").await?;
+    let other = lab.issue("other").await?;
     let (mut persistent, _) = connect_persistent(&lab, 1, &other, "kept").await?;
     persistent.subscribe("gone").await?;
     let mut clean = lab.connect(1, &other, "transient").await?;

@@ -187,7 +187,8 @@ async fn a_broker_node_recovers_from_an_older_message_log() -> Result<()> {
     let fleet = ProcessFleet::start(plan("5s")).await?;
     let device = fleet.issue("device").await?;
     connect_persistent(&fleet, 0, &device, "persistent").await?.0.subscribe("news").await?;
-    let (log, older) = (fleet.data(0).join("messages"), fleet.directory().join("older"));
+    let log = fleet.data(0).join("messages");
+    let older = fleet.directory().join("older");
     fleet.replica_process(0).terminate(Duration::from_secs(60)).await?;
     fleet.wait_metric(0, AVAILABLE, "", 0.0).await?;
     copy(&log, &older)?;

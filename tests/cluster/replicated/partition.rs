@@ -65,7 +65,8 @@ impl PingingClient {
 async fn fleet() -> Result<(ProcessFleet, DeviceWithCertificate, DeviceWithCertificate)> {
     let settings = vec![("sessions", "replicated"), ("lease", "3s"), ("stale_grace", "7s")];
     let fleet = ProcessFleet::start(FleetConfig { settings, ..FleetConfig::default() }).await?;
-    let (device, other) = (fleet.issue("device").await?, fleet.issue("other").await?);
+    let device = fleet.issue("device").await?;
+    let other = fleet.issue("other").await?;
     Ok((fleet, device, other))
 }
 

@@ -80,7 +80,8 @@ async fn lowering_the_qos_preserves_order_across_a_reconnect() -> Result<()> {
         fixture.publish(payload).await?;
     }
     let first = fixture.receive("first").await?;
-    let (filters, user_properties) = (vec!["a/+".parse()?], Default::default());
+    let filters = vec!["a/+".parse()?];
+    let user_properties = Default::default();
     let unsubscribe = Unsubscribe { packet_id: PacketId::FIRST, user_properties, filters };
     fixture.subscriber.send(&Packet::Unsubscribe(unsubscribe)).await?;
     fixture.subscriber.receive().await?;

@@ -226,7 +226,8 @@ async fn a_disk_filled_by_messages_does_not_stop_a_revocation_with_mounts() -> R
     let (mut meter, _) = connect_persistent(&fleet, 0, &device, "meter").await?;
     meter.subscribe("meter/#").await?;
     let mut publisher = fleet.connect(0, &device, "publisher").await?;
-    let (mut accepted, reserve) = (0, metric("disk_reserve_bytes").await?);
+    let mut accepted = 0;
+    let reserve = metric("disk_reserve_bytes").await?;
     // A rejection may be transient, until the leader's next measurement.
     let mut last_accepted = Instant::now();
     while last_accepted.elapsed() < Duration::from_secs(7) {
@@ -236,7 +237,8 @@ async fn a_disk_filled_by_messages_does_not_stop_a_revocation_with_mounts() -> R
             sleep(Duration::from_millis(20)).await;
         }
     }
-    let (stored, free) = (accepted * PICTURE_BYTES as u64, metric("disk_free_bytes").await?);
+    let stored = accepted * PICTURE_BYTES as u64;
+    let free = metric("disk_free_bytes").await?;
     eprintln!("{stored} bytes were accepted; {free} of {size} are free, and {reserve} reserved");
     ensure!(stored > 8 * MIB, "only {accepted} pictures were accepted");
     ensure!(free > reserve, "messages used the disk reserve");

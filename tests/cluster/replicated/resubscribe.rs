@@ -89,7 +89,9 @@ async fn a_message_that_is_stored_while_a_session_resumes_is_delivered() -> Resu
     client.subscribe_at("command", QoS::AtLeastOnce).await?;
     let mut connect_time = Duration::ZERO;
     for round in 0..ROUNDS {
-        let (started, delay, payload) = (Instant::now(), connect_time * round / ROUNDS, round.to_string());
+        let started = Instant::now();
+        let delay = connect_time * round / ROUNDS;
+        let payload = round.to_string();
         let resume =
             async { Ok((connect_persistent(&lab, 0, &device, "lasting").await?.0, started.elapsed())) };
         let publish = async {

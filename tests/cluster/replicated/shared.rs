@@ -21,7 +21,8 @@ fn payloads(client: &mut MqttTestClient) -> impl Stream<Item = Result<String>> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn unacknowledged_messages_of_a_member_go_to_another_member() -> Result<()> {
     let lab = lab(1, 2).await?;
-    let (device, other) = (lab.issue("device").await?, lab.issue("other").await?);
+    let device = lab.issue("device").await?;
+    let other = lab.issue("other").await?;
     let (mut first, _) = connect_persistent(&lab, 0, &device, "first").await?;
     let (mut second, _) = connect_persistent(&lab, 1, &device, "second").await?;
     let mut clean = lab.connect(0, &device, "brief").await?;
@@ -48,7 +49,8 @@ async fn unacknowledged_messages_of_a_member_go_to_another_member() -> Result<()
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn messages_for_an_offline_group_go_to_the_first_member_that_reconnects() -> Result<()> {
     let lab = lab(1, 2).await?;
-    let (device, other) = (lab.issue("device").await?, lab.issue("other").await?);
+    let device = lab.issue("device").await?;
+    let other = lab.issue("other").await?;
     for (n, id) in [(0, "first"), (1, "second")] {
         let (mut member, _) = connect_persistent(&lab, n, &device, id).await?;
         member.subscribe(GROUP).await?;
@@ -69,7 +71,8 @@ async fn messages_for_an_offline_group_go_to_the_first_member_that_reconnects() 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn undelivered_retained_messages_arrive_after_a_reconnect() -> Result<()> {
     let lab = lab(1, 2).await?;
-    let (device, other) = (lab.issue("device").await?, lab.issue("other").await?);
+    let device = lab.issue("device").await?;
+    let other = lab.issue("other").await?;
     let mut publisher = lab.connect(1, &other, "publisher").await?;
     let topics: Vec<String> = (10..60).map(|number| format!("rooms/{number}")).collect();
     for topic in &topics {
@@ -226,7 +229,8 @@ async fn a_member_that_unsubscribes_while_its_backlog_is_read_leaves_it_to_the_o
         }
         let stream = mqtt::connect_tls(fleet.broker(0), fleet.tls(Some(&device.leaf))?).await?;
         let mut leaving = MqttTestClient::over(stream, Version::V5);
-        let (packet_id, filters) = (PacketId::FIRST, vec![GROUP.parse()?]);
+        let packet_id = PacketId::FIRST;
+        let filters = vec![GROUP.parse()?];
         let unsubscribe = Unsubscribe { packet_id, user_properties: Default::default(), filters };
         let connect = Packet::Connect(Box::new(persistent_connect_packet("leaving")?));
         leaving.send_all(&[connect, Packet::Unsubscribe(unsubscribe)]).await?;
@@ -319,7 +323,8 @@ async fn a_new_group_receives_the_messages_of_a_node_without_a_lease() -> Result
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_retained_message_over_quota_is_refused_and_the_old_one_stays() -> Result<()> {
-    let ((fleet, device), large) = (start_fleet(1).await?, "x".repeat(600_000));
+    let (fleet, device) = start_fleet(1).await?;
+    let large = "x".repeat(600_000);
     until("the quota is in force", LEADER_TIMEOUT, || async {
         retain(&mut fleet.connect(0, &device, "first").await?, "first", "1").await?;
         let listed = fleet.revoqctl_ok(&["session", "queues", "--output", "json"]).await?;

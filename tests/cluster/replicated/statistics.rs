@@ -32,8 +32,8 @@ async fn expect(
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn statistics_count_the_message_log_per_tenant() -> Result<()> {
-    let (settings, broker_environment) =
-        (vec![("sessions", "replicated")], vec![("REVOQ_BROKER_SYS_INTERVAL", "1s")]);
+    let settings = vec![("sessions", "replicated")];
+    let broker_environment = vec![("REVOQ_BROKER_SYS_INTERVAL", "1s")];
     let plan = FleetConfig { settings, broker_environment, ..FleetConfig::sized(1, 1) };
     let fleet = ProcessFleet::start(plan).await?;
     let device = fleet.issue("device").await?;

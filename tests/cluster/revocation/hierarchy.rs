@@ -10,7 +10,8 @@ use super::*;
 /// With `--long`, this exceeds the limit of 50,000 certificates that can be denied individually.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn revoking_a_root_cuts_every_certificate_below_its_intermediate() -> Result<()> {
-    let (lab, count) = (InProcessTestCluster::start(1, 1).await?, if is_long() { 55_000 } else { 60 });
+    let lab = InProcessTestCluster::start(1, 1).await?;
+    let count = if is_long() { 55_000 } else { 60 };
     let root = ExternalAuthority::root("Root")?;
     let line = root.intermediate("Line")?;
     trust(&lab, "root", &root, "").await?;
@@ -45,8 +46,10 @@ async fn revoking_a_root_cuts_every_certificate_below_its_intermediate() -> Resu
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn denying_an_authority_that_was_trusted_later_cuts_existing_sessions() -> Result<()> {
     let lab = InProcessTestCluster::start(1, 1).await?;
-    let (root, namesake) = (ExternalAuthority::root("Root")?, ExternalAuthority::root("Root")?);
-    let (sent, trusted) = (root.intermediate("Sent")?, root.intermediate("Trusted")?);
+    let root = ExternalAuthority::root("Root")?;
+    let namesake = ExternalAuthority::root("Root")?;
+    let sent = root.intermediate("Sent")?;
+    let trusted = root.intermediate("Trusted")?;
     let leaves = [root.leaf("a", 1)?, sent.leaf("b", 1)?, trusted.leaf("c", 1)?];
     let stranger = namesake.leaf("d", 1)?;
     register(&lab, "a", &[&leaves[0].chain[0]]).await?;
@@ -162,7 +165,7 @@ async fn a_missing_intermediate_is_taken_from_other_registrations_or_reported() 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_renewed_authority_does_not_undo_the_revocation_of_its_predecessor() -> Result<()> {
     let lab = InProcessTestCluster::start(1, 0).await?;
-    let key = rcgen::KeyPair::generate()?;
+    let key = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?;
     for (name, serial) in [("old", 1), ("new", 2)] {
         let mut params = rcgen::CertificateParams::default();
         params.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained);

@@ -69,9 +69,11 @@ async fn register_many(
 ) -> Result<Vec<LeafCertificate>> {
     let client = v1::certificates_client::CertificatesClient::new(cluster.channel(0)?);
     let add = async |number: u64| {
-        let (device, mut client) = (format!("many-{number}"), client.clone());
+        let device = format!("many-{number}");
+        let mut client = client.clone();
         let leaf = issuer.leaf(&device, 1_000_000 + number)?;
-        let (tenant, certificate) = ("default".to_owned(), leaf.chain[0].to_vec().into());
+        let tenant = "default".to_owned();
+        let certificate = leaf.chain[0].to_vec().into();
         client.register(v1::RegisterCertificateRequest { tenant, device, certificate }).await?;
         anyhow::Ok(number.is_multiple_of((count / 20).max(1)).then_some(leaf))
     };

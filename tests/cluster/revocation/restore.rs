@@ -25,7 +25,8 @@ async fn start(programs: Vec<(TestClusterHost, std::path::PathBuf)>) -> Result<P
 /// Takes a backup, then registers a certificate below each of two authorities. Revokes one certificate by
 /// revoking its root, and the other certificate by its issue time.
 async fn revoke_after_a_backup(fleet: &ProcessFleet) -> Result<[LeafCertificate; 2]> {
-    let (root, other) = (ExternalAuthority::root("Root")?, ExternalAuthority::root("Other")?);
+    let root = ExternalAuthority::root("Root")?;
+    let other = ExternalAuthority::root("Other")?;
     let line = root.intermediate("Line")?;
     trust(fleet, "root", &root, "").await?;
     trust(fleet, "other", &other, "").await?;
@@ -66,7 +67,8 @@ async fn replay_repeats_revocations_of_external_authorities() -> Result<()> {
     let fleet = start(Vec::new()).await?;
     let revoked = revoke_after_a_backup(&fleet).await?;
     let late = ExternalAuthority::root("Late")?;
-    let (good, unseen) = (late.leaf("good", 0x1c)?, late.leaf("unseen", 0x1d)?);
+    let good = late.leaf("good", 0x1c)?;
+    let unseen = late.leaf("unseen", 0x1d)?;
     trust(&fleet, "late", &late, " --registration on-first-use").await?;
     until("the certificate is registered", TIMEOUT, || connect(&fleet, &good)).await?;
     succeed(&fleet, "certificate revoke --issuer CN=Late --serial 0x1d --yes").await?;
@@ -158,8 +160,8 @@ async fn a_directory_that_lacks_its_newest_export_leaves_the_cluster_closed() ->
     fleet.upgrade_replica(0).await?;
     succeed(&fleet, keep).await?;
     let newest = newest(&fleet, "json")?;
-    let (context, moved) =
-        (restore(&fleet, binary("revoq-control")?).await?, fleet.directory().join("moved"));
+    let context = restore(&fleet, binary("revoq-control")?).await?;
+    let moved = fleet.directory().join("moved");
     std::fs::rename(&newest, &moved)?;
     stays_closed(&fleet, &context, "kept", "restore from that directory").await?;
     std::fs::rename(&moved, &newest)?;
@@ -199,7 +201,8 @@ async fn a_damaged_export_is_still_missed_after_it_was_deleted_with_releases() -
     for command in [keep, "cluster backup state.backup", "device revoke stolen --yes", keep] {
         succeed(&fleet, command).await?;
     }
-    let (context, newest) = (restore(&fleet, binary("revoq-control")?).await?, newest(&fleet, "json")?);
+    let context = restore(&fleet, binary("revoq-control")?).await?;
+    let newest = newest(&fleet, "json")?;
     std::fs::write(&newest, "")?;
     stays_closed(&fleet, &context, "kept", "pass an intact copy").await?;
     std::fs::remove_file(&newest)?;
@@ -240,8 +243,8 @@ async fn a_damaged_segment_or_backup_is_still_missed_after_it_was_deleted() -> R
         for command in ["device revoke stolen --yes", last] {
             succeed(&fleet, command).await?;
         }
-        let (context, damaged) =
-            (restore(&fleet, binary("revoq-control")?).await?, newest(&fleet, extension)?);
+        let context = restore(&fleet, binary("revoq-control")?).await?;
+        let damaged = newest(&fleet, extension)?;
         std::fs::remove_file(newest(&fleet, "json")?)?;
         // Without any export, the files end before the restored backup.
         while extension == "backup"
@@ -272,7 +275,8 @@ async fn an_export_that_is_passed_by_name_must_end_as_its_name_says_with_release
     {
         succeed(&fleet, command).await?;
     }
-    let (context, path) = (restore(&fleet, release.path("revoq-control")).await?, newest(&fleet, "json")?);
+    let context = restore(&fleet, release.path("revoq-control")).await?;
+    let path = newest(&fleet, "json")?;
     let whole = std::fs::read(&path)?;
     let mut export: serde_json::Value = serde_json::from_slice(&whole)?;
     let items = export["items"].as_array_mut().context("no items")?;

@@ -12,7 +12,8 @@ async fn a_serial_number_is_revoked_before_its_device_first_connects() -> Result
     let lab = InProcessTestCluster::start(1, 1).await?;
     let root = ExternalAuthority::root("Root")?;
     trust(&lab, "root", &root, " --registration on-first-use").await?;
-    let (stolen, good) = (root.leaf("stolen", 0x1f)?, root.leaf("good", 0x20)?);
+    let stolen = root.leaf("stolen", 0x1f)?;
+    let good = root.leaf("good", 0x20)?;
 
     let ambiguous = run(&lab, "certificate revoke --issuer CN=Root --serial 31 --yes").await?;
     ensure!(ambiguous.code == 4 && ambiguous.err.contains("0x1f or 0x31"), "{ambiguous:?}");
@@ -34,11 +35,13 @@ async fn a_serial_number_is_revoked_before_its_device_first_connects() -> Result
 async fn revoking_the_serial_number_of_an_intermediate_cuts_everything_below_it() -> Result<()> {
     let lab = InProcessTestCluster::start(1, 1).await?;
     let root = ExternalAuthority::root("Root")?;
-    let (bad, good) = (root.intermediate("Bad")?, root.intermediate("Good")?);
+    let bad = root.intermediate("Bad")?;
+    let good = root.intermediate("Good")?;
     trust(&lab, "root", &root, " --registration on-first-use").await?;
-    let (seen, unseen) = (with_issuer(bad.leaf("seen", 1)?, &bad), with_issuer(bad.leaf("unseen", 2)?, &bad));
-    let (doomed, mut other) =
-        (session(&lab, &seen).await?, session(&lab, &with_issuer(good.leaf("other", 1)?, &good)).await?);
+    let seen = with_issuer(bad.leaf("seen", 1)?, &bad);
+    let unseen = with_issuer(bad.leaf("unseen", 2)?, &bad);
+    let doomed = session(&lab, &seen).await?;
+    let mut other = session(&lab, &with_issuer(good.leaf("other", 1)?, &good)).await?;
 
     let serial = revoq_credentials::x509::parse(&bad.chain[0])?.serial;
     let revoke = format!("certificate revoke --issuer root.pem --serial {serial}");
@@ -59,7 +62,7 @@ async fn revoking_the_serial_number_of_an_intermediate_cuts_everything_below_it(
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_compromised_key_is_not_signed_or_registered_again_in_its_tenant() -> Result<()> {
     let lab = InProcessTestCluster::start(1, 0).await?;
-    let key = KeyPair::generate()?;
+    let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?;
     std::fs::write(
         lab.directory().join("pump.csr"),
         CertificateParams::default().serialize_request(&key)?.pem()?,
@@ -81,7 +84,8 @@ async fn a_compromised_key_is_not_signed_or_registered_again_in_its_tenant() -> 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_reason_of_a_revocation_can_be_raised_to_compromise() -> Result<()> {
     let lab = InProcessTestCluster::start(1, 0).await?;
-    let request = CertificateParams::default().serialize_request(&KeyPair::generate()?)?;
+    let request = CertificateParams::default()
+        .serialize_request(&KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?)?;
     std::fs::write(lab.directory().join("pump.csr"), request.pem()?)?;
     succeed(&lab, "certificate sign pump --csr pump.csr").await?;
     succeed(&lab, "certificate revoke --device pump --yes").await?;

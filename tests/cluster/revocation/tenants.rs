@@ -31,7 +31,8 @@ async fn only_a_cluster_administrator_registers_below_another_tenants_first_use_
     let root = ExternalAuthority::root("Root of B")?;
     let line = root.intermediate("Line of B")?;
     trust(&lab, "root", &root, " --tenant b --registration on-first-use").await?;
-    let (direct, below) = (root.leaf("pump", 1)?, line.leaf("valve", 1)?);
+    let direct = root.leaf("pump", 1)?;
+    let below = line.leaf("valve", 1)?;
     write(&lab, "pump", &[&direct.chain[0]])?;
     expect_forbidden(&lab, "certificate register pump pump.pem").await?;
     // Omitting the intermediate does not help, once a device has presented it.
@@ -66,7 +67,8 @@ async fn only_a_cluster_administrator_registers_below_another_tenants_first_use_
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn only_a_cluster_administrator_trusts_a_ca_above_another_tenants_certificates() -> Result<()> {
     let lab = two_tenants().await?;
-    let (root, namesake) = (ExternalAuthority::root("Root")?, ExternalAuthority::root("Root")?);
+    let root = ExternalAuthority::root("Root")?;
+    let namesake = ExternalAuthority::root("Root")?;
     let leaf = root.leaf("pump", 1)?;
     write(&lab, "pump", &[&leaf.chain[0]])?;
     succeed(&lab, "certificate register pump pump.pem --tenant b").await?;

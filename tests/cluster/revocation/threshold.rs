@@ -103,7 +103,8 @@ async fn check_rest(lab: &InProcessTestCluster) -> Result<()> {
 async fn check_grpc(lab: &InProcessTestCluster) -> Result<()> {
     let label = Some(v1::Label { key: "group".into(), value: "grpc".into() });
     let selector = Some(Selector::Label(v1::DeviceLabel { tenant: "default".into(), label }));
-    let (selector, transition) = (Some(v1::Selector { selector }), v1::Transition::Delete.into());
+    let selector = Some(v1::Selector { selector });
+    let transition = v1::Transition::Delete.into();
     let message = v1::TransitionRequest { selector, transition, ..Default::default() };
     for (count, code) in
         [(None, Code::FailedPrecondition), (Some("all"), Code::InvalidArgument), (Some("3"), Code::Ok)]
@@ -137,7 +138,8 @@ fn certify(
     serial: u64,
     issuer: Option<&CertifiedIssuer<'_, KeyPair>>,
 ) -> Result<CertifiedIssuer<'static, KeyPair>> {
-    let (mut params, key) = (CertificateParams::default(), KeyPair::generate()?);
+    let mut params = CertificateParams::default();
+    let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?;
     params.distinguished_name.push(DnType::CommonName, name);
     params.serial_number = Some(serial.into());
     params.is_ca =
@@ -171,7 +173,8 @@ async fn check_split_list(lab: &InProcessTestCluster) -> Result<()> {
 /// One serial number can stand for every certificate below an intermediate.
 async fn check_intermediate(lab: &InProcessTestCluster) -> Result<()> {
     let root = certify("plant", 1, None)?;
-    let (line, file) = (certify("line", 0xab, Some(&root))?, save(lab, "plant.pem", &root.pem())?);
+    let line = certify("line", 0xab, Some(&root))?;
+    let file = save(lab, "plant.pem", &root.pem())?;
     lab.revoqctl_ok(&["authority", "trust", "plant", "--certificate", &file]).await?;
     for n in 0..3 {
         let name = format!("leaf-{n}");

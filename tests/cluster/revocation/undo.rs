@@ -146,7 +146,8 @@ async fn a_suspension_of_credentials_by_label_is_undone_without_its_clones() -> 
 async fn overlapping_suspensions_through_two_replicas_are_undone_one_by_one() -> Result<()> {
     let site = Site::start(3, 450).await?;
     let change = async |replica, action, change_id| {
-        let (tenant, action) = ("default".to_owned(), Some(action));
+        let tenant = "default".to_owned();
+        let action = Some(action);
         let request = v1::ChangeSuspensionsRequest { tenant, action, change_id, ..Default::default() };
         anyhow::Ok(SuspensionsClient::new(site.lab.channel(replica)?).change(request).await?.into_inner())
     };

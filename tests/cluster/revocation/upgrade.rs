@@ -67,8 +67,8 @@ async fn the_upgrade_restores_denials_that_a_wrong_clock_pruned_with_releases() 
     let released = UnpackedRelease::find(SECOND)?;
     let fleet = start(&released, 1).await?;
     const WEEK_MS: u64 = 7 * 86_400_000;
-    let (revoked, deleted) =
-        (fleet.issue_for("revoked", WEEK_MS).await?, fleet.issue_for("deleted", WEEK_MS).await?);
+    let revoked = fleet.issue_for("revoked", WEEK_MS).await?;
+    let deleted = fleet.issue_for("deleted", WEEK_MS).await?;
     succeed(&fleet, "device revoke revoked --yes").await?;
     succeed(&fleet, "device delete deleted --yes").await?;
     let clock = FakeClock::new(&fleet, 0)?;

@@ -132,7 +132,8 @@ async fn in_flight_messages_count_towards_the_node_limit() -> Result<()> {
     let mut other = persistent_subscriber(&fleet, "meter", 1000).await?;
     let mut publisher = connected(&tcp(&fleet), Version::V5, "publisher").await?;
     publish_all(&mut publisher, "camera", 0..80, 100_000).await?;
-    let (mut acknowledgements, mut received) = (Vec::new(), 0_u32);
+    let mut acknowledgements = Vec::new();
+    let mut received = 0_u32;
     for round in 0..100 {
         publish_all(&mut publisher, "meter", round..round + 1, 100).await?;
         receive_all(&mut other, round..round + 1).await?;

@@ -98,7 +98,8 @@ async fn subscribe(link: &mut PacketConnection, filters: &[&str], qos: QoS) -> R
 
 fn publish(topic: &str, qos: QoS, packet_id: u16, payload: Bytes) -> Result<Publish> {
     let packet_id = (qos > QoS::AtMostOnce).then_some(PacketId::new(packet_id)).flatten();
-    let (topic, properties) = (topic.parse()?, PublishProperties::default());
+    let topic = topic.parse()?;
+    let properties = PublishProperties::default();
     Ok(Publish { dup: false, qos, retain: false, topic, packet_id, properties, payload })
 }
 
@@ -151,7 +152,8 @@ impl WellBehavedClient {
 async fn exchange(link: &mut PacketConnection) -> Result<()> {
     let packet = publish("bystander", QoS::AtLeastOnce, 1, Bytes::from_static(b"well"))?;
     link.send(&[Packet::Publish(packet)]).await?;
-    let (mut acknowledged, mut delivered) = (false, false);
+    let mut acknowledged = false;
+    let mut delivered = false;
     while !(acknowledged && delivered) {
         match next(link).await? {
             Packet::PubAck(_) => acknowledged = true,

@@ -20,8 +20,8 @@ async fn shed_clients_are_told_and_the_operator_sees_why() -> Result<()> {
     let mut attempts = JoinSet::new();
     // A lone node has up to 128 claims in progress.
     for number in 0..200 {
-        let (route, mut connect) =
-            (tcp(&fleet), Connect::new(Version::V5, format!("pump-{number}").parse()?));
+        let route = tcp(&fleet);
+        let mut connect = Connect::new(Version::V5, format!("pump-{number}").parse()?);
         connect.properties.session_expiry_s = Some(600);
         attempts.spawn(async move { open(&route, connect).await });
     }
@@ -44,12 +44,14 @@ async fn logins(fleet: &ProcessFleet, tenant: &str, iterations: u32) -> Result<V
     fleet.revoqctl_ok(&["tenant", "create", tenant]).await?;
     let verifier =
         v1::Verifier::from(&scram::verifier("pencil", vec![7; 16], 4_096).expect("a valid password"));
-    let (mut passwords, mut logins) =
-        (v1::passwords_client::PasswordsClient::new(fleet.channel(0)?), Vec::new());
+    let mut passwords = v1::passwords_client::PasswordsClient::new(fleet.channel(0)?);
+    let mut logins = Vec::new();
     for device in (0..200).map(|number| format!("pump-{number}")) {
-        let (username, password) = (Some(format!("{tenant}/{device}").parse()?), Some("pencil".into()));
+        let username = Some(format!("{tenant}/{device}").parse()?);
+        let password = Some("pencil".into());
         logins.push(Connect { username, password, ..Connect::new(Version::V5, device.parse()?) });
-        let (tenant, verifier) = (tenant.to_owned(), Some(v1::Verifier { iterations, ..verifier.clone() }));
+        let tenant = tenant.to_owned();
+        let verifier = Some(v1::Verifier { iterations, ..verifier.clone() });
         passwords
             .set(v1::SetPasswordRequest {
                 tenant,
@@ -68,7 +70,8 @@ async fn logins(fleet: &ProcessFleet, tenant: &str, iterations: u32) -> Result<V
 async fn a_tenant_with_slow_password_hashes_keeps_no_other_tenant_waiting() -> Result<()> {
     let fleet = super::fleet(Vec::new()).await?;
     let (slow, quick) = tokio::try_join!(logins(&fleet, "slow", 1_000_000), logins(&fleet, "quick", 4_096))?;
-    let (mut waiting, mut attempts) = (Vec::new(), JoinSet::new());
+    let mut waiting = Vec::new();
+    let mut attempts = JoinSet::new();
     for connect in slow {
         let mut link = PacketConnection::open(&tcp(&fleet), Version::V5).await?;
         link.send(&[Packet::Connect(Box::new(connect))]).await?;

@@ -141,7 +141,8 @@ async fn stalled_handshakes(fleet: &ProcessFleet) -> Result<()> {
 async fn slow_clients_time_out_and_block_no_others() -> Result<()> {
     let fleet = fleet(TIMEOUT_VARIABLES.into()).await?;
     let bystander = WellBehavedClient::start(&fleet).await?;
-    let (plain, secure) = (tcp(&fleet), tls(&fleet)?);
+    let plain = tcp(&fleet);
+    let secure = tls(&fleet)?;
     tokio::try_join!(
         slow_first_record(&fleet),
         slow_handshake(&fleet),

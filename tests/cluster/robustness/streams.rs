@@ -108,8 +108,8 @@ impl RandomByteStreamGenerator {
         let id = PacketId::new(u16::try_from(1 + self.below(9)).expect("fits in u16")).expect("not zero");
         let topic = format!("streams/{}", self.below(2_000));
         let qos = [QoS::AtMostOnce, QoS::AtLeastOnce, QoS::ExactlyOnce][self.below(3)];
-        let (filter, user_properties) =
-            (format!("streams/{}/#", self.below(50)).parse().expect("a valid filter"), Default::default());
+        let filter = format!("streams/{}/#", self.below(50)).parse().expect("a valid filter");
+        let user_properties = Default::default();
         match self.below(10) {
             0..4 => {
                 let size = if self.below(50) == 0 { 50_000 } else { 100 };

@@ -54,7 +54,8 @@ async fn silent_connections(fleet: &ProcessFleet) -> Result<()> {
     let mut secure_stream =
         connect_tls(fleet.broker_at(0, ListenerKind::SecureWebSocket), tls.clone()).await?;
     let connection = dial(fleet.broker_at(0, ListenerKind::Quic), &tls).await?;
-    let (mut one, mut two) = ([0; 16], [0; 16]);
+    let mut one = [0; 16];
+    let mut two = [0; 16];
     let all =
         futures_util::future::join3(plain.read(&mut one), secure_stream.read(&mut two), connection.closed());
     let (plain, secure_stream, _) = timeout(TIMEOUT, all).await.context("the connections were not closed")?;
@@ -161,7 +162,8 @@ async fn slow_clients_time_out_on_every_transport() -> Result<()> {
     bystander.finish().await?;
     expect_healthy(&fleet, 0.0).await?;
     // Two slow requests and three silent connections time out too.
-    let (counted, expected) = (timed_out(&fleet).await?, ABANDONED_HANDSHAKES + 5);
+    let counted = timed_out(&fleet).await?;
+    let expected = ABANDONED_HANDSHAKES + 5;
     ensure!(counted == expected as f64, "{counted} handshakes timed out instead of {expected}");
     let count = async |reason: ReasonCode, expected: f64| {
         let counted = || async { Ok((faults(&fleet, reason).await? == expected).then_some(())) };

@@ -69,7 +69,8 @@ async fn input_roles_and_tenants_are_checked() -> Result<()> {
     let key = pem::encode(pem::PRIVATE_KEY, &issued.private_key);
     let mut operator =
         WebhooksClient::new(lab.channel_as(0, &pem::encode_certificates(&issued.certificates), &key)?);
-    let (tenant, name) = ("default".to_owned(), "hook".to_owned());
+    let tenant = "default".to_owned();
+    let name = "hook".to_owned();
     let shown = operator.show(v1::WebhookName { tenant: tenant.clone(), name: name.clone() }).await?;
     ensure!(shown.get_ref().url == *url, "{shown:?}");
     let refused = operator.create(v1::CreateWebhookRequest { tenant, name, ..Default::default() }).await;
@@ -83,7 +84,9 @@ async fn input_roles_and_tenants_are_checked() -> Result<()> {
     succeed(&lab, &create).await?;
     publisher.publish_acknowledged("data/a", "of-default").await?;
     receiver.expect(&["of-default"]).await?;
-    let (tenant, topic, payload) = ("acme".into(), "data/a".into(), "of-acme".into());
+    let tenant = "acme".into();
+    let topic = "data/a".into();
+    let payload = "of-acme".into();
     let message = v1::PublishRequest { tenant, topic, payload, qos: 1, ..Default::default() };
     v1::topics_client::TopicsClient::new(lab.channel(0)?).publish(message).await?;
     receiver.expect(&["of-default", "of-acme"]).await?;

@@ -31,7 +31,8 @@ fn require_header(cluster: &ClusterAccess, suffix: &str) -> Result<String> {
 async fn a_header_reaches_only_the_origin_that_it_was_given_for() -> Result<()> {
     let (lab, receiver, mut publisher) = start().await?;
     let second = Receiver::start(&lab, &["127.0.0.1:0"]).await?;
-    let (url, other) = (&receiver.url, &second.url);
+    let url = &receiver.url;
+    let other = &second.url;
     require_header(&lab, "")?;
     publisher.publish_acknowledged("data/a", "held").await?;
     ensure!(wait_for_error(&lab, "401").await?["has_authorization"] == false);
@@ -72,7 +73,8 @@ async fn a_header_reaches_only_the_origin_that_it_was_given_for() -> Result<()> 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn headers_are_set_over_rest_never_returned_and_deleted_with_their_tenant() -> Result<()> {
     let (lab, receiver, _publisher) = start().await?;
-    let (header, url) = (require_header(&lab, "")?, &receiver.url);
+    let header = require_header(&lab, "")?;
+    let url = &receiver.url;
     let token = ctl(&lab, "api-token create ci --role administrator").await?;
     let token = token["token"].as_str().context("a token")?;
     let call = async |method: &str, path: &str, body: Value| -> Result<Value> {
@@ -150,8 +152,8 @@ async fn a_key_rotation_reseals_more_headers_than_fit_in_one_command() -> Result
 async fn headers_stay_sealed_through_a_key_rotation_an_election_and_a_restore() -> Result<()> {
     let archive = TempDir::new()?;
     let fleet = ProcessFleet::start(archiving(archive.path(), 3, 1)).await?;
-    let (device, address) =
-        (fleet.issue("sensor").await?, fleet.hosts().listener(TestClusterHost::Test, 8080).await?);
+    let device = fleet.issue("sensor").await?;
+    let address = fleet.hosts().listener(TestClusterHost::Test, 8080).await?;
     let receiver = Receiver::start(&fleet, &[&address.listen.to_string()]).await?;
     allow(&fleet, &address.reached.ip().to_string()).await?;
     require_header(&fleet, "")?;

@@ -50,7 +50,8 @@ async fn messages_and_events_arrive_signed_and_in_order() -> Result<()> {
 async fn failures_are_retried_and_only_a_rejected_message_is_skipped() -> Result<()> {
     let (lab, receiver, mut publisher) = start().await?;
     write(&lab, "webhook.refuse", "429 2")?;
-    let (large, half) = ("l".repeat(300 * 1024), "h".repeat(130 * 1024));
+    let large = "l".repeat(300 * 1024);
+    let half = "h".repeat(130 * 1024);
     for payload in ["a", "b", "poison", "c", &large, &half, &half, "end"] {
         publisher.publish_acknowledged("data/a", payload).await?;
     }
@@ -146,7 +147,8 @@ async fn a_recorded_publisher_is_a_field() -> Result<()> {
     let [unrecorded, device, operator] = &messages[..] else { bail!("{messages:?}") };
     ensure!(unrecorded.get("publisher").is_none() && device.get("user_properties").is_none(), "{messages:?}");
     let issued = crate::revoqctl::json(&lab, "certificate list --device sensor").await?;
-    let (fingerprint, received) = (&issued["items"][0]["fingerprint"], &device["publisher"]["received"]);
+    let fingerprint = &issued["items"][0]["fingerprint"];
+    let received = &device["publisher"]["received"];
     let expected = json!({
         "device": "sensor", "client_id": "sensor", "credentials": [fingerprint], "operator": false, "received": received,
     });

@@ -53,7 +53,8 @@ async fn kill_leader(fleet: &ProcessFleet) -> Result<usize> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn nothing_acknowledged_is_lost_while_the_receiver_is_down_and_nodes_are_killed() -> Result<()> {
     let fleet = ProcessFleet::start(FleetConfig { brokers: 2, ..FleetConfig::default() }).await?;
-    let (device, acknowledged) = (fleet.issue("sensor").await?, Mutex::new(Vec::new()));
+    let device = fleet.issue("sensor").await?;
+    let acknowledged = Mutex::new(Vec::new());
     let address = create_without_receiver(&fleet).await?;
     let more = async || {
         let goal = acknowledged.lock().len() + 30;
@@ -86,7 +87,8 @@ async fn nothing_acknowledged_is_lost_while_the_receiver_is_down_and_nodes_are_k
     };
     let acknowledged = acknowledged.into_inner();
     let messages = receiver.messages_until(&acknowledged[acknowledged.len() - 1]).await?;
-    let (mut ids, mut first_deliveries) = (BTreeMap::new(), Vec::new());
+    let mut ids = BTreeMap::new();
+    let mut first_deliveries = Vec::new();
     for message in &messages {
         match ids.insert(payload(message), message["id"].to_string()) {
             None => first_deliveries.push(payload(message).to_owned()),

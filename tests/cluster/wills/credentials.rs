@@ -21,7 +21,8 @@ async fn changes(
     let mut changes = Vec::new();
     for (verb, transition) in [("suspended", Transition::Suspend), ("revoked", Transition::Revoke)] {
         for what in ["certificate", "device", "authority"] {
-            let (tenant, name) = (TENANT.to_owned(), format!("{verb}-{what}"));
+            let tenant = TENANT.to_owned();
+            let name = format!("{verb}-{what}");
             fleet.create_authority(&name).await?;
             let device = fleet.issue_by(&name, &name).await?;
             let topic = format!("wills/{name}");

@@ -15,7 +15,8 @@ async fn the_wills_of_a_killed_node_are_authorized() -> Result<()> {
     subscriber.subscribe("wills/#").await?;
     subscriber.subscribe("$SYS/wills/#").await?;
     let kinds = [("clean", 0, 0), ("persistent", 0, NEVER), ("delayed", 1, NEVER), ("taken-over", 0, NEVER)];
-    let (mut clients, mut topics) = (Vec::new(), Vec::new());
+    let mut clients = Vec::new();
+    let mut topics = Vec::new();
     for prefix in ["wills/kept", "wills/granted", "wills/removed", "$SYS/wills"] {
         for (kind, delay_s, expiry_s) in kinds {
             let topic = format!("{prefix}/{kind}");

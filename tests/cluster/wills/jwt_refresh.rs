@@ -114,8 +114,8 @@ async fn check_rejections(fleet: &ProcessFleet) -> Result<()> {
 async fn check_expiry(fleet: &ProcessFleet) -> Result<()> {
     let mut subscriber = connect(fleet, token("reader")?, without_will("reader", 0)?).await?;
     with_timers(async |seconds| {
-        let (end, short) =
-            (now_ms()? + u64::from(seconds - 1) * 1_000, jwt("idp", "pump", "short", seconds)?);
+        let end = now_ms()? + u64::from(seconds - 1) * 1_000;
+        let short = jwt("idp", "pump", "short", seconds)?;
         let swap = async {
             let mut shortened = connect(fleet, token("long")?, without_will("shortened", 0)?).await?;
             refresh(&mut shortened, short.clone()).await?;
@@ -145,14 +145,18 @@ async fn check_publisher(fleet: &ProcessFleet) -> Result<()> {
     client.publish_acknowledged("named", "after").await?;
     drop(client);
     let mut publisher = async || properties(&reader.next_message().await?);
-    let (before, after, will) = (publisher().await?, publisher().await?, publisher().await?);
+    let before = publisher().await?;
+    let after = publisher().await?;
+    let will = publisher().await?;
     ensure!(before != after && after == will, "{before}; {after}; {will}");
     Ok(())
 }
 
 /// Each client keeps swapping to the JWT that is being revoked. None may hold it after the fence.
 async fn check_race(fleet: &ProcessFleet) -> Result<()> {
-    let (valid, doomed, mut clients) = (token("valid")?, token("doomed")?, Vec::new());
+    let valid = token("valid")?;
+    let doomed = token("doomed")?;
+    let mut clients = Vec::new();
     for number in 0..4 {
         clients.push(connect(fleet, valid.clone(), without_will(&format!("racer-{number}"), 0)?).await?);
     }
@@ -251,7 +255,8 @@ async fn own_publisher(client: &mut MqttTestClient) -> Result<String> {
 /// The broker node has cached the JWT, and accepts clean sessions before the log has granted their claims.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_client_that_connected_during_an_outage_replaces_its_jwt_afterwards() -> Result<()> {
-    let (fleet, cached) = (start_replicated(1).await?, token("1")?);
+    let fleet = start_replicated(1).await?;
+    let cached = token("1")?;
     fleet.set("stale_grace", "1h").await?;
     fleet.set("stale_new", "serve").await?;
     fleet.set("publisher_identity", "on").await?;

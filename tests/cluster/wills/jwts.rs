@@ -52,8 +52,8 @@ async fn check_wills(fleet: &ProcessFleet) -> Result<()> {
         connect(fleet, jwt("idp", "reader", "reader", NEVER)?, without_will("reader", 0)?).await?;
     subscriber.subscribe("wills/#").await?;
     with_timers(async |seconds| {
-        let (token, end) =
-            (jwt("idp", "expired", "expired", seconds)?, now_ms()? + u64::from(seconds - 1) * 1_000);
+        let token = jwt("idp", "expired", "expired", seconds)?;
+        let end = now_ms()? + u64::from(seconds - 1) * 1_000;
         match connect(fleet, token, with_will("wills/expired", seconds + 3, NEVER)?).await {
             Err(_) if now_ms()? >= end => Ok(false),
             client => client.map(|_| true),
@@ -104,12 +104,15 @@ async fn wills_and_persistent_sessions_follow_their_jwt() -> Result<()> {
 async fn jwts_coexist_with_passwords_and_certificates() -> Result<()> {
     let fleet = start_with_issuer("node").await?;
     let device = fleet.issue("pump").await?;
-    let (own, other) = (jwt("idp", "pump", "1", NEVER)?, jwt("idp", "valve", "2", NEVER)?);
-    let (foreign, damaged) = (jwt("elsewhere", "pump", "3", NEVER)?, format!("{own}A"));
+    let own = jwt("idp", "pump", "1", NEVER)?;
+    let other = jwt("idp", "valve", "2", NEVER)?;
+    let foreign = jwt("elsewhere", "pump", "3", NEVER)?;
+    let damaged = format!("{own}A");
     let largest = format!("{own:JWT_BYTES_MAX$}");
     std::fs::write(fleet.directory().join("password"), &damaged)?;
     revoqctl(&fleet, "password set kiosk --device kiosk --password-file password").await?;
-    let (bad, denied) = (Some(ReasonCode::BadUserNameOrPassword), Some(ReasonCode::NotAuthorized));
+    let bad = Some(ReasonCode::BadUserNameOrPassword);
+    let denied = Some(ReasonCode::NotAuthorized);
     for (certificate, username, password, expected) in [
         (None, "kiosk", &damaged, None),
         (None, "kiosk", &own, None),
@@ -147,8 +150,8 @@ async fn a_will_names_the_same_publisher_as_the_messages_of_its_jwt() -> Result<
     let mut pump = connect(&fleet, jwt("idp", "pump", "2", NEVER)?, with_will("wills/pump", 0, 0)?).await?;
     pump.publish_acknowledged("wills/pump", "online").await?;
     drop(pump);
-    let (message, will) =
-        (properties(&reader.next_message().await?)?, properties(&reader.next_message().await?)?);
+    let message = properties(&reader.next_message().await?)?;
+    let will = properties(&reader.next_message().await?)?;
     ensure!(message == will && will.matches("credential=").count() == 2, "{message}; {will}");
     for (id, expected) in [("1", false), ("2", true)] {
         let list = revoqctl(&fleet, &format!("retained list --jwt-issuer idp --jti {id}")).await?;

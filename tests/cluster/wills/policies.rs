@@ -91,7 +91,8 @@ impl WillTrigger {
 
 async fn every_trigger(sessions: &'static str, seconds: u32) -> Result<bool> {
     let fleet = start(sessions, &[]).await?;
-    let (device, triggers) = (fleet.issue("device").await?, WillTrigger::all(sessions));
+    let device = fleet.issue("device").await?;
+    let triggers = WillTrigger::all(sessions);
     set_policy(&fleet, "deny publish wills/granted/#").await?;
     let mut subscribers = Vec::new();
     for (n, expiry_s) in [(0, NEVER), (1, 0)] {
@@ -154,7 +155,9 @@ async fn policies_can_use_the_attributes_of_an_offline_client() -> Result<()> {
         fleet.revoqctl_ok(&["device", "create", "pump", "--label", "site=north"]).await?;
         let device = fleet.issue("pump").await?;
         revoq_tests::scram::set_password(&fleet, "alice", "pump", "pencil").await?;
-        let (mut statements, mut allowed, mut again) = (Vec::new(), Vec::new(), Vec::new());
+        let mut statements = Vec::new();
+        let mut allowed = Vec::new();
+        let mut again = Vec::new();
         for (index, (variable, value)) in attributes.into_iter().enumerate() {
             statements.push(format!("allow publish wills/{index}/${{{variable}}}"));
             for is_own in [true, false] {

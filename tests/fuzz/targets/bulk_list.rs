@@ -12,11 +12,12 @@ use revoq_proto::input;
 use super::EventPairCoverage;
 
 pub(super) fn run(data: &[u8]) -> EventPairCoverage {
-    let (mut coverage, text) = (EventPairCoverage::default(), input::loose_text(data));
+    let mut coverage = EventPairCoverage::default();
+    let text = input::loose_text(data);
     let lines = 1..=text.lines().count();
     for has_issuer in [false, true] {
-        let (mut findings, options) =
-            (Findings::default(), RevocationListOptions { has_issuer, serial_format: None });
+        let mut findings = Findings::default();
+        let options = RevocationListOptions { has_issuer, serial_format: None };
         let entries = parse_revocations(&Location::of(Path::new("list")), &text, options, &mut findings);
         assert!(!entries.is_empty() || !findings.errors.is_empty(), "a list without entries is an error");
         assert!(entries.is_sorted_by(|one, next| one.0 < next.0), "a line has at most one entry");

@@ -31,7 +31,8 @@ impl References for Secrets {
 }
 
 pub(super) fn run(data: &[u8]) -> EventPairCoverage {
-    let (mut coverage, rest) = (EventPairCoverage::default(), input::loose_text(data));
+    let mut coverage = EventPairCoverage::default();
+    let rest = input::loose_text(data);
     for start in STARTS {
         let text = format!("{start}{rest}{}", if start.ends_with("'''") { "'''" } else { "" });
         match parse(&text, &Secrets) {

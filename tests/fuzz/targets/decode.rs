@@ -10,7 +10,8 @@ use super::input::{EventPairCoverage, FuzzInputReader};
 
 /// The first byte selects the version and the second the packet size limit. The rest is the byte stream.
 pub(super) fn run(data: &[u8]) -> EventPairCoverage {
-    let (mut input, mut outcome) = (FuzzInputReader::new(data), EventPairCoverage::default());
+    let mut input = FuzzInputReader::new(data);
+    let mut outcome = EventPairCoverage::default();
     let version = [Version::V31, Version::V311, Version::V5][usize::from(input.below(3).unwrap_or(0))];
     let limit = u32::from(input.byte().unwrap_or(0)) * 16;
     let mut stream = input.rest();

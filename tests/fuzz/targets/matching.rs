@@ -104,7 +104,8 @@ impl RoutingTablesUnderTest {
     fn read(&mut self, filter: &TopicFilter, page: usize) {
         let mut found: Vec<(Topic, u8)> = Vec::new();
         loop {
-            let (after, before) = (found.last().map(|(topic, _)| topic.clone()), found.len());
+            let after = found.last().map(|(topic, _)| topic.clone());
+            let before = found.len();
             self.retained.matches(filter, after.as_ref(), |topic, value| {
                 found.push((topic.clone(), *value));
                 found.len() < before + page

@@ -18,7 +18,8 @@ mod generate;
 /// The first byte selects the version, and the rest seeds the generator's RNG. The bytes cannot be used as
 /// the random stream directly, because the generator does not terminate on some inputs.
 pub(super) fn run(data: &[u8]) -> EventPairCoverage {
-    let (mut input, mut outcome) = (FuzzInputReader::new(data), EventPairCoverage::default());
+    let mut input = FuzzInputReader::new(data);
+    let mut outcome = EventPairCoverage::default();
     let version = [Version::V31, Version::V311, Version::V5][usize::from(input.below(3).unwrap_or(0))];
     let config = Config { failure_persistence: None, ..Config::default() };
     let rng = TestRng::from_seed(RngAlgorithm::ChaCha, &seed(input.rest()));

@@ -6,7 +6,8 @@ use revoq_proto::secret::Secret;
 use super::EventPairCoverage;
 
 pub(super) fn run(data: &[u8]) -> EventPairCoverage {
-    let (mut coverage, text) = (EventPairCoverage::default(), String::from_utf8_lossy(data));
+    let mut coverage = EventPairCoverage::default();
+    let text = String::from_utf8_lossy(data);
     let name = SegmentName::parse(&text);
     assert!(name.is_none_or(|name| name.to_string() == text && name.after <= name.last));
     let location = Location::parse(&text);

@@ -188,7 +188,8 @@ impl SessionUnderTest {
         let qos = [QoS::AtMostOnce, QoS::AtLeastOnce, QoS::ExactlyOnce][usize::from(kind % 3)];
         let expiry_s = (kind & 0x10 != 0).then_some(1);
         let properties = PublishProperties { expiry_s, ..PublishProperties::default() };
-        let (topic, payload) = ("t/u".parse().expect("a topic"), Bytes::from(vec![0; usize::from(size)]));
+        let topic = "t/u".parse().expect("a topic");
+        let payload = Bytes::from(vec![0; usize::from(size)]);
         let retain = kind & 0x20 != 0;
         let publish = Publish { dup: false, qos, retain, topic, packet_id: None, properties, payload };
         let stream = self.streams.last().filter(|_| kind & 8 != 0).map_or(StreamId::CONTROL, |(id, _)| *id);
@@ -272,7 +273,8 @@ impl SessionUnderTest {
     }
 
     fn check(&mut self) {
-        let (held, waiting) = (self.session.write_buffer().len(), self.input.len());
+        let held = self.session.write_buffer().len();
+        let waiting = self.input.len();
         assert!(held <= 2 * WRITE_HIGH + 2 * PACKET_MAX as usize, "{held} bytes are buffered for the client");
         assert_eq!(self.closed, usize::from(self.session.is_closed()), "the session must close exactly once");
         if self.session.is_closed() {

@@ -14,7 +14,8 @@ const EPOCH: ClockEpoch = ClockEpoch(1 << 40);
 
 /// The first byte selects the type to decode the rest as.
 pub(super) fn run(data: &[u8]) -> EventPairCoverage {
-    let (mut input, mut outcome) = (FuzzInputReader::new(data), EventPairCoverage::default());
+    let mut input = FuzzInputReader::new(data);
+    let mut outcome = EventPairCoverage::default();
     let kind = input.below(4).unwrap_or(0);
     outcome.note(kind);
     let bytes = Bytes::copy_from_slice(input.rest());

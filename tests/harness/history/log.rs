@@ -103,7 +103,8 @@ impl ReplayedLog {
             return Err(format!("{event:?} at revision {revision} is not valid in state {before:?}"));
         }
         if entry.before != before.map(LinearizableCredentialState::state) || entry.after != register.state() {
-            let (said, was) = (entry.before, entry.after);
+            let said = entry.before;
+            let was = entry.after;
             return Err(format!(
                 "{event:?} at revision {revision}: logged {said:?} to {was:?}, not {before:?} to {register:?}"
             ));

@@ -26,7 +26,8 @@ impl HistoryRecorder {
     /// Records an invocation, and returns its number. The outcome is unknown until a response is recorded.
     pub fn invoke(&self, process: u32, credential: u32, action: OperationRequest) -> usize {
         let invoked = self.now();
-        let (responded, outcome) = (HistoryTime::NEVER, OperationOutcome::Unknown);
+        let responded = HistoryTime::NEVER;
+        let outcome = OperationOutcome::Unknown;
         let mut records = self.records.lock();
         records.push(OperationRecord { process, credential, action, invoked, responded, outcome });
         records.len() - 1

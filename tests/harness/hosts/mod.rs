@@ -45,8 +45,22 @@ impl fmt::Display for TestClusterHost {
     }
 }
 
-/// The packet loss from the first host to the second, in percent. At 100 the direction is blocked.
-pub(crate) type PacketLossMap = BTreeMap<(TestClusterHost, TestClusterHost), u8>;
+/// One direction of the link between two hosts.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct LinkDirection {
+    from: TestClusterHost,
+    to: TestClusterHost,
+}
+
+impl LinkDirection {
+    /// Returns the direction from `a` to `b`, then the reverse.
+    fn both(a: TestClusterHost, b: TestClusterHost) -> [LinkDirection; 2] {
+        [LinkDirection { from: a, to: b }, LinkDirection { from: b, to: a }]
+    }
+}
+
+/// The packet loss in each direction, in percent. At 100 the direction is blocked.
+pub(crate) type PacketLossMap = BTreeMap<LinkDirection, u8>;
 
 /// Total packet loss, in percent.
 pub(crate) const TOTAL_LOSS: u8 = 100;
@@ -127,8 +141,8 @@ impl TestHosts {
             bail!("only relays can slow a link down")
         };
         for (a, b) in one.iter().flat_map(|a| other.iter().map(|b| (*a, *b))).filter(|(a, b)| a != b) {
-            proxies.set_speed((a, b), speed);
-            proxies.set_speed((b, a), speed);
+            proxies.set_speed(LinkDirection { from: a, to: b }, speed);
+            proxies.set_speed(LinkDirection { from: b, to: a }, speed);
         }
         Ok(())
     }
@@ -186,7 +200,7 @@ impl TestHosts {
 
     /// Drops all packets between two hosts, in both directions.
     pub async fn cut(&self, a: TestClusterHost, b: TestClusterHost) -> Result<()> {
-        self.change(|faults| faults.extend([((a, b), TOTAL_LOSS), ((b, a), TOTAL_LOSS)])).await
+        self.change(|faults| faults.extend(LinkDirection::both(a, b).map(|way| (way, TOTAL_LOSS)))).await
     }
 
     /// Drops all packets from `from` to `to`. The reverse direction is unaffected.
@@ -196,20 +210,23 @@ impl TestHosts {
 
     /// Drops all packets from the first host of each pair to the second.
     pub async fn cut_directions(&self, ways: &[(TestClusterHost, TestClusterHost)]) -> Result<()> {
-        self.change(|faults| faults.extend(ways.iter().map(|way| (*way, TOTAL_LOSS)))).await
+        self.change(|faults| {
+            faults.extend(ways.iter().map(|&(from, to)| (LinkDirection { from, to }, TOTAL_LOSS)));
+        })
+        .await
     }
 
     /// Drops `percent` percent of the packets from `from` to `to`. 0 clears the fault.
     pub async fn set_loss(&self, from: TestClusterHost, to: TestClusterHost, percent: u8) -> Result<()> {
-        self.change(|faults| set(faults, (from, to), percent)).await
+        self.change(|faults| set(faults, LinkDirection { from, to }, percent)).await
     }
 
     /// Drops `percent` percent of the packets between `host` and the other cluster hosts, in both directions.
     pub async fn set_host_loss(&self, host: TestClusterHost, percent: u8) -> Result<()> {
         self.change(|faults| {
             for other in self.others(host) {
-                set(faults, (host, other), percent);
-                set(faults, (other, host), percent);
+                set(faults, LinkDirection { from: host, to: other }, percent);
+                set(faults, LinkDirection { from: other, to: host }, percent);
             }
         })
         .await
@@ -224,7 +241,7 @@ impl TestHosts {
     pub async fn partition(&self, one: &[TestClusterHost], other: &[TestClusterHost]) -> Result<()> {
         self.change(|faults| {
             for (a, b) in one.iter().flat_map(|a| other.iter().map(|b| (*a, *b))) {
-                faults.extend([((a, b), TOTAL_LOSS), ((b, a), TOTAL_LOSS)]);
+                faults.extend(LinkDirection::both(a, b).map(|way| (way, TOTAL_LOSS)));
             }
         })
         .await
@@ -255,7 +272,7 @@ impl TestHosts {
     }
 }
 
-fn set(faults: &mut PacketLossMap, way: (TestClusterHost, TestClusterHost), percent: u8) {
+fn set(faults: &mut PacketLossMap, way: LinkDirection, percent: u8) {
     if percent == 0 {
         faults.remove(&way);
     } else {

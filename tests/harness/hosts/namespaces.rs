@@ -16,7 +16,7 @@ use tokio::io::AsyncWriteExt as _;
 use tokio::process::Command;
 use tokio::sync::Mutex;
 
-use super::{PacketLossMap, TOTAL_LOSS, TestClusterHost};
+use super::{LinkDirection, PacketLossMap, TOTAL_LOSS, TestClusterHost};
 
 const PREFIX: &str = "revoq-";
 const SWITCH: &str = "switch";
@@ -55,7 +55,8 @@ impl NetworkNamespaces {
     }
 
     async fn build(&self) -> Result<()> {
-        let (own, switch) = (interface(self.network), self.name(SWITCH));
+        let own = interface(self.network);
+        let switch = self.name(SWITCH);
         let mut add = format!("netns add {switch}\n");
         for host in &self.hosts {
             writeln!(add, "netns add {}", self.name(host))?;
@@ -119,7 +120,7 @@ impl NetworkNamespaces {
     /// sender.
     fn rules(&self, host: TestClusterHost, faults: &PacketLossMap) -> String {
         let mut rules = String::new();
-        for ((from, to), percent) in faults {
+        for (LinkDirection { from, to }, percent) in faults {
             let way = match (*from, *to) {
                 (from, to) if to == host => format!("in ip saddr {}", self.address(from)),
                 (from, TestClusterHost::Test) if from == host => {

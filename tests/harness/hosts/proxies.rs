@@ -23,7 +23,7 @@ use tokio::sync::{mpsc, watch};
 use tokio::task::{AbortHandle, JoinSet, spawn_blocking};
 use tokio::time::sleep;
 
-use super::{LinkSpeed, ListenerAddresses, PacketLossMap, TOTAL_LOSS, TestClusterHost};
+use super::{LinkDirection, LinkSpeed, ListenerAddresses, PacketLossMap, TOTAL_LOSS, TestClusterHost};
 
 /// The minimum TCP retransmission timeout.
 const RETRANSMISSION_TIMEOUT: Duration = Duration::from_millis(200);
@@ -65,10 +65,17 @@ pub(super) struct LoopbackProxies {
 #[derive(Default)]
 struct ProxyState {
     faults: watch::Sender<PacketLossMap>,
-    slow_links: std::sync::Mutex<BTreeMap<(TestClusterHost, TestClusterHost), SlowLink>>,
+    slow_links: std::sync::Mutex<BTreeMap<LinkDirection, SlowLink>>,
     /// The host of every process started so far.
     processes: std::sync::Mutex<Vec<(u32, TestClusterHost)>>,
     sockets: std::sync::Mutex<SocketTable>,
+}
+
+/// The addresses of a client's socket.
+#[derive(Clone, Copy)]
+struct SocketEnds {
+    local: SocketAddr,
+    remote: SocketAddr,
 }
 
 struct SlowLink {
@@ -95,7 +102,7 @@ impl LoopbackProxies {
             let mut connections = JoinSet::new();
             while let Ok((client, address)) = relay.accept().await {
                 let shared = Arc::clone(&shared);
-                let ends = (address, reached);
+                let ends = SocketEnds { local: address, remote: reached };
                 connections.spawn(async move { shared.relay(client, ends, listen, host).await });
                 // Reap finished connections.
                 while connections.try_join_next().is_some() {}
@@ -109,7 +116,7 @@ impl LoopbackProxies {
         self.shared.processes.lock().expect("not poisoned").push((pid, host));
     }
 
-    pub(super) fn set_speed(&self, way: (TestClusterHost, TestClusterHost), speed: LinkSpeed) {
+    pub(super) fn set_speed(&self, way: LinkDirection, speed: LinkSpeed) {
         let link = SlowLink { speed, busy_until: Instant::now() };
         self.shared.slow_links.lock().expect("not poisoned").insert(way, link);
     }
@@ -124,7 +131,7 @@ impl ProxyState {
     async fn relay(
         self: Arc<Self>,
         client: TcpStream,
-        ends: (SocketAddr, SocketAddr),
+        ends: SocketEnds,
         server: SocketAddr,
         host: TestClusterHost,
     ) {
@@ -132,7 +139,8 @@ impl ProxyState {
         let state = Arc::clone(&self);
         let from =
             spawn_blocking(move || state.owner(ends)).await.ok().flatten().unwrap_or(TestClusterHost::Test);
-        for way in [(from, host), (host, from)] {
+        let [to_host, from_host] = LinkDirection::both(from, host);
+        for way in [to_host, from_host] {
             self.open(way).await;
             wait_until(self.transmit(way, 0).await).await;
         }
@@ -142,20 +150,16 @@ impl ProxyState {
             return;
         };
         let _ = (client.set_nodelay(true), server.set_nodelay(true));
-        let ((from_client, to_client), (from_server, to_server)) = (client.into_split(), server.into_split());
+        let (from_client, to_client) = client.into_split();
+        let (from_server, to_server) = server.into_split();
         tokio::join!(
-            self.pump(from_client, to_server, (from, host)),
-            self.pump(from_server, to_client, (host, from))
+            self.pump(from_client, to_server, to_host),
+            self.pump(from_server, to_client, from_host)
         );
     }
 
     /// Relays one direction of a connection until end of stream.
-    async fn pump(
-        &self,
-        mut from: OwnedReadHalf,
-        mut to: OwnedWriteHalf,
-        way: (TestClusterHost, TestClusterHost),
-    ) {
+    async fn pump(&self, mut from: OwnedReadHalf, mut to: OwnedWriteHalf, way: LinkDirection) {
         let (sent, mut in_transit) = mpsc::channel(WINDOW_CHUNKS);
         let send = async move {
             let mut chunk = vec![0; CHUNK_BYTES];
@@ -186,9 +190,10 @@ impl ProxyState {
     }
 
     /// Waits for the bandwidth to send `bytes`, and returns when they will arrive.
-    async fn transmit(&self, way: (TestClusterHost, TestClusterHost), bytes: usize) -> Instant {
+    async fn transmit(&self, way: LinkDirection, bytes: usize) -> Instant {
         let (transmitted, delay) = {
-            let (mut links, now) = (self.slow_links.lock().expect("not poisoned"), Instant::now());
+            let mut links = self.slow_links.lock().expect("not poisoned");
+            let now = Instant::now();
             let Some(link) = links.get_mut(&way) else { return now };
             let duration = link.speed.bytes_per_second.map(|rate| Duration::from_secs(bytes as u64) / rate);
             link.busy_until = link.busy_until.max(now) + duration.unwrap_or_default();
@@ -199,7 +204,7 @@ impl ProxyState {
     }
 
     /// Waits until the direction is unblocked, plus any delay due to packet loss.
-    async fn pass(&self, way: (TestClusterHost, TestClusterHost)) {
+    async fn pass(&self, way: LinkDirection) {
         self.open(way).await;
         while rand::rng().random_range(0..TOTAL_LOSS) < self.lost(way) {
             sleep(RETRANSMISSION_TIMEOUT).await;
@@ -207,20 +212,19 @@ impl ProxyState {
         }
     }
 
-    fn lost(&self, way: (TestClusterHost, TestClusterHost)) -> u8 {
+    fn lost(&self, way: LinkDirection) -> u8 {
         self.faults.borrow().get(&way).copied().unwrap_or(0)
     }
 
-    async fn open(&self, way: (TestClusterHost, TestClusterHost)) {
+    async fn open(&self, way: LinkDirection) {
         let mut faults = self.faults.subscribe();
         let open = faults.wait_for(|faults| faults.get(&way).is_none_or(|percent| *percent < TOTAL_LOSS));
         // This cannot fail, because `self` owns the sender.
         let _ = open.await;
     }
 
-    /// Finds the host whose process owns the socket from the first address to the second. Returns `None` for
-    /// the test's own sockets.
-    fn owner(&self, ends: (SocketAddr, SocketAddr)) -> Option<TestClusterHost> {
+    /// Finds the host whose process owns the socket. Returns `None` for the test's own sockets.
+    fn owner(&self, ends: SocketEnds) -> Option<TestClusterHost> {
         let inode = (0..SOCKET_TABLE_READS).find_map(|_| {
             let since = Instant::now();
             self.sockets.lock().expect("not poisoned").inode(ends, since)
@@ -248,12 +252,14 @@ struct SocketTable {
 impl SocketTable {
     /// The inode of the socket connected from `local` to `remote`, in a copy read after `since`. Several
     /// sockets may share `local`.
-    fn inode(&mut self, (local, remote): (SocketAddr, SocketAddr), since: Instant) -> Option<String> {
+    fn inode(&mut self, ends: SocketEnds, since: Instant) -> Option<String> {
+        let SocketEnds { local, remote } = ends;
         if self.read_at < Some(since) {
             let read_at = Some(Instant::now());
             *self = SocketTable { read_at, text: std::fs::read_to_string("/proc/net/tcp").ok()? };
         }
-        let (local_port, remote_port) = (format!(":{:04X}", local.port()), format!(":{:04X}", remote.port()));
+        let local_port = format!(":{:04X}", local.port());
+        let remote_port = format!(":{:04X}", remote.port());
         let rows = self.text.lines().filter(|row| row.contains(&local_port));
         // Columns: number, local address, remote address, ..., inode (0 if no process owns the socket).
         let is_it = |row: &Vec<&str>| {

@@ -208,8 +208,8 @@ impl DeliveryChecker<'_> {
         span: &SubscriptionSpan,
         sent: &PublishedMessage,
     ) -> DeliveryObligation {
-        let way = self.way(sent, record.node);
-        if way.0 == way.1 {
+        let (from, to) = self.way(sent, record.node);
+        if from == to {
             return DeliveryObligation::Yes;
         }
         let is_there = |until| sent.acknowledged.is_some_and(|acknowledged| acknowledged < until);
@@ -220,9 +220,9 @@ impl DeliveryChecker<'_> {
         let known = granted.max(connection.since);
         let arrived = self.arrived(sent, record.node);
         let outages = &self.ledger.outages;
-        if outages.iter().any(|outage| outage.may_hide_subscription(way, known, sent)) {
+        if outages.iter().any(|outage| outage.may_hide_subscription(from, to, known, sent)) {
             DeliveryObligation::No
-        } else if outages.iter().any(|outage| outage.may_lose(way, sent, arrived)) {
+        } else if outages.iter().any(|outage| outage.may_lose(from, to, sent, arrived)) {
             DeliveryObligation::Excused
         } else {
             DeliveryObligation::Yes
@@ -464,7 +464,8 @@ mod tests {
         let mut ledger =
             DeliveryLedger { records: vec![ClientHistory::default()], ..DeliveryLedger::default() };
         ledger.connects(0);
-        let (asked, granted) = (ledger.tick(), Some(ledger.tick()));
+        let asked = ledger.tick();
+        let granted = Some(ledger.tick());
         let filter = "a/#".parse().expect("a filter");
         let span = SubscriptionSpan {
             filter,
@@ -672,7 +673,8 @@ mod tests {
     fn messages_from_other_nodes_are_due_only_to_connected_clients() {
         let mut ledger = two_nodes();
         assert_eq!(missing(&ledger), 3);
-        let (second, third) = (ledger.sent[4].first, ledger.sent[5].first);
+        let second = ledger.sent[4].first;
+        let third = ledger.sent[5].first;
         ledger.records[0].connections[0].until = Some(second);
         assert_eq!(missing(&ledger), 1, "the client left when the second message was sent");
         ledger.records[0].connections.push(ConnectionSpan { since: third - 1, until: None });
@@ -682,7 +684,8 @@ mod tests {
     #[test]
     fn a_cut_link_excuses_only_unannounced_subscriptions() {
         let mut ledger = two_nodes();
-        let (first, third) = (ledger.sent[3].first, ledger.sent[5].first);
+        let first = ledger.sent[3].first;
+        let third = ledger.sent[5].first;
         ledger.outages.push(outage(InjectedFault::Cut(0, 1), first, third));
         assert_eq!(missing(&ledger), 3, "the subscription was known");
         ledger.records[0].connections[0].since = first + 1;
@@ -709,7 +712,8 @@ mod tests {
     #[test]
     fn messages_queued_for_an_abandoned_node_must_be_counted_as_lost() {
         let mut ledger = two_nodes();
-        let (from, until) = (ledger.sent[3].first - 1, ledger.now + 1);
+        let from = ledger.sent[3].first - 1;
+        let until = ledger.now + 1;
         ledger.outages.push(outage(InjectedFault::Stopped(0), from, until));
         assert_eq!(missing(&ledger), 3, "the other nodes did not give up on the node");
         let at = ledger.sent[4].acknowledged.expect("the message was acknowledged");

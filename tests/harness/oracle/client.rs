@@ -312,7 +312,8 @@ impl OracleClient {
         let qos = if self.random.below(2) == 0 { QoS::AtLeastOnce } else { QoS::ExactlyOnce };
         let key = ledger.publishes(self.number, &topic, qos, 0);
         ledger.sent[key].is_will = true;
-        let (payload, properties) = (payload(key, 0).into(), Default::default());
+        let payload = payload(key, 0).into();
+        let properties = Default::default();
         connect.will = Some(Will { qos, retain: false, delay_s: 0, topic, payload, properties });
         Ok((Some(key), connect))
     }

@@ -95,7 +95,8 @@ impl FaultOutagePeriod {
     /// subscription has been active since `known`.
     pub(super) fn may_hide_subscription(
         &self,
-        (from, to): (usize, usize),
+        from: usize,
+        to: usize,
         known: LogicalTime,
         sent: &PublishedMessage,
     ) -> bool {
@@ -105,7 +106,8 @@ impl FaultOutagePeriod {
     /// Whether a message may be lost between two nodes. By `arrived`, it has reached `to` or never will.
     pub(super) fn may_lose(
         &self,
-        (from, to): (usize, usize),
+        from: usize,
+        to: usize,
         sent: &PublishedMessage,
         arrived: Option<LogicalTime>,
     ) -> bool {

@@ -159,7 +159,9 @@ impl DeliveryLedger {
         let at = self.tick();
         let record = &mut self.records[client];
         let is_complete = publish.qos == QoS::AtMostOnce;
-        let (qos, dup, epoch) = (publish.qos, publish.dup, record.epoch);
+        let qos = publish.qos;
+        let dup = publish.dup;
+        let epoch = record.epoch;
         let packet_id = publish.packet_id.map(revoq_mqtt::PacketId::get);
         record.receipts.push(ReceivedMessage { key, at, qos, dup, packet_id, epoch, is_complete });
         record.receipts.len() - 1

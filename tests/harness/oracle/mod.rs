@@ -164,7 +164,8 @@ impl DeliveryOracle {
             self.run(RunLength::Steps(EXTENSION_STEPS)).await?;
         }
         self.each(|client| client.finish().boxed()).await?;
-        let (mut least, mut since) = (usize::MAX, Instant::now());
+        let mut least = usize::MAX;
+        let mut since = Instant::now();
         while since.elapsed() < DELIVERY_TIMEOUT {
             let missing = missing(&self.ledger.lock());
             if missing == 0 {

@@ -154,7 +154,8 @@ impl PlanRng {
         let version = if client.is_multiple_of(2) { Version::V5 } else { Version::V311 };
         let receive_max = self.pick(&[1, 2, 7, 20, 100]);
         let topic_alias_max = self.pick(&[0, 2, 10]);
-        let (is_certified, seed) = (client % 4 == 3, self.below(u64::MAX));
+        let is_certified = client % 4 == 3;
+        let seed = self.below(u64::MAX);
         let steps = StepGenerator { draw: self, publishes, ends, toggles };
         ClientPlan { version, is_certified, shares, filters, receive_max, topic_alias_max, steps, seed }
     }
@@ -164,7 +165,8 @@ impl PlanRng {
         let count = 1 + self.below(4);
         let mut filters: Vec<(String, QoS)> = Vec::new();
         for _ in 0..count {
-            let (publisher, topic) = (self.below(publishers), self.below(TOPICS));
+            let publisher = self.below(publishers);
+            let topic = self.below(TOPICS);
             let filter = match self.below(6) {
                 0 => "o/#".to_owned(),
                 1 => format!("o/+/{topic}"),

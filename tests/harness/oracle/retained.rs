@@ -156,7 +156,8 @@ mod tests {
 
     /// Four retained messages to one topic, the last of which is not acknowledged.
     fn ledger() -> (DeliveryLedger, Topic) {
-        let (mut ledger, topic) = (DeliveryLedger::default(), "o/1/2".parse::<Topic>().expect("a topic"));
+        let mut ledger = DeliveryLedger::default();
+        let topic = "o/1/2".parse::<Topic>().expect("a topic");
         for n in 0..4 {
             let key = ledger.publishes(1, &topic, QoS::AtLeastOnce, 10);
             ledger.sent[key].retain = true;

@@ -49,8 +49,8 @@ impl Workload {
         credential: u32,
         device: &DeviceWithCertificate,
     ) -> Result<Vec<(u16, MqttTestClient)>> {
-        let (tls, brokers) =
-            (self.cluster.tls(Some(&device.leaf))?, self.read("brokers").unwrap_or_default());
+        let tls = self.cluster.tls(Some(&device.leaf))?;
+        let brokers = self.read("brokers").unwrap_or_default();
         let addresses = brokers.split_whitespace().filter_map(|address| address.parse::<SocketAddr>().ok());
         let attempts = (0..).zip(addresses).map(async |(broker, address): (u16, _)| {
             let operation =
@@ -73,10 +73,12 @@ impl Workload {
     /// command, if the cluster had recovered throughout.
     async fn suspend(&self, credential: u32, device: &DeviceWithCertificate) -> Result<Option<Duration>> {
         let sessions = self.connect(credential, device).await?;
-        let (recovered, start) = (self.read("recovered"), Instant::now());
+        let recovered = self.read("recovered");
+        let start = Instant::now();
         let operation =
             self.recorder.invoke(0, credential, OperationRequest::StateChange(StateChange::Suspend));
-        let (id, comment) = (&device.certificate.id, comment(operation));
+        let id = &device.certificate.id;
+        let comment = comment(operation);
         let arguments = ["certificate", "suspend", "--id", id, "--comment", &comment, "--output", "json"];
         let done =
             self.cluster.revoqctl(&[&arguments[..], &["--wait", "--wait-timeout", "40s"]].concat()).await?;
@@ -109,7 +111,8 @@ async fn main() -> Result<()> {
         ClusterAccess::new(directory.join("administrator.toml"), vec![service], Vec::new(), &directory)?;
     cluster.create_authority("factory").await?;
     let workload = Workload { directory, cluster, recorder: HistoryRecorder::default() };
-    let (mut credentials, mut waits) = (BTreeMap::new(), Vec::new());
+    let mut credentials = BTreeMap::new();
+    let mut waits = Vec::new();
     for credential in (0..).take_while(|_| workload.read("stop").is_none()) {
         if let Ok(device) = workload.cluster.issue(&format!("device-{credential}")).await {
             credentials.insert(device.certificate.id.clone(), credential);
@@ -129,7 +132,9 @@ async fn main() -> Result<()> {
     );
     waits.sort_unstable();
     let longest = *waits.last().context("no command ran after a recovery")?;
-    let (count, shortest, median) = (waits.len(), waits[0], waits[waits.len() / 2]);
+    let count = waits.len();
+    let shortest = waits[0];
+    let median = waits[waits.len() / 2];
     println!("--wait after recovery: {count} commands, median {median:?} ({shortest:?} to {longest:?})");
     ensure!(longest <= WAIT_MAX, "the target is {WAIT_MAX:?}");
     Ok(())

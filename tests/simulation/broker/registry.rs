@@ -191,7 +191,8 @@ impl SimulatedBroker {
         }
         let session = self.registry.get_mut(number).expect("checked above");
         for _ in 0..std::mem::take(&mut session.mailbox) {
-            let (principal, direction) = (session.principal.clone(), PacketDirection::Out);
+            let principal = session.principal.clone();
+            let direction = PacketDirection::Out;
             engine.observe(ObservedClusterEvent::Passed { broker: self.slot, number, principal, direction });
         }
     }

@@ -43,7 +43,9 @@ impl SimulatedBroker {
         if self.stream.is_some() || self.draining || self.removed {
             return;
         }
-        let (node, incarnation, revision) = (self.node, self.incarnation, self.view.revision().0);
+        let node = self.node;
+        let incarnation = self.incarnation;
+        let revision = self.view.revision().0;
         let header = StreamHeader::Watch { node, incarnation, revision };
         let name = engine.open(self.address(), SimAddress::Replica(self.preferred), header);
         if engine.has_fault(InjectedFault::RenewalSequenceReused) {
@@ -120,7 +122,9 @@ impl SimulatedBroker {
     }
 
     pub(super) fn renew_due(&mut self, engine: &mut SimulationEngine, stream: u64) {
-        let (lease, now, clocks) = (self.lease(), engine.now, self.now(engine));
+        let lease = self.lease();
+        let now = engine.now;
+        let clocks = self.now(engine);
         let Some(current) = self.stream.as_mut().filter(|current| current.name == stream) else { return };
         if now < current.renew_at {
             return;
@@ -137,7 +141,8 @@ impl SimulatedBroker {
         // The lease is measured from before the request is sent.
         current.renewals.push_back((sequence, clocks, now));
         current.renewed = now;
-        let (revision, sessions) = (self.view.revision().0, self.registry.len());
+        let revision = self.view.revision().0;
+        let sessions = self.registry.len();
         self.send_message(engine, BrokerMessage::Renew(RenewalRequest { sequence, revision, sessions }));
         if !self.used.is_empty() {
             let used = std::mem::take(&mut self.used).into_iter().collect();
@@ -174,7 +179,8 @@ impl SimulatedBroker {
                 let sent = if engine.has_fault(InjectedFault::LeaseFromArrival) { arrived } else { sent };
                 self.freshness.grant(sent, lease_ms);
                 stream.served = true;
-                let (name, renewed) = (stream.name, stream.renewed);
+                let name = stream.name;
+                let renewed = stream.renewed;
                 engine.observe(ObservedClusterEvent::Granted { broker: self.slot, asked: at, lease_ms });
                 self.start_notices(engine);
                 if !engine.has_fault(InjectedFault::LateSecondRenewal) {

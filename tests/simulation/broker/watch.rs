@@ -112,7 +112,8 @@ impl SimulatedBroker {
             }
             ControlMessage::Progress { revision } => {
                 self.view.advance(Revision(revision));
-                let (view, seen) = (self.view.clone(), ViewUpdate::Progress);
+                let view = self.view.clone();
+                let seen = ViewUpdate::Progress;
                 engine.observe(ObservedClusterEvent::ViewUpdated { broker: self.slot, view, seen });
                 if !engine.has_fault(InjectedFault::ProgressUnacknowledged) {
                     self.watch.steps.push_back(WatchStep::Acknowledge);
@@ -181,7 +182,8 @@ impl SimulatedBroker {
                 }
             }
             WatchStep::Acknowledge => {
-                let (revision, cuts) = (self.view.revision().0, std::mem::take(&mut self.watch.cuts));
+                let revision = self.view.revision().0;
+                let cuts = std::mem::take(&mut self.watch.cuts);
                 self.recent_cuts.extend(&cuts);
                 self.recent_cuts.drain(..self.recent_cuts.len().saturating_sub(CUTS_MAX));
                 self.send_message(engine, BrokerMessage::Ack { revision, cuts });

@@ -120,7 +120,8 @@ impl AdminClient {
         certificate: Option<(usize, NewCertificate)>,
     ) {
         inventory.certificates.extend(certificate.clone());
-        let (operation, what) = (engine.next_id(), Rc::new(what));
+        let operation = engine.next_id();
+        let what = Rc::new(what);
         engine.totals.operations += 1;
         engine.observe(ObservedClusterEvent::Invoked { operation, what: Rc::clone(&what) });
         self.send(engine, operation, Rc::clone(&what));

@@ -153,7 +153,8 @@ fn make_devices(
         let (tenant, authority) =
             [("default", Some("ca")), ("default", None), ("t1", Some("ca")), ("default", Some("cb"))]
                 [number % 4];
-        let (device, site) = (format!("d{number}"), ["north", "south"][number % 2]);
+        let device = format!("d{number}");
+        let site = ["north", "south"][number % 2];
         let labels = [(name("site"), name(site))].into_iter().collect();
         builder.run(Operation::CreateDevice { tenant: name(tenant), name: name(&device), labels });
         let new = inventory.certificate(tenant, &device, authority, START_TIME);

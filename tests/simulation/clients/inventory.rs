@@ -95,7 +95,8 @@ pub(crate) fn authority(tenant: &str, of: &str, now: Millis) -> Authority {
 
 /// Returns the identity that a TLS handshake with this certificate establishes.
 pub(crate) fn handshake_identity(new: &NewCertificate) -> HandshakeIdentity {
-    let (fingerprint, not_after) = (new.fingerprint, new.not_after);
+    let fingerprint = new.fingerprint;
+    let not_after = new.not_after;
     let Some(authority) = &new.authority else { return HandshakeIdentity::Leaf { fingerprint, not_after } };
     let credential = TransportCredential::Certificate {
         fingerprint,

@@ -93,7 +93,8 @@ impl OperationGenerator<'_> {
     fn certificate(&mut self, issue: bool) -> (Operation, Option<(usize, NewCertificate)>) {
         let place = self.rng.index(self.inventory.certificates.len());
         let (device, of) = self.inventory.certificates[place].clone();
-        let (tenant, owner) = (of.tenant.to_string(), of.device.to_string());
+        let tenant = of.tenant.to_string();
+        let owner = of.device.to_string();
         let again = !issue && of.authority.is_none() && self.rng.percent(60);
         let new = if again {
             let mut id = of.id;

@@ -77,8 +77,9 @@ impl FenceDeadlineInvariant {
             pending.settled.is_some() && context.now > deadline
         };
         let fence = replica.keeper.fences.values().find(late)?;
-        let (revision, slot, target) =
-            (fence.revision, replica.slot, fence.settled.map_or(0, |(_, target)| target));
+        let revision = fence.revision;
+        let slot = replica.slot;
+        let target = fence.settled.map_or(0, |(_, target)| target);
         let now = replica.clock.monotonic(context.now);
         let lines = replica.keeper.leases.fence(now, target, revision);
         let waits = |line: &&NodeFenceStatus| matches!(line.status, FenceStatus::Waiting { .. });

@@ -190,8 +190,11 @@ impl SimulatedClient {
         if self.outbox.len() == OUTBOX_MAX {
             return;
         }
-        let (qos, is_retained) = (engine.rng.pick(&[1, 2]), engine.rng.percent(40));
-        let (tenant, by, session_count) = (self.index % 2, self.index, self.session_count);
+        let qos = engine.rng.pick(&[1, 2]);
+        let is_retained = engine.rng.percent(40);
+        let tenant = self.index % 2;
+        let by = self.index;
+        let session_count = self.session_count;
         let message_id = engine.register_message(TestMessage {
             tenant,
             topic,

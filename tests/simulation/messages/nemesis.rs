@@ -30,12 +30,14 @@ impl SimulatedCluster {
                 self.replicas[usize::from(self.log.leader)].depose(&mut self.engine);
             }
             Disruption::CutOff => {
-                let (address, time) = (self.nodes[node].address(), self.outage_duration());
+                let address = self.nodes[node].address();
+                let time = self.outage_duration();
                 (0..self.engine.plan.replicas)
                     .for_each(|slot| self.cut(address, SimAddress::Replica(slot), time));
             }
             Disruption::LinkDown => {
-                let (address, time) = (self.nodes[node].address(), self.outage_duration());
+                let address = self.nodes[node].address();
+                let time = self.outage_duration();
                 self.cut(address, SimAddress::Replica(replica), time);
             }
             Disruption::StreamBreak => self.break_random(|ends| matches!(ends[1], SimAddress::Replica(_))),
@@ -61,14 +63,16 @@ impl SimulatedCluster {
         }
         self.engine.totals.kills += 1;
         self.nodes[node].stop(&mut self.engine);
-        let (slot, time) = (self.nodes[node].slot, self.outage_duration());
+        let slot = self.nodes[node].slot;
+        let time = self.outage_duration();
         self.engine.after(time, SimulationEvent::DisruptionRepair(DisruptionRepair::Start(slot)));
     }
 
     /// Elects a leader. The previous leader finds out after a random delay.
     fn change_leader(&mut self, leader: u8) {
         self.engine.totals.elections += 1;
-        let (slot, term) = (self.log.leader, self.log.term);
+        let slot = self.log.leader;
+        let term = self.log.term;
         let time = self.engine.rng.between(MILLISECOND, SECOND);
         self.engine.after(time, SimulationEvent::Deposed { slot, term });
         self.elect(leader);

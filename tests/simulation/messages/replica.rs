@@ -6,10 +6,10 @@ use std::time::Duration;
 
 use revoq_lease::{BrokerNodeRow, LeadershipProof};
 use revoq_message_log::leader::{LeaderAction, LogLeader};
-use revoq_message_log::query::{SweepFinder, SweepableQueue};
+use revoq_message_log::query::{MessageLimits, SweepFinder, SweepableQueue};
 use revoq_message_log::{
-    ChangeHistory, LogCommand, Position, Process, PurgeCredentialCommand, TenantLimits, UpgradeRule,
-    WillDecision, query,
+    ChangeHistory, LogCommand, Position, Process, PurgeCredentialCommand, SessionRef, TenantLimits,
+    UpgradeRule, WillDecision, query,
 };
 use revoq_mqtt::TopicFilter;
 use revoq_rows::{MemoryStore, Write};
@@ -86,8 +86,10 @@ impl LeaderState {
             return;
         }
         for tenant in super::test_message::TENANTS {
-            for queue in query::sweepable_queues(rows, tenant).expect("in-memory reads cannot fail") {
-                self.log_leader.command(&LogCommand::Sweep(SweepableQueue::new(tenant, queue).command()));
+            for (filter, until) in query::sweepable_queues(rows, tenant).expect("in-memory reads cannot fail")
+            {
+                self.log_leader
+                    .command(&LogCommand::Sweep(SweepableQueue::new(tenant, filter, until).command()));
             }
         }
     }
@@ -115,7 +117,8 @@ impl SimulatedReplica {
             return;
         }
         self.depose(engine);
-        let (now, lease) = (self.clock.monotonic(engine.now), Duration::from_millis(engine.plan.lease_ms));
+        let now = self.clock.monotonic(engine.now);
+        let lease = Duration::from_millis(engine.plan.lease_ms);
         let log_leader = LogLeader::new(now, log.term, self.applied, lease, nodes(engine));
         self.leading = Some(LeaderState {
             term: log.term,
@@ -238,7 +241,8 @@ impl SimulatedReplica {
     pub(super) fn announce(
         &mut self,
         term: u64,
-        (node, connection): (u64, u64),
+        node: u64,
+        connection: u64,
         index: u64,
         filters: &[(String, String)],
     ) {
@@ -271,7 +275,8 @@ impl SimulatedReplica {
         let before = self.clock.wall(engine.now).0 - WILL_CONFIRMATION_TIMEOUT_MS;
         leading.log_leader.handle_unconfirmed_wills(now, &wills, Position::end_of(self.applied), before);
         for (fingerprint, revision) in engine.credentials.revoked.iter().skip(leading.purged) {
-            let (fingerprint, revision) = (*fingerprint, *revision);
+            let fingerprint = *fingerprint;
+            let revision = *revision;
             leading.log_leader.command(&LogCommand::Purge(PurgeCredentialCommand {
                 fingerprint,
                 revision,
@@ -287,7 +292,8 @@ impl SimulatedReplica {
         let ahead = if engine.has_fault(InjectedFault::ClockAhead) && self.slot == 1 { 7_200_000 } else { 0 };
         let unix_ms = self.clock.wall(engine.now).0 + ahead;
         let Some(leading) = &mut self.leading else { return };
-        let (slot, term) = (self.slot, leading.term);
+        let slot = self.slot;
+        let term = leading.term;
         let limits = TenantLimits { queue_messages: engine.plan.queue_messages, ..LIMITS };
         while let Some(entry) = leading.log_leader.next_entry(unix_ms, limits) {
             log.submit(engine, slot, term, entry);
@@ -304,7 +310,8 @@ impl SimulatedReplica {
                     let rest = filters.split_off(engine.rng.index(filters.len() + 1));
                     leading.log_leader.announce(node, self.applied, names(&filters), false);
                     let delay = engine.delay();
-                    let (to, index) = ((node, leading.connections[&node]), self.applied);
+                    let to = (node, leading.connections[&node]);
+                    let index = self.applied;
                     engine.after(delay, SimulationEvent::Announce { slot, term, to, index, filters: rest });
                 }
             }
@@ -323,7 +330,8 @@ impl SimulatedReplica {
         if self.applied < request.least.index() && !engine.has_fault(InjectedFault::ReadTooEarly) {
             return ReadResponse::Unavailable;
         }
-        let (client, session) = (identities::name(request.client), request.session);
+        let client = identities::name(request.client);
+        let session = request.session;
         let tenant = client.tenant;
         match request.query {
             ReadQuery::Holder => {
@@ -334,7 +342,8 @@ impl SimulatedReplica {
                 let state =
                     query::resume_state(&self.rows, tenant, session).expect("in-memory reads cannot fail");
                 let copy = |position| {
-                    let copy = query::in_flight_copy(&self.rows, (tenant, session), position);
+                    let copy =
+                        query::in_flight_copy(&self.rows, SessionRef { tenant, number: session }, position);
                     Some((position, copy.expect("in-memory reads cannot fail")?))
                 };
                 let copies = state.exchanges.iter().filter_map(|exchange| copy(exchange.message?)).collect();
@@ -346,9 +355,10 @@ impl SimulatedReplica {
                     .expect("in-memory reads cannot fail");
                 ReadResponse::Retained(Position::end_of(self.applied), found.pop())
             }
-            ReadQuery::Page(after, messages) => {
-                let page =
-                    query::page(&self.rows, (tenant, session), after, self.applied, (messages, 100_000));
+            ReadQuery::Page(after, messages_max) => {
+                let session = SessionRef { tenant, number: session };
+                let limits = MessageLimits { messages_max, bytes_max: 100_000 };
+                let page = query::page(&self.rows, session, after, self.applied, limits);
                 ReadResponse::Page(page.expect("in-memory reads cannot fail"))
             }
         }

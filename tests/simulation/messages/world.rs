@@ -140,8 +140,8 @@ impl SimulatedCluster {
                 }
                 None
             }
-            SimulationEvent::Announce { slot, term, to, index, filters } => {
-                self.replicas[usize::from(slot)].announce(term, to, index, &filters);
+            SimulationEvent::Announce { slot, term, to: (node, connection), index, filters } => {
+                self.replicas[usize::from(slot)].announce(term, node, connection, index, &filters);
                 Some(SimAddress::Replica(slot))
             }
             SimulationEvent::Read(reading) => {
@@ -176,12 +176,14 @@ impl SimulatedCluster {
             request.least = Position::end_of(self.log.committed());
         }
         let slot = self.engine.rng.index(self.replicas.len());
-        let (found, delay) = (self.replicas[slot].read(&self.engine, &request), self.engine.delay());
+        let found = self.replicas[slot].read(&self.engine, &request);
+        let delay = self.engine.delay();
         self.engine.after(delay, SimulationEvent::ReadResponse(request, found));
     }
 
     fn opened(&mut self, connection: u64, process: Option<revoq_message_log::Process>) -> Option<SimAddress> {
-        let (address, process) = (self.engine.end(connection, 1)?, process?);
+        let address = self.engine.end(connection, 1)?;
+        let process = process?;
         if let SimAddress::Replica(slot) = address {
             self.replicas[usize::from(slot)].open(&mut self.engine, connection, process);
         }
@@ -189,7 +191,8 @@ impl SimulatedCluster {
     }
 
     fn arrived(&mut self, connection: u64, to: usize, load: ConnectionPayload) -> Option<SimAddress> {
-        let (address, from) = (self.engine.end(connection, to)?, self.engine.end(connection, 1 - to)?);
+        let address = self.engine.end(connection, to)?;
+        let from = self.engine.end(connection, 1 - to)?;
         let engine = &mut self.engine;
         match (address, load) {
             (SimAddress::Replica(slot), ConnectionPayload::Frame(frame)) => {
@@ -257,7 +260,8 @@ impl SimulatedCluster {
         while self.checked_index < self.log.entries.len() {
             let committed = &self.log.entries[self.checked_index];
             self.checked_index += 1;
-            let (entry, applied) = (committed.entry.clone(), committed.applied.clone());
+            let entry = committed.entry.clone();
+            let applied = committed.applied.clone();
             observations.push(ObservedMessagingEvent::Committed {
                 index: self.checked_index as u64,
                 entry,

@@ -56,12 +56,14 @@ mod tests {
 
     #[test]
     fn digest_depends_only_on_the_final_rows() {
-        let (mut store, mut digest) = (MemoryStore::new(), StoreDigest::default());
+        let mut store = MemoryStore::new();
+        let mut digest = StoreDigest::default();
         digest.write(&mut store, &[put("a", "1"), put("b", "2"), put("ab", "")]);
         digest
             .write(&mut store, &[put("a", "3"), Write::Delete(b"b".to_vec()), Write::Delete(b"x".to_vec())]);
         assert_eq!(digest, StoreDigest::of(&store));
-        let (mut other, mut direct) = (MemoryStore::new(), StoreDigest::default());
+        let mut other = MemoryStore::new();
+        let mut direct = StoreDigest::default();
         direct.write(&mut other, &[put("ab", ""), put("a", "3")]);
         assert_eq!(digest, direct);
         direct.write(&mut other, &[put("a", "4")]);

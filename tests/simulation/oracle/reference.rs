@@ -120,8 +120,9 @@ impl ReferenceModel {
         let answer = self.machine.apply(0, entry);
         let event = self.event(index);
         let before = self.latest();
-        let (mut view, mut nodes, mut owners) =
-            (before.view.clone(), Rc::clone(&before.nodes), Rc::clone(&before.owners));
+        let mut view = before.view.clone();
+        let mut nodes = Rc::clone(&before.nodes);
+        let mut owners = Rc::clone(&before.owners);
         if let Some(event) = &event {
             view.apply(event);
             if matches!(event.action.as_str(), "node.join" | "node.remove") {
@@ -131,7 +132,8 @@ impl ReferenceModel {
             }
         }
         view.advance(Revision(index));
-        let (digest, has_event) = (self.machine.digest, event.is_some());
+        let digest = self.machine.digest;
+        let has_event = event.is_some();
         let entry = Some(entry.clone());
         self.changes.push(CommittedRevision {
             entry,

@@ -51,7 +51,8 @@ impl RaftMember {
             return if pre { self.campaign(now, false) } else { self.become_leader(now) };
         }
         self.role = RaftRole::Candidate { pre, votes };
-        let (last, term) = (self.log.last(), self.term + u64::from(pre));
+        let last = self.log.last();
+        let term = self.term + u64::from(pre);
         let me = self.id;
         for voter in members.voters.iter().filter(|voter| **voter != me) {
             self.send(*voter, RaftMessageBody::Vote { last, pre });

@@ -160,7 +160,8 @@ impl RaftMember {
     /// Restarts the member with its state machine at index `applied`.
     pub(crate) fn restart(&mut self, now: SimulatedTime, rng: &mut SeededRng, applied: u64) {
         // The kernel completes the writes of a process that has crashed.
-        let (upto, generation) = (self.log.last().index, self.log.generation());
+        let upto = self.log.last().index;
+        let generation = self.log.generation();
         self.log.flushed(upto, generation);
         self.commit = applied;
         (self.role, self.leader, self.last_heard, self.unconfirmed) = (RaftRole::Follower, None, None, None);

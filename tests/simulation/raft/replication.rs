@@ -99,7 +99,8 @@ impl RaftMember {
     }
 
     fn flush(&mut self) {
-        let (upto, generation) = (self.log.last().index, self.log.generation());
+        let upto = self.log.last().index;
+        let generation = self.log.generation();
         self.outputs.push(RaftAction::Flush { upto, generation });
     }
 
@@ -124,7 +125,10 @@ impl RaftMember {
     }
 
     fn replicate(&mut self, now: SimulatedTime, to: u64) {
-        let (base, last, commit, term) = (self.log.base(), self.log.last(), self.commit, self.term);
+        let base = self.log.base();
+        let last = self.log.last();
+        let commit = self.commit;
+        let term = self.term;
         let RaftRole::Leader(LeaderState { peers, round, .. }) = &mut self.role else { return };
         let (Some(peer), round) = (peers.get_mut(&to), *round) else { return };
         if peer.next <= base.index && peer.snapshot_sent.is_none_or(|sent| sent + SNAPSHOT_TIMEOUT <= now) {

@@ -174,7 +174,8 @@ impl SimulatedReplica {
 
     /// Returns the commands that fence nodes or reverse that.
     pub(crate) fn due_fence_steps(&mut self, now: SimulatedTime) -> Vec<Operation> {
-        let (published, monotonic) = (self.machine.feed.revision(), self.monotonic(now));
+        let published = self.machine.feed.revision();
+        let monotonic = self.monotonic(now);
         let due = self.leases(now).due_fence_steps(monotonic, published);
         due.into_iter().map(|(node, step)| Operation::FenceNode { node, step }).collect()
     }
@@ -204,7 +205,8 @@ impl SimulatedReplica {
         };
         self.keeper.busy = true;
         if engine.has_fault(InjectedFault::GrantWithoutProof) {
-            let (term, commit) = (self.keeper.leases.term().unwrap_or(0), self.machine.at.index);
+            let term = self.keeper.leases.term().unwrap_or(0);
+            let commit = self.machine.at.index;
             return self.granted(engine, &batch, Ok(LeadershipProof { term, commit }));
         }
         self.keeper.proving = Some(engine.now);

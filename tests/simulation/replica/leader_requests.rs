@@ -286,7 +286,8 @@ impl SimulatedReplica {
             if standing.is_denied() {
                 return CertificateLookup::Denied(standing);
             }
-            let (authority, not_after) = (certificate.authority, certificate.not_after);
+            let authority = certificate.authority;
+            let not_after = certificate.not_after;
             let credential = TransportCredential::Certificate {
                 fingerprint,
                 twin: None,

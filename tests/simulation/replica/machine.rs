@@ -43,7 +43,9 @@ impl ChangesSinceLeaseSync {
     pub(crate) fn note(&mut self, event: &Event) {
         for change in &event.changes {
             if let Change::Setting { key, value } = change {
-                let (revision, key, value) = (event.revision.0, key.clone(), value.clone());
+                let revision = event.revision.0;
+                let key = key.clone();
+                let value = value.clone();
                 self.settings.push_back(SettingChange { revision, key, value });
             }
             if let Change::NodeRemoved(node) = change
@@ -160,7 +162,8 @@ impl StateMachine {
     pub(crate) fn restart(&mut self, entries: impl Iterator<Item = LogEntry>) {
         let checkpoint = Rc::clone(&self.checkpoint);
         self.restore(&checkpoint);
-        let (ring, restored) = (self.feed.events_max(), self.markers.restored);
+        let ring = self.feed.events_max();
+        let restored = self.markers.restored;
         (self.markers, self.feed) =
             (ChangesSinceLeaseSync { restored, ..ChangesSinceLeaseSync::default() }, EventFeed::new(ring));
         for entry in entries {

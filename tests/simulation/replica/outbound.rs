@@ -71,7 +71,8 @@ impl BrokerWatcher {
     ) -> Option<ControlMessage> {
         loop {
             if std::mem::take(&mut self.wants_snapshot) {
-                let (revision, parts) = (machine.at.index, snapshot(machine));
+                let revision = machine.at.index;
+                let parts = snapshot(machine);
                 self.sending = Some(OutgoingSnapshot { revision, parts, begun: false });
             }
             if let Some(part) = self.next_part() {
@@ -97,7 +98,9 @@ impl BrokerWatcher {
     fn next_part(&mut self) -> Option<ControlMessage> {
         let sending = self.sending.as_mut()?;
         let changes = sending.parts.pop_front()?;
-        let (revision, first, last) = (sending.revision, !sending.begun, sending.parts.is_empty());
+        let revision = sending.revision;
+        let first = !sending.begun;
+        let last = sending.parts.is_empty();
         sending.begun = true;
         if last {
             (self.cursor, self.announced) = (revision, revision);

@@ -40,7 +40,8 @@ impl SimulatedReplica {
         engine.stop(self.address(), power);
         self.raft.crash(power);
         // Replay the entries since the last checkpoint, as far as the log knows that they are committed.
-        let (least, most) = (self.machine.checkpoint().at.index, self.raft.log().durable());
+        let least = self.machine.checkpoint().at.index;
+        let most = self.raft.log().durable();
         let most = most.min(self.machine.at.index).max(least);
         let upto = engine.rng.pick(&[least, most, most]);
         let entries =
@@ -107,7 +108,8 @@ impl SimulatedReplica {
             RaftAction::Install(image) => {
                 self.machine.install(&image);
                 engine.totals.installed += 1;
-                let (index, digest) = (self.machine.at.index, self.machine.digest);
+                let index = self.machine.at.index;
+                let digest = self.machine.digest;
                 engine.observe(ObservedClusterEvent::Applied {
                     replica: self.slot,
                     at: self.machine.at,
@@ -155,7 +157,8 @@ impl SimulatedReplica {
     }
 
     fn compact(&mut self, engine: &SimulationEngine) {
-        let (at, kept) = (self.machine.at.index, self.machine.checkpoint().at.index);
+        let at = self.machine.at.index;
+        let kept = self.machine.checkpoint().at.index;
         if at < kept + engine.plan.compaction || at > self.raft.log().durable() {
             return;
         }

@@ -43,7 +43,8 @@ impl SimulatedCluster {
         let place =
             if engine.rng.percent(75) { credentials.len() - 1 } else { engine.rng.index(credentials.len()) };
         let identity = credentials[place].clone();
-        let (attempt, resumed) = (engine.next_id(), engine.rng.percent(40));
+        let attempt = engine.next_id();
+        let resumed = engine.rng.percent(40);
         self.devices[device].state = DeviceState::Connecting { broker: slot, generation, attempt };
         let arrival = IncomingClient { device, attempt, identity, resumed };
         engine.after(

@@ -61,7 +61,8 @@ impl SimulatedCluster {
                 self.block(others.flat_map(|other| [(broker, other), (other, broker)]).collect());
             }
             Disruption::LinkDown => {
-                let (one, other) = (self.any_replica(), self.any_replica());
+                let one = self.any_replica();
+                let other = self.any_replica();
                 self.block(vec![(one, other), (other, one)]);
             }
             Disruption::CrashReplica => {
@@ -180,7 +181,8 @@ impl SimulatedCluster {
     }
 
     fn slow_links(&mut self) {
-        let (one, most) = (self.any_process(), self.engine.rng.between(50, 800) * MILLISECOND);
+        let one = self.any_process();
+        let most = self.engine.rng.between(50, 800) * MILLISECOND;
         let links: Vec<_> =
             self.others(one).into_iter().flat_map(|other| [(one, other), (other, one)]).collect();
         links.iter().for_each(|(from, to)| self.engine.slow_down(*from, *to, most));

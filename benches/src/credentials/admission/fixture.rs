@@ -61,7 +61,8 @@ impl AdmissionCluster {
 
     async fn enable_renewal(&self) -> Result<()> {
         let channel = &self.cluster.channel;
-        let (tenant, authority) = (TENANT.into(), AUTHORITY.into());
+        let tenant = TENANT.into();
+        let authority = AUTHORITY.into();
         let request = v1::EnableRenewalRequest { tenant, authority, ttl_ms: 0, accept_external: true };
         let enabled = v1::renewals_client::RenewalsClient::new(channel.clone()).enable(request).await?;
         fence(channel, enabled.into_inner().revision).await.map(drop)
@@ -69,14 +70,18 @@ impl AdmissionCluster {
 
     /// Registers a manufacturer's certificate, and exchanges it over MQTT.
     async fn exchange(&self, issuer: &Issuer<'_, KeyPair>, number: usize) -> Result<BenchDevice> {
-        let (name, key) = (format!("renewed-{number}"), KeyPair::generate()?);
+        let name = format!("renewed-{number}");
+        let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?;
         let der = named(&name).signed_by(&key, issuer)?.der().to_vec();
-        let (tenant, device, certificate) = (TENANT.into(), name.clone(), der.clone().into());
+        let tenant = TENANT.into();
+        let device = name.clone();
+        let certificate = der.clone().into();
         let mut certificates = v1::certificates_client::CertificatesClient::new(self.cluster.channel.clone());
         certificates.register(v1::RegisterCertificateRequest { tenant, device, certificate }).await?;
         let old = self.device(number, ClientCertificate { chain: vec![der], key: key.serialize_der() })?;
 
-        let (mut client, key) = (old.connector.open_clean(SETUP_NODE).await?, KeyPair::generate()?);
+        let mut client = old.connector.open_clean(SETUP_NODE).await?;
+        let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?;
         let csr = CertificateParams::default().serialize_request(&key)?.der().to_vec();
         let request = message("$revoq/certificate/renew".parse()?, csr);
         let request = Publish { qos: QoS::AtMostOnce, packet_id: None, ..request };
@@ -104,7 +109,8 @@ impl AdmissionCluster {
     }
 
     fn device(&self, number: usize, leaf: ClientCertificate) -> Result<BenchDevice> {
-        let (fingerprint, nodes) = (Fingerprint::of(&leaf.chain[0]), self.cluster.addresses(Transport::Tls));
+        let fingerprint = Fingerprint::of(&leaf.chain[0]);
+        let nodes = self.cluster.addresses(Transport::Tls);
         let connector = Network::local(nodes).connector(number, Credential::Certificate(leaf))?;
         Ok(BenchDevice { number, fingerprint, connector })
     }

@@ -88,10 +88,12 @@ async fn fences(cluster: &AdmissionCluster, devices: &[BenchDevice], count: usiz
         ("an authority", authority, devices.len(), count.div_ceil(10)),
     ] {
         let change = |to| admin::fenced(&cluster.cluster.channel, to, selector.clone());
-        let (_bystanders, mut samples) = (connect(&devices[affected..]).await?, Vec::new());
+        let _bystanders = connect(&devices[affected..]).await?;
+        let mut samples = Vec::new();
         let before = WorkCounts::read(&cluster.cluster).await?;
         for _ in 0..count {
-            let (sessions, called) = (connect(&devices[..affected]).await?, Instant::now());
+            let sessions = connect(&devices[..affected]).await?;
+            let called = Instant::now();
             change(v1::Transition::Suspend).await?;
             samples.push(called.elapsed().as_secs_f64() * 1e6);
             let cuts = sessions.into_iter().map(async |session| Ok(session.wait_for_disconnect().await));

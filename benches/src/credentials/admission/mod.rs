@@ -62,8 +62,10 @@ impl Comparison {
 
 pub(crate) async fn run(arguments: &AdmissionArguments) -> Result<()> {
     raise_file_limit(arguments.certificates.get(), "--certificates")?;
-    let (current, baseline) = (broker_binary(None)?, broker_binary(Some(&arguments.beside))?);
-    let (machine, devices) = (MachineInfo::read(), arguments.runs.get() * arguments.certificates.get());
+    let current = broker_binary(None)?;
+    let baseline = broker_binary(Some(&arguments.beside))?;
+    let machine = MachineInfo::read();
+    let devices = arguments.runs.get() * arguments.certificates.get();
     println!("{machine}");
     let current = AdmissionCluster::start(&current, devices).await?;
     let baseline = AdmissionCluster::start(&baseline, devices).await?;

@@ -77,11 +77,14 @@ async fn measure(
     let cluster = LifecycleCluster::start(arguments.common, None, fleet).await?;
     cluster.revoqctl("certificate import {}/fleet.pem --wait").await?;
     set(&cluster.channel, "outbound_allow", "127.0.0.1").await?;
-    let (sessions, mut client) = (cluster.connect_last().await?, CrlsClient::new(cluster.channel.clone()));
+    let sessions = cluster.connect_last().await?;
+    let mut client = CrlsClient::new(cluster.channel.clone());
     let megabytes = first.len() as f64 / 1e6;
     *server.crl.lock() = first;
     let import = async {
-        let (tenant, name, url) = (TENANT.into(), SOURCE.into(), Some(server.url.clone()));
+        let tenant = TENANT.into();
+        let name = SOURCE.into();
+        let url = Some(server.url.clone());
         let done = client
             .configure(v1::ConfigureCrlSourceRequest { tenant, name, url, ..Default::default() })
             .await?

@@ -41,11 +41,15 @@ pub(super) fn serial(number: usize) -> SerialNumber {
 
 impl ExternalFleet {
     pub(super) fn generate(certificates: usize) -> Result<ExternalFleet> {
-        let (directory, issuer) = (TempDir::new()?, external_ca("plant", None)?);
+        let directory = TempDir::new()?;
+        let issuer = external_ca("plant", None)?;
         std::fs::write(directory.path().join("ca.pem"), issuer.pem())?;
-        let (mut bundle, mut list, mut last) = (String::new(), "fingerprint\n".to_owned(), None);
+        let mut bundle = String::new();
+        let mut list = "fingerprint\n".to_owned();
+        let mut last = None;
         for number in 0..certificates {
-            let (mut params, key) = (named(&format!("meter-{number}")), KeyPair::generate()?);
+            let mut params = named(&format!("meter-{number}"));
+            let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?;
             params.serial_number = Some(serial(number));
             let der = params.signed_by(&key, &issuer)?.der().to_vec();
             bundle += &pem::encode(pem::CERTIFICATE, &der);
@@ -89,8 +93,9 @@ impl<'a> LifecycleCluster<'a> {
         );
         let words =
             line.split(' ').map(|word| word.replace("{}", &self.fleet.directory.path().to_string_lossy()));
-        let (cli, mut out, mut notes) =
-            (revoq_admin::cli::Cli::try_parse_from(words)?, Vec::new(), Vec::new());
+        let cli = revoq_admin::cli::Cli::try_parse_from(words)?;
+        let mut out = Vec::new();
+        let mut notes = Vec::new();
         let code = Box::pin(revoq_admin::run(cli, &mut out, &mut notes)).await;
         ensure!(code == 0, "{line}: {}", String::from_utf8_lossy(&notes));
         Ok(serde_json::from_slice(&out)?)
@@ -105,7 +110,8 @@ impl<'a> LifecycleCluster<'a> {
         let replicas = self.cluster.replica_processes();
         let meter = UsageMeter::start(&replicas)?;
         let result = work.await?;
-        let (usage, mut figures) = (meter.read()?, Figures::default());
+        let usage = meter.read()?;
+        let mut figures = Figures::default();
         let peak = replicas.iter().try_fold(0, |most, id| peak_memory(*id).map(|peak| peak.max(most)))?;
         let written = usage.processes.iter().map(|process| process.disk_bytes).max().unwrap_or(0);
         figures.add(phase, "seconds", usage.seconds);

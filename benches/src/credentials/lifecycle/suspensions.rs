@@ -32,10 +32,15 @@ impl SuspensionLoad {
         &self,
         work: impl Future<Output = Result<T>>,
     ) -> Result<(T, LatencySummary)> {
-        let (end, started, mut tasks) = (watch::Sender::new(None::<Instant>), Instant::now(), Vec::new());
+        let end = watch::Sender::new(None::<Instant>);
+        let started = Instant::now();
+        let mut tasks = Vec::new();
         for (turn, one) in (0..).zip(&self.issued) {
-            let (channel, selector, mut end) = (self.channel.clone(), one.selector.clone(), end.subscribe());
-            let (mut due, period) = (started + self.interval * turn, self.interval * CERTIFICATES);
+            let channel = self.channel.clone();
+            let selector = one.selector.clone();
+            let mut end = end.subscribe();
+            let mut due = started + self.interval * turn;
+            let period = self.interval * CERTIFICATES;
             tasks.push(tokio::spawn(async move {
                 let mut nanoseconds = Vec::new();
                 while timeout_at(due, end.wait_for(|end| end.is_some_and(|end| end < due))).await.is_err() {

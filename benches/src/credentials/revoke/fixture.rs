@@ -82,7 +82,9 @@ impl RevokeFixture {
         sessions: usize,
         flows: usize,
     ) -> Result<FleetProcess> {
-        let (name, root, brokers) = ("bench".to_owned(), self.root.clone(), self.brokers());
+        let name = "bench".to_owned();
+        let root = self.root.clone();
+        let brokers = self.brokers();
         let leaves = issued.iter().map(|issued| issued.leaf.clone()).collect();
         FleetProcess::open(&ClientFleetJob { name, root, brokers, leaves, sessions, flows }).await
     }

@@ -24,8 +24,8 @@ pub(super) async fn during<T>(
     work: impl Future<Output = Result<T>>,
 ) -> Result<(T, FloodResults)> {
     let leaf = fixture.issue("flood", 1).await?.remove(0).leaf;
-    let (tls, process) =
-        (Some(ClientTlsCredentials { root: fixture.root.clone(), leaf }), std::process::id());
+    let tls = Some(ClientTlsCredentials { root: fixture.root.clone(), leaf });
+    let process = std::process::id();
     let target = |address| ServerTarget {
         address,
         tls: tls.clone(),

@@ -51,7 +51,9 @@ async fn measure(arguments: &RevokeArguments, registered: usize) -> Result<RootF
     let fixture = RevokeFixture::start(arguments).await?;
     let issuer = admin::trust_hierarchy(&fixture.channel).await?;
     let leaves = register(&fixture, &issuer, registered, arguments.certificates).await?;
-    let (name, root, brokers) = ("root".to_owned(), fixture.root.clone(), fixture.brokers());
+    let name = "root".to_owned();
+    let root = fixture.root.clone();
+    let brokers = fixture.brokers();
     let job = ClientFleetJob { name, root, brokers, leaves, sessions: arguments.sessions, flows: 0 };
     let mut suspensions_us = Vec::new();
     for _ in 0..arguments.runs {
@@ -71,7 +73,8 @@ async fn register(
     count: usize,
     used: usize,
 ) -> Result<Vec<ClientCertificate>> {
-    let (key, leader) = (KeyPair::generate()?, fixture.cluster.replica(fixture.leader)?);
+    let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?;
+    let leader = fixture.cluster.replica(fixture.leader)?;
     let add = async |number: usize| {
         let mut params = named(&format!("device-{number}"));
         params.serial_number = Some(SerialNumber::from(number as u64 + 1));
@@ -140,7 +143,8 @@ pub(crate) fn print(runs: &[RootFenceRun]) {
     }
     if let [small, large] = runs {
         let median = |run: &RootFenceRun| MedianAndRange::of(run.suspensions_us.iter().copied()).median;
-        let (suspend, revoke) = (median(large) / median(small), large.revocation_us / small.revocation_us);
+        let suspend = median(large) / median(small);
+        let revoke = large.revocation_us / small.revocation_us;
         println!("large fleet / small fleet: suspend {suspend:.2}, revoke {revoke:.2}");
     }
 }

@@ -66,7 +66,8 @@ async fn suspend_each(
     fleet: &mut FleetProcess,
 ) -> Result<SingleSuspensionRun> {
     let mut floor = BaselineSamples::default();
-    let (mut farthest, mut from_commit) = (Vec::new(), Vec::new());
+    let mut farthest = Vec::new();
+    let mut from_commit = Vec::new();
     let mut nodes = vec![Vec::new(); arguments.brokers];
     let mut sockets = nodes.clone();
     let mut verdict = SessionCutCounts::default();

@@ -48,7 +48,8 @@ impl FleetSize {
 
 /// Returns certificate `n`. Its ID and serial number are as scattered as those of an issued certificate.
 pub(super) fn certificate(n: usize, issued: Millis) -> NewCertificate {
-    let (der, device) = (der(n), device(n));
+    let der = der(n);
+    let device = device(n);
     NewCertificate {
         id: CertificateId(*der.last_chunk().expect("more than 16 bytes")),
         tenant: TenantName::default(),

@@ -33,7 +33,8 @@ impl ConsoleClient {
              Connection: close\r\n\r\n{form}",
             form.len()
         );
-        let (mut stream, mut response) = (TcpStream::connect(address).await?, String::new());
+        let mut stream = TcpStream::connect(address).await?;
+        let mut response = String::new();
         stream.write_all(request.as_bytes()).await?;
         stream.flush().await?;
         stream.read_to_string(&mut response).await?;

@@ -40,7 +40,8 @@ pub(crate) struct FillTimings {
 
 /// Adds a fleet to the only replica of a new cluster, which has an authority and was stopped gracefully.
 pub(super) async fn fill(data: &Path, size: FleetSize) -> Result<FillTimings> {
-    let (begun, path) = (Instant::now(), data.join("state"));
+    let begun = Instant::now();
+    let path = data.join("state");
     let (shared, applied) = read_state(&path).await?;
     let replica = query::nodes(&shared)?.pop().context("the new cluster has no replica")?;
     let index = applied + (size.certificates + size.denied) as u64;
@@ -60,7 +61,9 @@ pub(super) async fn fill(data: &Path, size: FleetSize) -> Result<FillTimings> {
 
 /// Returns the rows of a store and their revision. The store must be deleted afterwards.
 async fn read_state(path: &Path) -> Result<(MemoryStore, u64)> {
-    let (store, mut rows, mut applied) = (Store::open(path)?, MemoryStore::new(), None);
+    let store = Store::open(path)?;
+    let mut rows = MemoryStore::new();
+    let mut applied = None;
     // Only seeding reads a group that is not running. It is abandoned once the rows are copied.
     let seeding = store.seed::<anyhow::Error>(CREDENTIALS_GROUP, [], |state| {
         state.each_row(|key, value| {
@@ -129,7 +132,8 @@ impl RowGenerator {
     }
 
     fn add_device(&mut self) -> Result<()> {
-        let (n, time) = (self.added, self.start.plus(self.added as u64));
+        let n = self.added;
+        let time = self.start.plus(self.added as u64);
         self.apply(time, Operation::AddCertificate { certificate: Box::new(certificate(n, time)) })?;
         if let Some(denial) = self.size.denial(n) {
             let begun = Instant::now();
@@ -226,7 +230,8 @@ mod tests {
     fn the_rows_are_sorted_and_equal_those_of_commands_that_see_the_whole_state() -> Result<()> {
         for (denied, revoke) in [(0, false), (70, true), (300, false)] {
             let size = FleetSize { certificates: 300, denied, revoke };
-            let (mut expected, mut revision) = (new_cluster()?, 3);
+            let mut expected = new_cluster()?;
+            let mut revision = 3;
             let mut generator = RowGenerator::new(expected.clone(), Revision(revision), size, START);
             for n in 0..size.certificates {
                 let time = START.plus(n as u64);

@@ -71,13 +71,15 @@ impl PageTimer {
             self.time(name, client.list(request)).await?;
         }
         let wanted = certificate(n, Millis(0));
-        let (issuer_text, serial) = (wanted.issuer_text, wanted.serial.as_bytes().to_vec().into());
+        let issuer_text = wanted.issuer_text;
+        let serial = wanted.serial.as_bytes().to_vec().into();
         let selector = Some(Selector::Serial(v1::SerialNumber { issuer_text, serial, ..Default::default() }));
         self.time("certificate by serial number", client.show(v1::Selector { selector })).await
     }
 
     async fn devices_and_audit(&mut self) -> Result<()> {
-        let (tenant, page_size) = (|| TENANT.to_owned(), PAGE_SIZE);
+        let tenant = || TENANT.to_owned();
+        let page_size = PAGE_SIZE;
         let mut client = v1::devices_client::DevicesClient::new(self.channel.clone());
         let absent = v1::Label { key: ABSENT.into(), value: ABSENT.into() };
         for (name, label) in [("devices", None), ("devices by label, no match", Some(absent))] {

@@ -94,7 +94,8 @@ pub(super) async fn baseline() -> Result<BrokerStart> {
 async fn start_broker(cluster: &ReleaseCluster, n: usize) -> Result<(Child, BrokerStart)> {
     let (mut command, [.., http]) =
         cluster.node_command(&broker_binary(None)?, &format!("broker-{n}"), None).await?;
-    let (begun, node) = (Instant::now(), command.spawn()?);
+    let begun = Instant::now();
+    let node = command.spawn()?;
     // A node has metrics once it has joined.
     until_metric(http, DENIED_METRIC, 0.0).await?;
     let member_ms = begun.elapsed().as_secs_f64() * 1e3;
@@ -109,7 +110,8 @@ async fn start_broker(cluster: &ReleaseCluster, n: usize) -> Result<(Child, Brok
 async fn suspend(channel: &Channel, arguments: &StartArguments, n: usize) -> Result<LatencySummary> {
     let mut times = Vec::new();
     // An interrupted run may have left a certificate suspended, so each run starts elsewhere.
-    let (size, first) = (arguments.size(), rand::random_range(0..arguments.certificates));
+    let size = arguments.size();
+    let first = rand::random_range(0..arguments.certificates);
     let allowed = (first..size.certificates).chain(0..first).filter(|which| !size.is_denied(*which));
     for which in allowed.cycle().take(arguments.suspensions) {
         for transition in [v1::Transition::Suspend, v1::Transition::Reactivate] {

@@ -25,7 +25,8 @@ impl TableBuffer {
 
     pub(super) fn into_sorted(self) -> impl Iterator<Item = Row> {
         // Abbreviated keys decide almost every comparison without a cache miss.
-        let (mut order, mut at) = (Vec::new(), 0);
+        let mut order = Vec::new();
+        let mut at = 0;
         while at < self.bytes.len() {
             let (key, value_at) = self.field(at);
             let abbreviated = std::array::from_fn(|byte| key.get(self.common + byte).copied().unwrap_or(0));

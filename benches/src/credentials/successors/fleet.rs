@@ -54,7 +54,8 @@ impl RenewedFleet {
     ///
     /// A device's commands see only the rows of the cluster and of the first device, which keeps them fast.
     pub(super) fn generate(&self, devices: usize) -> Result<(SortedRows, Revision)> {
-        let (mut revision, mut rows) = (Revision(0), Rows::new());
+        let mut revision = Revision(0);
+        let mut rows = Rows::new();
         let mut shared = self.new_cluster(&mut revision)?;
         shared.commit(&self.exchange(&shared, &mut revision, 0)?);
         for number in 1..devices {
@@ -78,7 +79,8 @@ impl RenewedFleet {
         let mut store = MemoryStore::new();
         // These commands only check that the cluster's row exists.
         store.commit(&[Write::Put(b"cl".to_vec(), Vec::new())]);
-        let (mut state, tenant) = (Overlay::new(&store), TenantName::default());
+        let mut state = Overlay::new(&store);
+        let tenant = TenantName::default();
         commit(&mut state, revision, Operation::Repair {})?;
         commit(&mut state, revision, Operation::MigrateToFormat4 { has_unknown_brokers: false })?;
         commit(&mut state, revision, Operation::CreateTenant { name: tenant.clone() })?;
@@ -98,8 +100,10 @@ impl RenewedFleet {
 
     /// Returns the writes that register and renew the certificate of one device.
     fn exchange(&self, store: &MemoryStore, revision: &mut Revision, number: usize) -> Result<Vec<Write>> {
-        let (old, new) = (instantiate(&self.predecessor, 1, number)?, self.successor(number)?);
-        let (proof, used) = (RenewalProof::Certificate(old.fingerprint), new.fingerprint);
+        let old = instantiate(&self.predecessor, 1, number)?;
+        let new = self.successor(number)?;
+        let proof = RenewalProof::Certificate(old.fingerprint);
+        let used = new.fingerprint;
         let mut state = Overlay::new(store);
         commit(&mut state, revision, Operation::AddCertificate { certificate: Box::new(old) })?;
         let command = RenewalCommand::Issue { certificate: Box::new(new), proof };
@@ -130,7 +134,8 @@ fn authority(
     name: &str,
     above: Option<&Issuer<'_, KeyPair>>,
 ) -> Result<(Authority, Issuer<'static, KeyPair>)> {
-    let (mut params, key) = (CertificateParams::default(), KeyPair::generate()?);
+    let mut params = CertificateParams::default();
+    let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?;
     params.distinguished_name.push(DnType::CommonName, name);
     params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
     let signed = above.map_or_else(|| params.self_signed(&key), |above| params.signed_by(&key, above))?;
@@ -155,7 +160,8 @@ fn authority(
 fn template(authority: &Authority, issuer: &Issuer<'_, KeyPair>) -> Result<NewCertificate> {
     let mut params = CertificateParams::default();
     params.serial_number = Some(SerialNumber::from_slice(&PLACEHOLDER));
-    let der = params.signed_by(&KeyPair::generate()?, issuer)?.der().to_vec();
+    let der =
+        params.signed_by(&KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?, issuer)?.der().to_vec();
     describe_certificate(CertificateId(PLACEHOLDER), "template", authority.name.as_str(), der)
 }
 
@@ -188,7 +194,8 @@ pub(crate) fn describe_certificate(
 /// Gives a template its own ID, serial number and device. The signature is not updated, because replicas verify
 /// it before they propose a command, and not when they apply one.
 fn instantiate(template: &NewCertificate, generation: u8, number: usize) -> Result<NewCertificate> {
-    let (mut new, mut serial) = (template.clone(), (number as u128).to_be_bytes());
+    let mut new = template.clone();
+    let mut serial = (number as u128).to_be_bytes();
     serial[0] = generation;
     let at = new.der.windows(serial.len()).position(|bytes| bytes == PLACEHOLDER);
     new.der[at.context("the template has no serial number")?..][..serial.len()].copy_from_slice(&serial);
@@ -204,7 +211,8 @@ mod tests {
 
     #[test]
     fn the_rows_equal_those_of_commands_that_see_the_whole_state() -> Result<()> {
-        let (fleet, mut revision) = (RenewedFleet::new()?, Revision(0));
+        let fleet = RenewedFleet::new()?;
+        let mut revision = Revision(0);
         let mut expected = fleet.new_cluster(&mut revision)?;
         for number in 0..40 {
             expected.commit(&fleet.exchange(&expected, &mut revision, number)?);

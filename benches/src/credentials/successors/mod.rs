@@ -82,7 +82,8 @@ fn measure(renewed: usize) -> Result<Vec<DenialCost>> {
         let selector = Selector::Authority { tenant: TenantName::default(), name: name.parse()? };
         let command =
             Command::new(ACTOR, NOW, Operation::Transition { selector, transition, comment: String::new() });
-        let (mut state, started) = (Overlay::new(&rows), Instant::now());
+        let mut state = Overlay::new(&rows);
+        let started = Instant::now();
         let applied = apply(&state, Revision(revision.0 + 1), &command)?;
         let cost = DenialCost {
             apply_us: started.elapsed().as_secs_f64() * 1e6,

@@ -46,7 +46,8 @@ pub(super) async fn run(arguments: &SessionsArguments, machine: &MachineInfo) ->
             let servers = UsageMeter::start(&processes)?;
             let time =
                 log_client.connect_and_disconnect(round * sessions..(round + 1) * sessions, false).await?;
-            let (count, cpu_us) = (sessions as f64, servers.read()?.cpu_us());
+            let count = sessions as f64;
+            let cpu_us = servers.read()?.cpu_us();
             anyhow::Ok(ClaimThroughput { per_s: count / time.as_secs_f64(), cpu_us: cpu_us / count })
         };
         all.push(ClientIdClaimResults { new: claim().await?, again: claim().await? });

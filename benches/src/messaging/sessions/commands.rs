@@ -35,7 +35,8 @@ pub(super) fn claim(id: &str) -> LogCommand<'_> {
 
 /// Subscribes to `filter`. The log identifies a session by the positions at which it was created and claimed.
 pub(super) fn subscribe<'a>(
-    (number, claim): (Position, Position),
+    number: Position,
+    claim: Position,
     filter: &'a str,
     terms: &'a Bytes,
 ) -> LogCommand<'a> {
@@ -53,7 +54,8 @@ pub(crate) fn terms() -> Bytes {
 
 /// Detaches the client from its session.
 pub(super) fn detach(id: &str, claim: Position) -> LogCommand<'_> {
-    let (client, expiry_s) = (client(id), EXPIRY_S);
+    let client = client(id);
+    let expiry_s = EXPIRY_S;
     LogCommand::Detach(DetachCommand {
         client,
         claim,

@@ -39,7 +39,8 @@ pub(super) async fn pairs(arguments: &SessionsArguments, machine: &MachineInfo) 
         "{replicas} replicas with fsync, 2 broker nodes, TLS between them; clients over TCP, MQTT 3.1.1; {pairs} pairs, \
          window {window}, {payload} bytes; {seconds} s, {runs} run(s)"
     );
-    let (servers, mut all) = (start(arguments).await?, Vec::new());
+    let servers = start(arguments).await?;
+    let mut all = Vec::new();
     for round in 0..arguments.runs {
         for server in &servers {
             all.push(measure(arguments, server, round).await?);
@@ -58,7 +59,8 @@ pub(super) async fn retained(arguments: &SessionsArguments, machine: &MachineInf
         "{replicas} replicas with fsync, 2 broker nodes; clients over TCP, MQTT 3.1.1; {count} retained messages \
          of {payload} bytes; {runs} run(s)"
     );
-    let (servers, mut all) = (start(arguments).await?, Vec::new());
+    let servers = start(arguments).await?;
+    let mut all = Vec::new();
     for (_, server) in &servers {
         block_in_place(|| retained::publish(&server.targets(Transport::Tcp, false)?[0], count, payload))?;
     }
@@ -116,14 +118,16 @@ async fn measure(
     round: usize,
 ) -> Result<PubSubPairResults> {
     let SessionsArguments { pairs: clients, payload, window, warm_ms, seconds, .. } = *arguments;
-    let (warm, measured) = (Duration::from_millis(warm_ms), Duration::from_secs_f64(seconds));
+    let warm = Duration::from_millis(warm_ms);
+    let measured = Duration::from_secs_f64(seconds);
     let job = |name: &str, rate| {
         let traffic = Traffic { clients, payload, window, rate, ..Traffic::PAIRS };
         let job = traffic.job(&format!("{name}-{round}"), running, warm, measured)?;
         anyhow::Ok(MessagesJob { is_drained: false, ..job })
     };
     let saturated = LoadProcess::messages(job("saturated", None)?).await?;
-    let (messages_per_s, half) = (saturated.per_s(), saturated.half_rate());
+    let messages_per_s = saturated.per_s();
+    let half = saturated.half_rate();
     let halved = LoadProcess::messages(job("halved", Some(half))?).await?;
     let per_core = saturated.deliveries as f64 / (saturated.server_cpu_us / 1e6);
     Ok(PubSubPairResults { server, round, per_core, messages_per_s, saturated, halved })

@@ -106,8 +106,8 @@ impl InMemoryLog {
         let claimed: Vec<(Position, Position)> = claimed.iter().filter_map(claimed_by).collect();
         ensure!(claimed.len() == names.len(), "some claims were rejected");
         let terms = commands::terms();
-        let rest = names.iter().zip(&claimed).flat_map(|(name, session)| {
-            [commands::subscribe(*session, FILTER, &terms), commands::detach(name, session.1)]
+        let rest = names.iter().zip(&claimed).flat_map(|(name, &(number, claim))| {
+            [commands::subscribe(number, claim, FILTER, &terms), commands::detach(name, claim)]
         });
         self.apply(Some(PROCESS), &rest.collect::<Vec<_>>())?;
         Ok(())

@@ -34,7 +34,8 @@ impl LogClient {
         clients: Range<usize>,
         subscribes: bool,
     ) -> Result<Duration> {
-        let (begun, clients) = (Instant::now(), Vec::from_iter(clients));
+        let begun = Instant::now();
+        let clients = Vec::from_iter(clients);
         let batches =
             stream::iter(clients.chunks(CLIENTS_PER_BATCH)).map(|batch| self.serve(batch, subscribes));
         let positions: Vec<_> = batches.buffer_unordered(BATCHES_IN_FLIGHT).try_collect().await?;
@@ -44,18 +45,16 @@ impl LogClient {
 
     /// Returns the position of the last response.
     async fn serve(&self, clients: &[usize], subscribes: bool) -> Result<Position> {
-        let (name, terms, mut next) = (|client| format!("client-{client}"), commands::terms(), Vec::new());
+        let name = |client| format!("client-{client}");
+        let terms = commands::terms();
+        let mut next = Vec::new();
         let claims = clients.iter().map(|client| encode(&commands::claim(&name(client)))).collect();
         for (client, (_, outcome)) in clients.iter().zip(self.node.submit(&[], claims).await?) {
             let Outcome::Claimed { session, claim, .. } = outcome else {
                 bail!("the claim of client {client} was rejected: {outcome:?}")
             };
             if subscribes {
-                next.push(encode(&commands::subscribe(
-                    (session, claim),
-                    &format!("devices/{client}"),
-                    &terms,
-                )));
+                next.push(encode(&commands::subscribe(session, claim, &format!("devices/{client}"), &terms)));
             }
             next.push(encode(&commands::detach(&name(client), claim)));
         }

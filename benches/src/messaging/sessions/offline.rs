@@ -52,7 +52,8 @@ pub(super) async fn run(arguments: &SessionsArguments, machine: &MachineInfo) ->
     println!("{replicas} replicas with fsync, 2 broker nodes; {sessions} sessions, each with its own filter");
     let mut cluster = arguments.start_cluster().await?;
     tokio::time::sleep(SETTLE_TIME).await;
-    let (before, nodes) = (memory(&cluster.replica_processes())?, memory(&cluster.node_processes())?);
+    let before = memory(&cluster.replica_processes())?;
+    let nodes = memory(&cluster.node_processes())?;
     let (tls, mut log_client) = LogClient::join(&cluster).await?;
     let filled_s = log_client.connect_and_disconnect(0..sessions, true).await?.as_secs_f64();
     tokio::time::sleep(SETTLE_TIME).await;
@@ -65,7 +66,8 @@ pub(super) async fn run(arguments: &SessionsArguments, machine: &MachineInfo) ->
     println!("sessions created in {filled_s:.0} s");
     println!("  broker node memory per session, bytes                {node_memory:.0}");
     println!("  replica memory per session, bytes                    {replica_memory:.0}");
-    let (last, mut restarts) = (log_client.last, Vec::new());
+    let last = log_client.last;
+    let mut restarts = Vec::new();
     drop(log_client);
     for n in 0..*runs {
         let n = n % replicas;

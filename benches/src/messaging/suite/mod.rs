@@ -116,7 +116,8 @@ impl Suite<'_> {
                 "--workloads names {name} twice"
             );
         }
-        let (machine, SuiteOptions { warm_ms, seconds, runs, .. }) = (MachineInfo::read(), self.options);
+        let machine = MachineInfo::read();
+        let SuiteOptions { warm_ms, seconds, runs, .. } = self.options;
         println!(
             "{machine}\nMQTT 3.1.1, messages at QoS 1 over TCP; warm-up {warm_ms} ms, {seconds} s, {runs} run(s)"
         );

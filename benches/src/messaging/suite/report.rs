@@ -136,7 +136,8 @@ pub(super) fn print_summary(suite: &Suite<'_>, runs: &[WorkloadRun]) {
             println!("  {server:<20} {}", row(&costs(server)));
         }
         for (one, other) in &suite.ratios {
-            let (label, ratios) = (format!("{one} / {other}"), ratios(&costs(one), &costs(other)));
+            let label = format!("{one} / {other}");
+            let ratios = ratios(&costs(one), &costs(other));
             if !ratios.is_empty() {
                 println!("  {label:<20} {ratios}");
             }
@@ -161,7 +162,8 @@ pub(crate) fn limits(runs: &[WorkloadRun], workload: &str, servers: [&str; 2]) -
 fn row(costs: &[&WorkloadCost]) -> String {
     let Some(first) = costs.first() else { return "not measured".to_owned() };
     let text = |figure: &Figure| {
-        let ((label, digits, _), range) = (*figure, median(costs, figure)?);
+        let (label, digits, _) = *figure;
+        let range = median(costs, figure)?;
         Some(match costs.len() {
             1 => format!("{label} {:.digits$}", range.median),
             _ => format!("{label} {range:.digits$}"),
@@ -206,7 +208,8 @@ mod tests {
 
     #[test]
     fn rows_and_ratios_show_only_the_figures_that_exist() {
-        let (low, high) = (ten_connects(100.0), ten_connects(400.0));
+        let low = ten_connects(100.0);
+        let high = ten_connects(400.0);
         assert_eq!(row(&[&low]), "CPU 20.0 µs, rate/s 5, disk B 0, network B 50");
         assert!(row(&[&low, &high]).starts_with("CPU 50.0 [20.0 – 80.0] µs"));
         assert_eq!(ratios(&[&low], &[&high]), "CPU × 0.25, rate/s × 1.00, network B × 1.00");

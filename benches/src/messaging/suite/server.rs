@@ -39,8 +39,9 @@ impl ServerPlan {
                 let options = ClusterOptions { worker_threads: cpu_quota.map(|_| 1), ..Default::default() };
                 let mut cluster = ReleaseCluster::start_with(broker, *size, options).await?;
                 cpu_quota.into_iter().try_for_each(|cores| cluster.limit_nodes(cores))?;
-                let (version, path, ClusterSize { replicas, nodes }) =
-                    (cluster.version(), broker.display(), size);
+                let version = cluster.version();
+                let path = broker.display();
+                let ClusterSize { replicas, nodes } = size;
                 let description = format!(
                     "{version} ({path}), {replicas} replica(s), {nodes} broker node(s); default settings, \
                      so a quorum syncs each persistent message before PUBACK"

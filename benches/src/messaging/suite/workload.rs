@@ -57,7 +57,8 @@ impl Workload {
         server: &RunningServer,
         options: &SuiteOptions,
     ) -> Result<WorkloadCost> {
-        let (roles, processes) = (server.roles().await?, server.processes()?);
+        let roles = server.roles().await?;
+        let processes = server.processes()?;
         let before = match server {
             RunningServer::Revoq(cluster) => Some((WorkCounts::read(cluster).await?, cluster)),
             _ => None,
@@ -82,9 +83,11 @@ impl Workload {
             Workload::Connects { count, transport, is_persistent } => {
                 // The server may still be closing the connections of the previous workload.
                 sleep(options.warm()).await;
-                let (targets, name) = (server.targets(transport, is_persistent)?, name.to_owned());
+                let targets = server.targets(transport, is_persistent)?;
+                let name = name.to_owned();
                 let scale = options.cpu_quota.map_or(1, |_| targets.len());
-                let (count, in_flight) = (scale * count, scale * CONNECTS_IN_FLIGHT);
+                let count = scale * count;
+                let in_flight = scale * CONNECTS_IN_FLIGHT;
                 let job =
                     ConnectsJob { targets, processes, name, count, in_flight, subscribes: is_persistent };
                 WorkloadCost::new(CostUnit::Connect, count as f64, &LoadProcess::connects(job).await?, roles)

@@ -34,7 +34,10 @@ impl TrafficOptions {
             for transport in &self.transports {
                 for shape in &self.shapes {
                     for qos in &self.qos {
-                        let (shape, qos, transport, pressure) = (*shape, *qos, *transport, *pressure);
+                        let shape = *shape;
+                        let qos = *qos;
+                        let transport = *transport;
+                        let pressure = *pressure;
                         cells.push(TrafficCase { shape, qos, transport, pressure });
                     }
                 }

@@ -89,8 +89,8 @@ struct ReceivedMessage {
 
 impl Receiver {
     pub(super) async fn start() -> Result<Receiver> {
-        let (listener, (sender, batches)) =
-            (TcpListener::bind("127.0.0.1:0").await?, mpsc::unbounded_channel());
+        let listener = TcpListener::bind("127.0.0.1:0").await?;
+        let (sender, batches) = mpsc::unbounded_channel();
         let url = format!("http://{}/", listener.local_addr()?);
         let receive = move |Json(body): Json<Body>| async move { _ = sender.send(body.data) };
         tokio::spawn(axum::serve(listener, Router::new().route("/", post(receive))).into_future());

@@ -81,7 +81,9 @@ pub(crate) async fn run(arguments: &WebhooksArguments) -> Result<()> {
 async fn create_webhook(cluster: &ReleaseCluster, url: String) -> Result<()> {
     set(&cluster.channel, "message_access", "allow").await?;
     set(&cluster.channel, "outbound_allow", "127.0.0.1").await?;
-    let (tenant, name, filter) = (TENANT.into(), "bench".into(), "hook/#".into());
+    let tenant = TENANT.into();
+    let name = "bench".into();
+    let filter = "hook/#".into();
     let request = v1::CreateWebhookRequest { tenant, name, filter, url, ..Default::default() };
     WebhooksClient::new(cluster.channel.clone()).create(request).await?;
     Ok(())
@@ -98,7 +100,8 @@ impl WebhooksArguments {
         prefix: &str,
         consume: impl Future<Output = Result<()>>,
     ) -> Result<f64> {
-        let (target, mut publishers) = (cluster.nodes[0].target(Transport::Tls), Vec::new());
+        let target = cluster.nodes[0].target(Transport::Tls);
+        let mut publishers = Vec::new();
         for n in 0..self.publishers {
             let topic = format!("{prefix}/{n}");
             let client = clients::connect(&target, &format!("{prefix}-{n}"), None).await?;
@@ -111,8 +114,8 @@ impl WebhooksArguments {
     }
 
     fn report(&self, version: &str, rounds: &[RoundRates]) -> Result<()> {
-        let (WebhooksArguments { publishers, messages, payload, replicas, runs, .. }, machine) =
-            (self, MachineInfo::read());
+        let WebhooksArguments { publishers, messages, payload, replicas, runs, .. } = self;
+        let machine = MachineInfo::read();
         println!("{machine}; {replicas} replicas, 2 broker nodes");
         println!(
             "{publishers} publishers, each with {messages} QoS 1 messages of {payload} bytes, window {WINDOW}"

@@ -37,7 +37,8 @@ pub(super) async fn measure(arguments: &ArchiveArguments, archive: &BenchArchive
     for cluster in clusters {
         cluster.stop().await?;
     }
-    let ([with, without], mut figures) = (samples.map(LatencySummary::of), Figures::default());
+    let [with, without] = samples.map(LatencySummary::of);
+    let mut figures = Figures::default();
     figures.add_latency("with_archive", with);
     figures.add_latency("without_archive", without);
     figures.add("ratio", "p50", with.p50_us / without.p50_us);
@@ -49,7 +50,8 @@ pub(super) async fn measure(arguments: &ArchiveArguments, archive: &BenchArchive
 async fn take_turn(channel: &Channel, round: u32) -> Result<Vec<u64>> {
     let issued = issue_certificate(channel.clone(), AUTHORITY, format!("probe-{round}")).await?;
     let change = |to| fenced(channel, to, issued.selector.clone());
-    let (end, mut times) = (Instant::now() + TURN, Vec::new());
+    let end = Instant::now() + TURN;
+    let mut times = Vec::new();
     while times.is_empty() || Instant::now() < end {
         let started = now_ns();
         change(Transition::Suspend).await?;

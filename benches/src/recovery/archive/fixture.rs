@@ -61,7 +61,8 @@ impl BenchArchive {
 
 /// Waits until the current revision is archived, and returns it.
 pub(super) async fn wait_until_archived(channel: &Channel) -> Result<u64> {
-    let (mut client, mut last) = (ArchivingClient::new(channel.clone()), v1::WaitArchivedResponse::default());
+    let mut client = ArchivingClient::new(channel.clone());
+    let mut last = v1::WaitArchivedResponse::default();
     let waited = within(TIMEOUT, "waiting for the archive", async {
         while !last.archived {
             match client.wait(v1::WaitArchivedRequest { revision: last.revision }).await {

@@ -19,11 +19,15 @@ use crate::system::clock::within;
 
 pub(super) async fn measure(arguments: &ArchiveArguments, archive: &BenchArchive) -> Result<Figures> {
     let cluster = archive.start_cluster(ClusterSize { replicas: arguments.replicas, nodes: 1 }).await?;
-    let (archived, started, rate) = (watch::Sender::new(0), Instant::now(), arguments.rate.get());
+    let archived = watch::Sender::new(0);
+    let started = Instant::now();
+    let rate = arguments.rate.get();
     let change = async |number: u32| {
         let due = started + Duration::from_secs(number.into()) / rate;
         sleep_until(due).await;
-        let (tenant, authority, device) = (TENANT.into(), AUTHORITY.into(), format!("meter-{number}"));
+        let tenant = TENANT.into();
+        let authority = AUTHORITY.into();
+        let device = format!("meter-{number}");
         let request = v1::IssueCertificateRequest { tenant, authority, device, ..Default::default() };
         let revision =
             CertificatesClient::new(cluster.channel.clone()).issue(request).await?.get_ref().revision;

@@ -27,24 +27,29 @@ const MIB: f64 = 1024.0 * 1024.0;
 const CONCURRENT_CHANGES: usize = 64;
 
 pub(super) async fn measure(arguments: &ArchiveArguments, archive: &BenchArchive) -> Result<Figures> {
-    let (certificates, changes) = (arguments.certificates.get(), arguments.changes);
+    let certificates = arguments.certificates.get();
+    let changes = arguments.changes;
     ensure!(changes <= certificates, "--changes must not exceed --certificates");
-    let (directory, mut figures) = (tempfile::tempdir()?, Figures::default());
+    let directory = tempfile::tempdir()?;
+    let mut figures = Figures::default();
     Box::pin(prepare(directory.path(), FleetSize { certificates, denied: 0, revoke: false })).await?;
     let mut environment = archive.environment.clone();
     environment.push(("REVOQ_CONTROL_LIMITS_MEMORY", format!("{MEMORY_MIB}MiB")));
-    let (data, replica_environment) = (Some(directory.path()), environment.as_slice());
+    let data = Some(directory.path());
+    let replica_environment = environment.as_slice();
     let options = ClusterOptions { data, replica_environment, ..Default::default() };
 
     let started = Instant::now();
     let mut cluster = ReleaseCluster::start_replicas(&broker_binary(None)?, 1, options).await?;
-    let (channel, http) = (cluster.channel.clone(), cluster.replicas[0].http);
+    let channel = cluster.channel.clone();
+    let http = cluster.replicas[0].http;
     wait_until_archived(&channel).await?;
     add_usage(&mut figures, "base", started, &cluster)?;
     let base_bytes = metric(http, "revoq_control_archive_bytes_total").await?;
     figures.add("base", "mib", base_bytes / MIB);
 
-    let (started, base_time) = (Instant::now(), status(&channel).await?.base_time_ms);
+    let started = Instant::now();
+    let base_time = status(&channel).await?.base_time_ms;
     let all = stream::iter(0..changes).map(|n| change(&channel, n, n * (certificates / changes)));
     all.buffer_unordered(CONCURRENT_CHANGES).try_collect::<()>().await?;
     let revision = wait_until_archived(&channel).await?;
@@ -85,7 +90,8 @@ async fn change(channel: &Channel, number: usize, certificate: usize) -> Result<
 fn replica_identity(data: &Path) -> Result<Tls> {
     ensure!(data.join("node.toml").exists(), "the restore has not finished");
     let read = |name| std::fs::read_to_string(data.join(name));
-    let (certificates_pem, key_pem) = (read("certificate.pem")?, read("key.pem")?);
+    let certificates_pem = read("certificate.pem")?;
+    let key_pem = read("key.pem")?;
     Ok(Tls::Mutual(Identity { certificates_pem, key_pem, authority_pem: read("authority.pem")? }))
 }
 
@@ -93,8 +99,9 @@ fn replica_identity(data: &Path) -> Result<Tls> {
 async fn restore(cluster: &mut ReleaseCluster, location: &str) -> Result<Channel> {
     cluster.replicas[0].command.args(["--restore", location]);
     cluster.spawn_replica(0)?;
-    let (address, data, end) =
-        (&cluster.bundle.endpoints[0], cluster.replica_data(0), Instant::now() + TIMEOUT);
+    let address = &cluster.bundle.endpoints[0];
+    let data = cluster.replica_data(0);
+    let end = Instant::now() + TIMEOUT;
     let connect = async || {
         let options = Options { keep_alive_timeout: TIMEOUT, ..Options::default() };
         let channel = endpoint(address, &replica_identity(&data)?, options)?.connect().await?;

@@ -84,10 +84,12 @@ async fn measure(release: &'static str, broker: &Path, disks: Option<&Path>) -> 
     let mut cluster =
         ReleaseCluster::start_with_message_log(broker, ClusterSize { replicas: 3, nodes: 1 }).await?;
     let leader = cluster.message_log_leader().await?;
-    let (follower, tls) =
-        (&cluster.bundle.endpoints[(leader + 1) % 3], Tls::Mutual(cluster.bundle.identity()));
+    let follower = &cluster.bundle.endpoints[(leader + 1) % 3];
+    let tls = Tls::Mutual(cluster.bundle.identity());
     let channel = endpoint(follower, &tls, Options::default())?.connect().await?;
-    let (node, mut client, mut devices) = (cluster.addresses(Transport::Tcp)[0], None, 0_u64);
+    let node = cluster.addresses(Transport::Tcp)[0];
+    let mut client = None;
+    let mut devices = 0_u64;
     within(OUTAGE_TIMEOUT, "publishing before the fault", publish(node, &mut client)).await?;
     sleep(SETTLE_TIME).await;
     let failed = Instant::now();
@@ -116,7 +118,9 @@ async fn longest_wait(
     duration: Duration,
     mut probe: impl AsyncFnMut() -> Result<()>,
 ) -> Result<f64> {
-    let (mut succeeded, mut longest, mut pace) = (start, Duration::ZERO, interval(PROBE_INTERVAL));
+    let mut succeeded = start;
+    let mut longest = Duration::ZERO;
+    let mut pace = interval(PROBE_INTERVAL);
     pace.set_missed_tick_behavior(MissedTickBehavior::Delay);
     while succeeded <= start + duration {
         pace.tick().await;
@@ -142,7 +146,8 @@ async fn publish(node: SocketAddr, connected: &mut Option<MqttClient>) -> Result
 
 /// Returns a directory of binaries. A file in it that is named after a replica's PID delays that replica's fsyncs.
 pub(super) async fn with_slow_fsync(broker: &Path) -> Result<TempDir> {
-    let (directory, broker) = (TempDir::new()?, std::path::absolute(broker)?);
+    let directory = TempDir::new()?;
+    let broker = std::path::absolute(broker)?;
     let file = |name: &str| directory.path().join(name);
     std::fs::write(file("slow.c"), include_str!("../../../../tests/harness/hosts/slow_fsync.c"))?;
     let mut compiler = Command::new("cc");

@@ -34,7 +34,8 @@ pub(super) struct FleetTenant {
 impl FleetTenant {
     /// Returns the credentials of the devices, followed by those of the revoked devices.
     pub(super) async fn provision(&self, arguments: &FleetArguments) -> Result<Vec<Credential>> {
-        let (tenant, name) = (self.name.clone(), AUTHORITY.to_owned());
+        let tenant = self.name.clone();
+        let name = AUTHORITY.to_owned();
         let request = v1::CreateAuthorityRequest { common_name: tenant.clone(), tenant, name, ttl_ms: 0 };
         self.control.create_authority(request).await?;
         let all = arguments.devices + arguments.revoked;
@@ -56,7 +57,9 @@ impl FleetTenant {
     /// Issues certificates, and waits until the broker nodes know of them and of every earlier change.
     pub(super) async fn issue(&self, numbers: Range<usize>) -> Result<Vec<Credential>> {
         let calls = numbers.map(|number| async move {
-            let (tenant, device, authority) = (self.name.clone(), device_name(number), AUTHORITY.to_owned());
+            let tenant = self.name.clone();
+            let device = device_name(number);
+            let authority = AUTHORITY.to_owned();
             let request = v1::IssueCertificateRequest { tenant, device, authority, ..Default::default() };
             let issued = self.control.issue(request).await?;
             let chain = vec![issued.chain.first().context("the response has no certificate")?.to_vec()];
@@ -81,7 +84,8 @@ impl FleetTenant {
         self.control.trust_authority(request).await?;
         let mut leaves = Vec::new();
         for number in 0..count {
-            let (mut leaf, key) = (named(&device_name(number)), KeyPair::generate()?);
+            let mut leaf = named(&device_name(number));
+            let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?;
             leaf.serial_number = Some(rand::random_range(1..u64::MAX).into());
             let chain = vec![leaf.signed_by(&key, &issuer)?.der().to_vec()];
             leaves.push(ClientCertificate { chain, key: key.serialize_der() });
@@ -91,7 +95,8 @@ impl FleetTenant {
                 certificate: leaf.chain[0].clone().into(),
                 ..Default::default()
             });
-            let (tenant, entries) = (self.name.clone(), entries.collect());
+            let tenant = self.name.clone();
+            let entries = entries.collect();
             self.control.import(v1::ImportCertificatesRequest { tenant, entries, ..Default::default() })
         });
         concurrently("  batches imported", BULK_CALLS_IN_FLIGHT, calls).await?;
@@ -115,7 +120,7 @@ impl FleetTenant {
     }
 
     async fn jwts(&self, count: usize) -> Result<Vec<Credential>> {
-        let key = KeyPair::generate()?;
+        let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?;
         let request = v1::ConfigureJwtIssuerRequest {
             tenant: self.name.clone(),
             name: EXTERNAL.to_owned(),
@@ -126,7 +131,8 @@ impl FleetTenant {
             ..Default::default()
         };
         self.control.configure_jwt_issuer(request).await?;
-        let (header, key) = (Header::new(Algorithm::ES256), EncodingKey::from_ec_der(&key.serialize_der()));
+        let header = Header::new(Algorithm::ES256);
+        let key = EncodingKey::from_ec_der(&key.serialize_der());
         let now = revoq_admin::parse::clock().0 / 1_000;
         let sign = |name: String| {
             let claims = serde_json::json!({
@@ -147,7 +153,9 @@ impl FleetTenant {
                 return self.control.transition(Transition::Revoke, self.device(number)).await.map(drop);
             }
             // The device of an unused JWT does not exist.
-            let (tenant, name, jti) = (self.name.clone(), EXTERNAL.to_owned(), device_name(number));
+            let tenant = self.name.clone();
+            let name = EXTERNAL.to_owned();
+            let jti = device_name(number);
             self.control.revoke_jwt(v1::RevokeJwtRequest { tenant, name, jti, ..Default::default() }).await
         });
         concurrently("  devices revoked", CALLS_IN_FLIGHT, calls).await.map(drop)
@@ -159,7 +167,8 @@ impl FleetTenant {
 
     /// Suspends or reactivates the whole fleet with one change, and returns its revision.
     pub(super) async fn transition_all(&self, kind: CredentialKind, transition: Transition) -> Result<u64> {
-        let (tenant, name) = (self.name.clone(), EXTERNAL.to_owned());
+        let tenant = self.name.clone();
+        let name = EXTERNAL.to_owned();
         let selector = match kind {
             CredentialKind::Issued => {
                 Selector::Authority(v1::AuthorityName { tenant, name: AUTHORITY.into() })

@@ -24,7 +24,8 @@ pub(super) async fn measure(
     results: &mut EventResults,
 ) -> Result<()> {
     let client = ControlPlaneClient::new(tenant.control.bundle().clone(), CALL_TIMEOUT)?.quiet();
-    let (mut slowest_diagnosis, mut slowest_top) = (Duration::ZERO, Duration::ZERO);
+    let mut slowest_diagnosis = Duration::ZERO;
+    let mut slowest_top = Duration::ZERO;
     for number in (0..CALLS).map(|call| call * arguments.devices / CALLS) {
         let (device, client_id) = match arguments.credentials {
             CredentialKind::Anonymous => (String::new(), format!("device-{number}")),

@@ -57,11 +57,13 @@ async fn kill_leaders(
         sleep(seconds(arguments.rest_s)).await;
         let idle = meter.read()?;
         let mut device = Device::new(connector, arguments.behavior(), Arc::default());
-        let (leader, killed) = (cluster.message_log_leader().await?, Instant::now());
+        let leader = cluster.message_log_leader().await?;
+        let killed = Instant::now();
         cluster.kill_replica(leader).await?;
         let online = async { Ok(device.connect_quickly().await) };
         within(arguments.timeout(), "connecting a device after a failover", online).await?;
-        let (online_s, cores) = (killed.elapsed().as_secs_f64(), idle.cpu_us() / 1e6 / idle.seconds);
+        let online_s = killed.elapsed().as_secs_f64();
+        let cores = idle.cpu_us() / 1e6 / idle.seconds;
         note(format_args!(
             "    {cores:.3} cores idle; a new device is online {online_s:.2} s after the kill"
         ));
@@ -75,8 +77,8 @@ async fn fill(arguments: &FleetArguments, network: &Network, first: usize) -> Re
     let share = usize::from(arguments.filters_per_session);
     let sessions = (0..arguments.filters.div_ceil(share)).map(|session| async move {
         let connector = network.connector(first + session, Credential::Anonymous)?;
-        let (filters, started) =
-            (session * share..arguments.filters.min((session + 1) * share), Instant::now());
+        let filters = session * share..arguments.filters.min((session + 1) * share);
+        let started = Instant::now();
         loop {
             let attempt = create_session(&connector, session, filters.clone());
             match within(arguments.timeout(), "adding filters", attempt).await {

@@ -31,10 +31,11 @@ impl FenceProbe {
         let mut ticks = tokio::time::interval(every);
         loop {
             ticks.tick().await;
-            let (pass, spare) = (self.changes / self.spares.len(), self.changes % self.spares.len());
+            let pass = self.changes / self.spares.len();
+            let spare = self.changes % self.spares.len();
             let transition = [Transition::Suspend, Transition::Reactivate][pass % 2];
-            let (control, device) =
-                (self.tenant.control.clone(), self.tenant.device(self.spares.start + spare));
+            let control = self.tenant.control.clone();
+            let device = self.tenant.device(self.spares.start + spare);
             self.changes += 1;
             self.running.spawn(async move {
                 let called = now_ns();

@@ -67,7 +67,8 @@ async fn run_local(arguments: &FleetArguments) -> Result<Vec<RunResults>> {
          handshakes, and do not verify the servers' certificates",
         arguments.nodes()
     ));
-    let (mut runs, temporary) = (Vec::new(), TempDir::new()?);
+    let mut runs = Vec::new();
+    let temporary = TempDir::new()?;
     for round in 1..=arguments.runs {
         for (release, broker) in &releases {
             let mut results = RunResults::new(*release, round);
@@ -135,8 +136,8 @@ async fn run_existing(arguments: &FleetArguments, context: &str) -> Result<Vec<R
     note("the leases and the CPU time of an existing cluster are not measured");
     let mut runs = Vec::new();
     for round in 1..=arguments.runs {
-        let (mut results, temporary) =
-            (RunResults::new(Release::Current, round), BenchTenant::random(control.clone()));
+        let mut results = RunResults::new(Release::Current, round);
+        let temporary = BenchTenant::random(control.clone());
         let tenant = FleetTenant { control: control.clone(), name: temporary.name().to_owned() };
         let work = async {
             FleetRun::prepare(arguments, tenant, [&network; 2], None).await?.run(&mut results.events).await

@@ -85,7 +85,8 @@ impl BrokerMonitor {
             return Ok(());
         }
         join_all(self.nodes.iter_mut().map(NodeMetrics::scrape)).await;
-        let (mut scraped, warnings) = (0, count_lapsed_leases(&self.logs)?);
+        let mut scraped = 0;
+        let warnings = count_lapsed_leases(&self.logs)?;
         for node in &mut self.nodes {
             scraped += std::mem::take(&mut node.expiries);
             results.shed.merge(std::mem::take(&mut node.shed));

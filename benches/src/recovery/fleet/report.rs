@@ -80,7 +80,8 @@ fn cells(current: &[Option<f64>], beside: &[Option<f64>], target: Option<Target>
 
 fn cell(values: &[Option<f64>]) -> String {
     let Some(spread) = spread(values) else { return "-".to_owned() };
-    let (digits, measured) = (decimals(spread.median), values.iter().flatten().count());
+    let digits = decimals(spread.median);
+    let measured = values.iter().flatten().count();
     match values.len() {
         1 => format!("{:.digits$}", spread.median),
         runs if runs == measured => format!("{spread:.digits$}"),

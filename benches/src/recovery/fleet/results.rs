@@ -59,7 +59,8 @@ impl RunResults {
     }
 
     pub(super) fn warnings(&self) -> Vec<String> {
-        let (round, release) = (self.round, self.release.name());
+        let round = self.round;
+        let release = self.release.name();
         let warning = |results: &EventResults| {
             Some(format!("run {round}, {release}: {}: {}", results.event, results.warning()?))
         };

@@ -56,7 +56,8 @@ impl<'a> FleetRun<'a> {
         [network, tls]: [&Network; 2],
         cluster: Option<&'a mut ReleaseCluster>,
     ) -> Result<FleetRun<'a>> {
-        let (started, behavior) = (Instant::now(), arguments.behavior());
+        let started = Instant::now();
+        let behavior = arguments.behavior();
         let credentials = tenant.provision(arguments).await.context("creating the credentials")?;
         if arguments.presence {
             tenant.control.set("events", "on").await?;
@@ -113,7 +114,8 @@ impl<'a> FleetRun<'a> {
         match results.event {
             Event::Rest => self.rest(results).await?,
             Event::Failover => {
-                let (arguments, first) = (self.arguments, self.first_unused_number);
+                let arguments = self.arguments;
+                let first = self.first_unused_number;
                 failover::measure(arguments, self.local()?, first, results).await?;
             }
             Event::Ceiling => {
@@ -162,7 +164,8 @@ impl<'a> FleetRun<'a> {
             _ => {}
         }
         let commands = self.count_commands().await?;
-        let (meter, started_ns) = (self.cpu_meter()?, now_ns());
+        let meter = self.cpu_meter()?;
+        let started_ns = now_ns();
         self.devices.report.activity.lags_ns.clear();
         let is_complete = self.follow(&meter, started_ns, results).await?;
         self.record_lags((now_ns() - started_ns) as f64 / 1e9, results);
@@ -199,7 +202,9 @@ impl<'a> FleetRun<'a> {
         started_ns: u64,
         results: &mut EventResults,
     ) -> Result<bool> {
-        let (arguments, event, mut next_line_s) = (self.arguments, results.event, PROGRESS_INTERVAL_S);
+        let arguments = self.arguments;
+        let event = results.event;
+        let mut next_line_s = PROGRESS_INTERVAL_S;
         let observe = |report: &DeviceReport| {
             let elapsed_s = ((now_ns() - started_ns) / 1_000_000) as f64 / 1e3;
             results.timeline.0.push((elapsed_s, report.online as f64));
@@ -236,7 +241,8 @@ impl<'a> FleetRun<'a> {
     }
 
     async fn suspend(&mut self) -> Result<()> {
-        let (kind, started) = (self.arguments.credentials, Instant::now());
+        let kind = self.arguments.credentials;
+        let started = Instant::now();
         let revision = self.tenant.transition_all(kind, Transition::Suspend).await?;
         self.tenant.control.fence(revision).await?;
         note(format_args!("    the fleet's suspension was confirmed after {:.1?}", started.elapsed()));

@@ -9,7 +9,9 @@ pub(super) struct Timeline(pub(super) Vec<(f64, f64)>);
 impl Timeline {
     /// Returns the longest time without a new maximum. Devices that drop out and return are not progress.
     pub(super) fn longest_stall_s(&self) -> f64 {
-        let (mut most, mut reached_s, mut longest_s) = (0.0, 0.0, 0.0_f64);
+        let mut most = 0.0;
+        let mut reached_s = 0.0;
+        let mut longest_s = 0.0_f64;
         for &(at_s, online) in &self.0 {
             longest_s = longest_s.max(at_s - reached_s);
             if online > most {

@@ -79,14 +79,17 @@ impl StormArguments {
 /// Runs the storms, then prints a table and a line of JSON. A run that fails does not stop the others.
 pub(crate) async fn run(arguments: &StormArguments) -> Result<()> {
     arguments.check()?;
-    let (machine, broker) = (MachineInfo::read(), broker_binary(arguments.binaries.as_deref())?);
+    let machine = MachineInfo::read();
+    let broker = broker_binary(arguments.binaries.as_deref())?;
     let StormArguments { replicas, brokers, sessions, suspend_every_ms, .. } = *arguments;
     println!(
         "{machine}\n{replicas} replica(s), {brokers} broker nodes; {sessions} sessions with {} certificates, \
          MQTT 5.0, full TLS 1.3 handshakes; a suspension every {suspend_every_ms} ms",
         arguments.certificates()
     );
-    let (mut runs, mut version, mut failed) = (Vec::new(), String::new(), 0);
+    let mut runs = Vec::new();
+    let mut version = String::new();
+    let mut failed = 0;
     for round in 1..=arguments.runs {
         let attempt = async {
             let size = ClusterSize { replicas, nodes: brokers };

@@ -43,10 +43,11 @@ pub(super) struct StormRun {
 /// Runs a storm, prints its results and stops the cluster.
 pub(super) async fn measure(arguments: &StormArguments, mut cluster: ReleaseCluster) -> Result<StormRun> {
     let (mut fleet, backend, targets) = prepare(arguments, &cluster).await?;
-    let (victim, sessions) = (cluster.nodes.pop().context("no broker node")?, arguments.sessions);
+    let victim = cluster.nodes.pop().context("no broker node")?;
+    let sessions = arguments.sessions;
     let roles = cluster.roles().await?;
-    let (servers, clients) =
-        (UsageMeter::start(&cluster.processes())?, UsageMeter::start(&fleet.processes())?);
+    let servers = UsageMeter::start(&cluster.processes())?;
+    let clients = UsageMeter::start(&fleet.processes())?;
     let killed_ns = now_ns();
     // Sends SIGKILL without waiting, because the storm begins while the kernel is still closing the sockets.
     drop(victim);
@@ -61,15 +62,16 @@ pub(super) async fn measure(arguments: &StormArguments, mut cluster: ReleaseClus
     let activity = fleet.take_activity().await?;
     ensure!(activity.dropped.total() <= sessions, "a live node closed connections: {:?}", activity.dropped.0);
     let served = LatencySummary::of(activity.arrivals_ns.iter().map(|at| at.saturating_sub(killed_ns)));
-    let (is_complete, resumed) = (served.count == sessions as u64, activity.resumed);
+    let is_complete = served.count == sessions as u64;
+    let resumed = activity.resumed;
     let [p50, p99, last] = [served.p50_us, served.p99_us, served.max_us].map(|us| us / 1e6);
     println!(
         "  {} served, {resumed} resumed: p50 {p50:.2} s, p99 {p99:.2} s, last {last:.2} s",
         served.count
     );
     activity.failed_attempts.0.iter().for_each(|(cause, count)| println!("  {count} retries after: {cause}"));
-    let (cpu_us, memory_mib) =
-        (roles.sum(&servers, |process| process.cpu_us / sessions as f64), roles.memory_mib(&servers));
+    let cpu_us = roles.sum(&servers, |process| process.cpu_us / sessions as f64);
+    let memory_mib = roles.memory_mib(&servers);
     let clients_cpu_us = clients / sessions as f64;
     println!("  CPU µs per session: {cpu_us:.0}, clients {clients_cpu_us:.0}; memory MiB: {memory_mib:.0}");
     let wills = sessions - backend.count_missing((0..sessions as u64).collect()).await;
@@ -93,7 +95,9 @@ async fn prepare(
     arguments: &StormArguments,
     cluster: &ReleaseCluster,
 ) -> Result<(DevicePool, Backend, SuspensionTargets)> {
-    let (started, timeout, sessions) = (Instant::now(), arguments.timeout(), arguments.sessions);
+    let started = Instant::now();
+    let timeout = arguments.timeout();
+    let sessions = arguments.sessions;
     let nodes = cluster.addresses(Transport::Tls);
     let (_victim, live) = nodes.split_last().context("no broker node")?;
     let count = arguments.certificates() + arguments.suspensions;
@@ -125,7 +129,8 @@ async fn until_all_arrive(
     fleet: &mut DevicePool,
     label: &'static str,
 ) -> Result<()> {
-    let (mut progress, mut counted) = (Progress::new(label, arguments.sessions), 0);
+    let mut progress = Progress::new(label, arguments.sessions);
+    let mut counted = 0;
     let waiting = fleet.until(arguments.timeout(), |report| {
         progress.advance(report.activity.arrivals_ns.len() - counted);
         counted = report.activity.arrivals_ns.len();

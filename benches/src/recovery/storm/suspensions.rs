@@ -56,7 +56,9 @@ impl SuspensionTargets {
         channel: &Channel,
         every: Duration,
     ) -> (T, SuspensionResults) {
-        let (mut storm, mut running, mut ended_early) = (pin!(storm), JoinSet::new(), false);
+        let mut storm = pin!(storm);
+        let mut running = JoinSet::new();
+        let mut ended_early = false;
         let mut ticks = tokio::time::interval(every);
         ticks.reset();
         let outcome = loop {
@@ -85,7 +87,8 @@ impl SuspensionTargets {
 
 /// Returns the nanoseconds until the sessions are cut, and until their sockets are closed.
 async fn suspend(channel: Channel, selector: Selector, sessions: Vec<MqttClient>) -> Result<(u64, u64)> {
-    let (nodes, called) = (sessions.len(), now_ns());
+    let nodes = sessions.len();
+    let called = now_ns();
     let closed = async {
         let reasons = join_all(sessions.into_iter().map(MqttClient::wait_for_disconnect)).await;
         // A busy node may reset the socket without a DISCONNECT.
@@ -104,7 +107,8 @@ async fn suspend(channel: Channel, selector: Selector, sessions: Vec<MqttClient>
 /// fence itself does not complete, because it waits for the node that was killed.
 async fn until_confirmed(channel: Channel, selector: Selector, nodes: usize) -> Result<u64> {
     let revision = transition(&channel, v1::Transition::Suspend, selector).await?.revision;
-    let (committed, mut client) = (now_ns(), v1::credentials_client::CredentialsClient::new(channel));
+    let committed = now_ns();
+    let mut client = v1::credentials_client::CredentialsClient::new(channel);
     let mut updates = client.fence(v1::FenceRequest { revision }).await?.into_inner();
     while let Some(update) = updates.message().await? {
         let cut = update.nodes.iter().filter(|node| node.state() == v1::FenceState::Confirmed);

@@ -18,9 +18,11 @@ pub(crate) async fn worker() -> Result<()> {
     let job: WatchersJob = requests.next().await?.context("no job on standard input")?;
     let mut members = join_all(&job).await.context("joining the brokers")?;
     respond(&()).await?;
-    let (counts, drops) = (Arc::<SharedWatcherCounters>::default(), watch::Sender::new(0_u64));
+    let counts = Arc::<SharedWatcherCounters>::default();
+    let drops = watch::Sender::new(0_u64);
     let statuses: Vec<Arc<AtomicWatcherStatus>> = members.iter().map(|_| Arc::default()).collect();
-    let (replicas, mut brokers) = (Arc::<[String]>::from(job.replicas), JoinSet::<Result<()>>::new());
+    let replicas = Arc::<[String]>::from(job.replicas);
+    let mut brokers = JoinSet::<Result<()>>::new();
     while let Some(request) = requests.next().await? {
         if let Some(ended) = brokers.try_join_next() {
             ended?.context("a broker failed")?;

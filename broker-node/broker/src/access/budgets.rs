@@ -60,7 +60,8 @@ mod tests {
 
     #[test]
     fn a_device_keeps_its_budget_until_its_rates_change_or_the_cache_is_full() {
-        let (budgets, slow) = (DeviceBudgets::new(), limits("limit bytes 1kB/s"));
+        let budgets = DeviceBudgets::new();
+        let slow = limits("limit bytes 1kB/s");
         let key = |number: usize| Some(ClientKey((number as u128).to_le_bytes()));
         let find = |device, limits: &ClientLimits| {
             budgets.find(Share::of("a"), device, limits).expect("it has a rate")

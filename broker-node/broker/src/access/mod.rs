@@ -197,7 +197,8 @@ impl AccessControl {
     /// Shuts the gates of the affected connections that the current view denies. The caller acknowledges the
     /// change, then calls [`AccessControl::finish`].
     pub(crate) fn sweep(&self, affected: &[AffectedPrincipals]) -> ConnectionSweepResult {
-        let (view, now) = (self.view.load(), clock::now().millis());
+        let view = self.view.load();
+        let now = clock::now().millis();
         self.registry.sweep(affected, |principal| evaluate(&view, principal, now))
     }
 

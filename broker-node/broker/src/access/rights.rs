@@ -205,7 +205,8 @@ mod tests {
         let name = policy.name.clone();
         let changes = [Change::Policy(tenant.clone(), policy), Change::Attached(tenant, name, attachment)];
         let mut view = View::new();
-        let (actor, action) = (String::new(), String::new());
+        let actor = String::new();
+        let action = String::new();
         view.apply(&Event { revision: Revision(1), time: Millis(1), actor, action, changes: changes.into() });
         view
     }
@@ -227,7 +228,8 @@ mod tests {
     #[test]
     fn rights_follow_policy_changes() {
         let client_id = "c".parse().expect("a client id");
-        let (mut rights, pump) = (ClientRights::default(), principal(Some("pump")));
+        let mut rights = ClientRights::default();
+        let pump = principal(Some("pump"));
         let may = |rights: &ClientRights, text: &str| rights.may_subscribe(&filter(text), QoS::AtMostOnce);
         assert_eq!(rights.renew(&View::new(), &pump, &client_id), RightsUpdate::Same);
         assert!(rights.may_connect() && may(&rights, "#"), "without any policy");
@@ -251,7 +253,8 @@ mod tests {
             RightsUpdate::Changed,
             "an anonymous client has no labels"
         );
-        let (mut rights, pump) = (ClientRights::default(), principal(Some("pump")));
+        let mut rights = ClientRights::default();
+        let pump = principal(Some("pump"));
         assert_eq!(rights.renew(&labelled, &pump, &client_id), RightsUpdate::NeedDetails);
         let site = ("site".parse().expect("a key"), "north".parse().expect("a value"));
         rights.set_details(Arc::new(ClientDetails { labels: [site].into(), ..ClientDetails::default() }));

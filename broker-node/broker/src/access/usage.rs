@@ -204,8 +204,8 @@ mod tests {
 
     #[test]
     fn a_certificate_is_reported_once_per_interval() {
-        let (usage, one) =
-            (CredentialUsageTracker::new(Tenancy::default(), Counter::default()), Fingerprint([1; 32]));
+        let usage = CredentialUsageTracker::new(Tenancy::default(), Counter::default());
+        let one = Fingerprint([1; 32]);
         record(&usage, "a", one, 0);
         record(&usage, "a", one, 1);
         assert_eq!(confirmed(&usage, 10), [one]);

@@ -25,8 +25,8 @@ impl ClusterEpoch {
     /// response does not disturb it.
     pub(crate) fn observe(&self, sent: ClockReading, received: ClockReading, time_ms: u64) {
         if time_ms > 0 {
-            let (earliest, latest) =
-                (time_ms.saturating_sub(received.boot), time_ms.saturating_sub(sent.boot));
+            let earliest = time_ms.saturating_sub(received.boot);
+            let latest = time_ms.saturating_sub(sent.boot);
             self.0.store(self.cluster(received).max(earliest).min(latest), Ordering::Relaxed);
         }
     }

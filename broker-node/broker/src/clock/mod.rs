@@ -72,7 +72,8 @@ pub(crate) mod simulated {
 
         /// Moves [`now`] and tokio's clock forward.
         pub(crate) async fn advance(&self, duration: Duration) {
-            let (before, step) = (now(), duration_millis(duration));
+            let before = now();
+            let step = duration_millis(duration);
             FROZEN.set(Some(ClockReading { boot: before.boot + step, wall: before.wall + step }));
             advance_timers(duration).await;
         }

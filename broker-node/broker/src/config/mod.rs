@@ -323,7 +323,8 @@ impl Config {
                 "set either join_token, join_secret or the identity_* keys to join the cluster, but only one",
             );
         }
-        let (certificates, keys) = (self.tls_certificate.len(), self.tls_key.len());
+        let certificates = self.tls_certificate.len();
+        let keys = self.tls_key.len();
         // If no key files are given, each certificate file is checked for a key when it is read.
         if keys > 0 && certificates != keys {
             return incomplete(&format!(

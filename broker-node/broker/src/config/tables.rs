@@ -43,7 +43,8 @@ fn read_table(table: &toml::Table, origin: &str, number: usize) -> Result<Vec<Li
     };
     let mut listener = Listener::new(ListenerKind::Tcp, SocketAddr::from(([0; 4], 0)));
     let mut addresses: Vec<SocketAddr> = Vec::new();
-    let (mut size, mut is_per_packet) = (None, false);
+    let mut size = None;
+    let mut is_per_packet = false;
     for (key, value) in table {
         let text = plain_text(value).map_err(|problem| error(key, value.type_str(), problem))?;
         let read = match key.as_str() {
@@ -91,9 +92,11 @@ fn read_table(table: &toml::Table, origin: &str, number: usize) -> Result<Vec<Li
 
 /// Returns a key that does not fit the listener's other keys, with its value and the problem.
 fn conflict(listener: &Listener) -> Option<(&'static str, &'static str, String)> {
-    let (kind, is_quic) = (listener.kind, listener.kind == ListenerKind::Quic);
+    let kind = listener.kind;
+    let is_quic = listener.kind == ListenerKind::Quic;
     let only = |kinds: &str| format!("only {kinds} this, not {}", kind.name());
-    let (no_websocket, only_websocket) = (!kind.is_websocket(), only("kinds ws and wss support"));
+    let no_websocket = !kind.is_websocket();
+    let only_websocket = only("kinds ws and wss support");
     let no_quic = "QUIC listeners do not support this".to_owned();
     let rules = [
         ("path", "", listener.path.is_some() && no_websocket, &only_websocket),

@@ -90,10 +90,10 @@ pub(super) async fn admit(
     let identified = Box::pin(identify(server, peer_info, request, &auth_method, owner));
     let (principal, username) = client.unless_left(identified).await?;
     *owner = owner.take().or_else(|| Some((principal.tenant.clone(), principal.device.clone()?)));
-    *masked = masked_id::verified(&principal, request, (&auth_method, username));
+    *masked = masked_id::verified(&principal, request, &auth_method, username);
     let own_token = token_rule
         .filter(|rule| rule.restricts(&principal))
-        .map(|rule| own_token(rule.pattern, &principal, (auth_method, username), request))
+        .map(|rule| own_token(rule.pattern, &principal, auth_method, username, request))
         .transpose()?;
     let assigned = request.client_id.is_none().then(new_client_id).transpose()?;
     // Copy the ID, because a slice would keep the whole CONNECT packet in memory.
@@ -126,7 +126,7 @@ pub(super) async fn admit(
     let mut permit = client.unless_left(await_claim_turn(server, &registered, request)).await?;
     let is_abandoned = &mut || client.is_abandoned();
     let (subscriptions, session) =
-        Box::pin(claim(server, (&registered, is_abandoned), request, revision, rights, &mut permit)).await?;
+        Box::pin(claim(server, &registered, is_abandoned, request, revision, rights, &mut permit)).await?;
     permit.into_iter().for_each(Permit::complete);
     // A client that was denied while it claimed its client ID is not accepted, so it does not count as usage.
     if entry.gate.is_open() {
@@ -240,7 +240,8 @@ fn bind_to_listener(peer_info: &PeerInfo, principal: Principal) -> Result<Princi
 fn own_token(
     pattern: TopicToken,
     principal: &Principal,
-    (auth_method, username): (AuthMethod, &str),
+    auth_method: AuthMethod,
+    username: &str,
     request: &ConnectRequest,
 ) -> Result<TopicTokenRestriction, ConnectRejection> {
     let has_token = principal.secret.as_ref().is_some_and(|secret| secret.kind == SecretKind::Token);
@@ -305,13 +306,15 @@ async fn await_claim_turn(
 /// re-evaluates the client and retries once. It also retries once if the device has too many connections.
 async fn claim(
     server: &MqttServer,
-    (registered, is_abandoned): (&RegistrationGuard, IsAbandoned<'_>),
+    registered: &RegistrationGuard,
+    is_abandoned: IsAbandoned<'_>,
     request: &ConnectRequest,
     revision: u64,
     rights: ClientRights,
     permit: &mut Option<Permit>,
 ) -> Result<ClaimedSession, ConnectRejection> {
-    let (clean_start, expiry_s) = (request.clean_start, request.session_expiry_s);
+    let clean_start = request.clean_start;
+    let expiry_s = request.session_expiry_s;
     let will = request.will.clone().and_then(|will| map_will(rights.topic_maps(), will));
     let client_id = registered.entry().client_id.as_bytes();
     let is_will_allowed = will

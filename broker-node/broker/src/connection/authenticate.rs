@@ -266,7 +266,7 @@ impl MqttConnection {
             _ => (why, None),
         };
         match self.peer_info.clone() {
-            Some(peer_info) => self.record_refusal(&peer_info, (client_id.as_ref(), None), &why, device),
+            Some(peer_info) => self.record_refusal(&peer_info, client_id.as_ref(), None, &why, device),
             None => self.server.record_rejection(address, client_id.as_ref(), &why, device),
         }
     }
@@ -314,7 +314,8 @@ async fn look_up(
     data: Bytes,
 ) -> Result<ScramChallenge, ConnectRejection> {
     let first = ClientFirstMessage::parse(&data).ok_or_else(|| not_authorized("malformed message"))?;
-    let (name, now) = (parse_username(&access, default_tenant, &first.username).await, clock::now().boot);
+    let name = parse_username(&access, default_tenant, &first.username).await;
+    let now = clock::now().boot;
     let password = match &name {
         Some((tenant, username)) => {
             access.lookups.find_password(tenant, username, now).await.map_err(login::lookup_failure)?

@@ -27,10 +27,8 @@ impl MqttConnection {
         self.set_write_memory(if unwritten == 0 { 0 } else { unwritten.max(self.write_memory) });
         let Some(accepted) = &self.accepted else { return };
         let reported = &accepted.registered.entry().queue_memory;
-        let (before, now) = (
-            reported.load(Ordering::Relaxed),
-            self.session.queue_memory() + accepted.subscriptions.held_memory() + self.write_memory,
-        );
+        let before = reported.load(Ordering::Relaxed);
+        let now = self.session.queue_memory() + accepted.subscriptions.held_memory() + self.write_memory;
         if now != before {
             reported.store(now, Ordering::Relaxed);
         }

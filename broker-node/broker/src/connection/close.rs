@@ -104,7 +104,7 @@ impl MqttConnection {
         };
         let entry = client.registered.entry();
         let address = entry.address.ip();
-        if self.server.access.refusals.should_log((network(address), limit.to_owned()), clock::now().boot) {
+        if self.server.access.refusals.should_log(network(address), limit.to_owned(), clock::now().boot) {
             tracing::info!(
                 %address,
                 client_id = entry.shown_id().as_str(),
@@ -188,7 +188,7 @@ impl MqttConnection {
             let explanation = explain(&reason.cause).or(throttling).or_else(alert);
             self.server.record_end(entry, cause, explanation.as_ref());
             let detail = explanation.map(|explanation| explanation.text);
-            self.server.sessions.detach(entry, (subscriptions, unrouted(effects)), (reason, cause, detail))
+            self.server.sessions.detach(entry, subscriptions, unrouted(effects), reason, cause, detail)
         } else {
             self.server.record_end(entry, why.map_or("aborted", DisconnectCause::name), None);
             self.server.sessions.end(entry, subscriptions, None, Vec::new());

@@ -136,7 +136,8 @@ impl MqttConnection {
                     self.server.record_if_denied(
                         registered.entry(),
                         &subscriptions.rights,
-                        (filter, terms.options.qos),
+                        filter,
+                        terms.options.qos,
                         true,
                     );
                 }
@@ -216,7 +217,8 @@ impl MqttConnection {
             }
         }
         if let Some(StartedEffect::Publish(publish)) = effects.complete() {
-            let (token, acknowledgement) = (publish.token, subscriptions.route(publish));
+            let token = publish.token;
+            let acknowledgement = subscriptions.route(publish);
             self.respond_to_publish(now, token, acknowledgement);
         } else {
             // Retained messages precede the effects of the next packet.

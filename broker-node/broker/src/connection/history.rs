@@ -6,7 +6,7 @@ use bytes::Bytes;
 use revoq_mqtt::{QoS, TopicFilter};
 use revoq_proto::cause::CauseCode;
 use revoq_proto::diagnostics::THROTTLED_BY;
-use revoq_session::{LimitCounters, Message, PacketCount};
+use revoq_session::{LimitCounters, Message, PacketTraffic};
 
 use super::{AcceptedClient, MqttServer};
 use crate::access::ClientRights;
@@ -21,16 +21,12 @@ const THROTTLED_S: u64 = 5;
 
 impl AcceptedClient {
     #[inline]
-    pub(super) fn count_traffic(
-        &self,
-        now: u64,
-        (received, sent): (PacketCount, PacketCount),
-        is_throttled: bool,
-    ) {
+    pub(super) fn count_traffic(&self, now: u64, packets: PacketTraffic, is_throttled: bool) {
+        let PacketTraffic { received, sent } = packets;
         if received.bytes + sent.bytes == 0 {
             return;
         }
-        self.subscriptions.stats().count_traffic((received, sent));
+        self.subscriptions.stats().count_traffic(packets);
         let mut activity = self.registered.entry().activity.lock();
         activity.traffic.add(now, Count::Published, received.messages.into());
         activity.traffic.add(now, Count::Delivered, sent.messages.into());
@@ -84,8 +80,10 @@ impl MqttServer {
 
     /// `reason` is that of the presence event.
     pub(super) fn record_end(&self, entry: &ConnectionEntry, reason: &str, why: Option<&Explanation>) {
-        let (now, activity) = (clock::now().boot, std::mem::take(&mut *entry.activity.lock()));
-        let (mut counts, duration_ms) = (activity.counts(), now.saturating_sub(activity.since));
+        let now = clock::now().boot;
+        let activity = std::mem::take(&mut *entry.activity.lock());
+        let mut counts = activity.counts();
+        let duration_ms = now.saturating_sub(activity.since);
         match reason {
             _ if duration_ms >= SHORT_MS || why.is_some_and(|why| why.cause.kind().is_rate()) => {}
             "taken_over" => counts.add(now, Count::Takeovers, 1),
@@ -151,7 +149,8 @@ impl MqttServer {
         will: &Message,
     ) {
         if will.topic().is_reserved_for(entry.client_id.as_bytes()) || !rights.may_publish(will) {
-            let (topic, why) = (will.topic().as_str(), why_denied(entry, rights, will));
+            let topic = will.topic().as_str();
+            let why = why_denied(entry, rights, will);
             let event = ClientEvent::new(EventKind::Denied, "will").because(Some(&why));
             let event = ClientEvent { topic, is_metered: false, ..event };
             self.access.history.record(&entry.identity(), clock::now().boot, event);
@@ -163,7 +162,8 @@ impl MqttServer {
         &self,
         entry: &ConnectionEntry,
         rights: &ClientRights,
-        (filter, qos): (&TopicFilter, QoS),
+        filter: &TopicFilter,
+        qos: QoS,
         is_request: bool,
     ) {
         if !rights.may_subscribe(filter, qos) {
@@ -192,7 +192,9 @@ impl MqttServer {
 }
 
 fn why_denied(entry: &ConnectionEntry, rights: &ClientRights, message: &Message) -> Explanation {
-    let (topic, device, qos) = (message.topic(), entry.device.as_ref(), message.qos().into());
+    let topic = message.topic();
+    let device = entry.device.as_ref();
+    let qos = message.qos().into();
     if topic.is_reserved_for(entry.client_id.as_bytes()) {
         return Explanation::new(CauseCode::ReservedTopic, "the topic is reserved");
     }

@@ -29,9 +29,11 @@ impl MqttConnection {
 
     #[cold]
     fn activity(&self, client: &AcceptedClient) -> SessionActivity {
-        let (entry, all) = (client.registered.entry(), client.subscriptions.all());
+        let entry = client.registered.entry();
+        let all = client.subscriptions.all();
         let listed = all.iter().take(SUBSCRIPTIONS_LISTED_MAX).scan(0, |bytes, subscription| {
-            let (filter, qos) = (subscription.filter.to_string(), subscription.terms.options.qos as u32);
+            let filter = subscription.filter.to_string();
+            let qos = subscription.terms.options.qos as u32;
             *bytes += filter.len();
             (*bytes <= FILTER_BYTES_LISTED_MAX).then_some(Subscription { filter, qos })
         });

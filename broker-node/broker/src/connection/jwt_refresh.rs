@@ -52,7 +52,8 @@ impl JwtRefresh {
         while client.registered.entry().gate.is_open() {
             match self {
                 JwtRefresh::Verifying(lookup) => {
-                    let (jwt, old) = (ready!(lookup.poll_unpin(cx))?, client.registered.entry().principal());
+                    let jwt = ready!(lookup.poll_unpin(cx))?;
+                    let old = client.registered.entry().principal();
                     let new = Principal { secret: Some((&jwt).into()), ..Principal::clone(&old) };
                     let has_changed = !new.session_fingerprints().eq(old.session_fingerprints());
                     let Some(claim) = client.subscriptions.claim().filter(|_| has_changed) else {
@@ -103,7 +104,8 @@ fn adopt(
     client: &mut AcceptedClient,
     jwt: &VerifiedJwt,
 ) -> Result<(), ConnectRejection> {
-    let (access, old) = (&server.access, client.registered.entry().principal());
+    let access = &server.access;
+    let old = client.registered.entry().principal();
     client.registered.replace_secret(jwt.into(), |new| authorize(server, &old, new))?;
     let entry = client.registered.entry();
     let principal = entry.principal();

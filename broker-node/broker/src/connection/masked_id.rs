@@ -35,7 +35,8 @@ pub(super) fn unverified(
 pub(super) fn verified(
     principal: &Principal,
     request: &ConnectRequest,
-    (auth_method, username): (&AuthMethod, &str),
+    auth_method: &AuthMethod,
+    username: &str,
 ) -> Option<ClientId> {
     let secret = principal.secret.as_ref().filter(|secret| secret.kind == SecretKind::Token)?;
     let token = match auth_method {

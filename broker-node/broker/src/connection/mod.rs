@@ -250,7 +250,8 @@ async fn start(
     incoming: IncomingConnection,
     permit: &ConnectionPermit,
 ) -> Option<Box<MqttConnection>> {
-    let (stopping, topic_token) = (server.access.stopping.clone(), incoming.topic_token());
+    let stopping = server.access.stopping.clone();
+    let topic_token = incoming.topic_token();
     let abandoned = async {
         stopping.cancelled().await;
         tokio::time::sleep(HANDSHAKE_GRACE).await;
@@ -384,7 +385,8 @@ impl MqttConnection {
                 let is_will_void = request.will_delay_s == 0 && client.would_fire_will();
                 server.limiter.shedder.record_verdict(network(peer_info.address.ip()), false);
                 self.server.metrics.admitted.inc();
-                let (effects, entry) = (Effects::default(), registered.entry());
+                let effects = Effects::default();
+                let entry = registered.entry();
                 let stamp = publisher_stamp(&server.access.view.load(), &entry.principal(), &entry.client_id);
                 self.trace_opening(peer_info, &entry.identity());
                 server.record_start(entry);
@@ -410,7 +412,8 @@ impl MqttConnection {
                 let tenant = admission::tenant_of_rejected(peer_info, known.owner.as_ref(), &rejection);
                 self.record_refusal(
                     peer_info,
-                    (request.client_id.as_ref(), known.masked_id),
+                    request.client_id.as_ref(),
+                    known.masked_id,
                     &rejection.why,
                     known.owner,
                 );

@@ -36,7 +36,9 @@ impl MqttServer {
     }
 
     fn record(&self, refusal: RefusedClient) {
-        let (owner, address, cause) = (refusal.device_path(), refusal.address, refusal.why.text.clone());
+        let owner = refusal.device_path();
+        let address = refusal.address;
+        let cause = refusal.why.text.clone();
         if self.access.refusals.record(refusal, network(address.ip()), clock::now().boot) {
             tracing::info!(address = %address.ip(), device = owner, cause, "client rejected");
         } else {
@@ -51,7 +53,8 @@ fn refusal(
     why: &Explanation,
     device: Option<(TenantName, DeviceName)>,
 ) -> RefusedClient {
-    let (time, client_id) = (clock::now().millis(), client_id.map_or("", ClientId::as_str).to_owned());
+    let time = clock::now().millis();
+    let client_id = client_id.map_or("", ClientId::as_str).to_owned();
     RefusedClient { time, address, device, certificate: None, client_id, masked_id: None, why: why.clone() }
 }
 
@@ -60,7 +63,8 @@ impl MqttConnection {
     pub(super) fn record_refusal(
         &mut self,
         peer_info: &PeerInfo,
-        (client_id, masked_id): (Option<&ClientId>, Option<ClientId>),
+        client_id: Option<&ClientId>,
+        masked_id: Option<ClientId>,
         why: &Explanation,
         device: Option<(TenantName, DeviceName)>,
     ) {

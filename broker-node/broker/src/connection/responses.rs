@@ -83,7 +83,8 @@ impl MqttConnection {
     }
 
     fn deliver_response(&mut self, now: ClockReading, response: ResultForSession) {
-        let (session, tick) = (&mut self.session, clock::tick(now));
+        let session = &mut self.session;
+        let tick = clock::tick(now);
         match response {
             ResultForSession::Renewed(response) => {
                 self.is_renewing = false;

@@ -144,7 +144,8 @@ impl MqttConnection {
             self.server.record_if_denied(
                 entry,
                 &subscriptions.rights,
-                (&old.filter, old.terms.options.qos),
+                &old.filter,
+                old.terms.options.qos,
                 false,
             );
         }

@@ -43,13 +43,14 @@ impl MqttConnection {
         now: ClockReading,
         streams: &mut DataStreams,
     ) -> Result<MadeProgress, ConnectionEvent> {
-        while let Poll::Ready(opened) = streams.poll_accept(cx) {
+        while let Poll::Ready((send, receive)) = streams.poll_accept(cx) {
             // The transport allows no more streams than the session accepts.
             if let Some(id) = self.session.open_stream() {
-                streams.open.push(DataStream::new(id, opened, &self.server.metrics.data_streams));
+                streams.open.push(DataStream::new(id, send, receive, &self.server.metrics.data_streams));
             }
         }
-        let (mut progress, mut index) = (false, 0);
+        let mut progress = false;
+        let mut index = 0;
         while let Some(stream) = streams.open.get_mut(index) {
             progress |= self.serve_stream(cx, now, stream)?;
             if stream.is_closed() {

@@ -91,7 +91,8 @@ mod tests {
 
     #[test]
     fn a_count_is_recent_for_two_periods_and_keeps_its_age_in_a_merge() {
-        let (mut connection, mut client) = (TrafficMeter::default(), ClientMeter::default());
+        let mut connection = TrafficMeter::default();
+        let mut client = ClientMeter::default();
         for (period, amount) in [(3, 1), (7, 10), (8, 100)] {
             connection.add(period * PERIOD_MS, Count::Bytes, amount);
         }

@@ -100,7 +100,8 @@ impl ClientHistory {
         self.traces.add(client, now, "decision", &|| (describe(event), Bytes::new()));
         let Some(key) = client.key else { return };
         self.update(
-            (key, &share(client.tenant.cloned(), client.device.is_some())),
+            key,
+            &share(client.tenant.cloned(), client.device.is_some()),
             || client.name(),
             |record| {
                 record.add(now, event, client.client_id, client.address);
@@ -120,7 +121,8 @@ impl ClientHistory {
     pub(crate) fn store_finding(&self, name: &v1::ClientName, finding: &v1::Finding) {
         let share = share(name.tenant.parse().ok(), !name.device.is_empty());
         self.update(
-            (name.into(), &share),
+            name.into(),
+            &share,
             || Some(name.clone()),
             |record| {
                 record.findings.retain(|earlier| earlier.kind != finding.kind);
@@ -183,13 +185,15 @@ impl ClientHistory {
 
     fn update(
         &self,
-        owner: (ClientKey, &Share),
+        key: ClientKey,
+        share: &Share,
         name: impl FnOnce() -> Option<v1::ClientName>,
         change: impl FnOnce(&mut ClientRecord),
     ) {
-        let records = &mut self.shard(owner.0).lock().records;
+        let records = &mut self.shard(key).lock().records;
         self.evictions.inc_by(records.update(
-            owner,
+            key,
+            share,
             self.shard_bytes_max,
             || ClientRecord::new(name()),
             change,

@@ -110,7 +110,8 @@ struct StoredRefusal {
 impl RecentRefusals {
     /// `source` is the client, or else its network and cause.
     fn push(&mut self, source: Result<ClientKey, (IpAddr, &str)>, refusal: RefusedClient) {
-        let (is_identified, source) = (source.is_ok(), self.by_tenant.hasher().hash_one(source));
+        let is_identified = source.is_ok();
+        let source = self.by_tenant.hasher().hash_one(source);
         let queue =
             self.by_tenant.entry(refusal.device.as_ref().map(|(tenant, _)| tenant.clone())).or_default();
         let is_repeat = |earlier: &RefusedClient| {
@@ -147,27 +148,29 @@ impl RefusalLog {
     /// Records a refusal, and returns whether to log it. Each cause is logged once per `network` and
     /// interval. `now` is boot time.
     pub(crate) fn record(&self, refusal: RefusedClient, network: IpAddr, now: u64) -> bool {
-        let (cause, client) = (refusal.why.summary.clone(), refusal.identity());
+        let cause = refusal.why.summary.clone();
+        let client = refusal.identity();
         let event = ClientEvent::new(EventKind::Refused, refusal.lasting_cause());
         self.history.record(&client, now, ClientEvent { cause: Some(&refusal.why.cause), ..event });
         let source = client.key.ok_or((network, cause.as_str()));
         self.recent.lock().push(source, refusal);
-        self.should_log((network, cause), now)
+        self.should_log(network, cause, now)
     }
 
     /// Applies the rate limit of the log to a network and cause, without recording a refusal.
-    pub(crate) fn should_log(&self, what: (IpAddr, String), now: u64) -> bool {
+    pub(crate) fn should_log(&self, network: IpAddr, cause: String, now: u64) -> bool {
+        let key = (network, cause);
         let (logged, next_expiry) = &mut *self.logged.lock();
         let is_fresh = |at: u64| now < at.saturating_add(LOG_INTERVAL_MS);
         if logged.len() >= LOGGED_MAX && *next_expiry <= now {
             logged.retain(|_, at| is_fresh(*at));
             *next_expiry = logged.values().min().map_or(0, |at| at.saturating_add(LOG_INTERVAL_MS));
         }
-        let was_logged = logged.get(&what).is_some_and(|at| is_fresh(*at));
+        let was_logged = logged.get(&key).is_some_and(|at| is_fresh(*at));
         if was_logged || logged.len() >= LOGGED_MAX {
             return false;
         }
-        logged.insert(what, now);
+        logged.insert(key, now);
         true
     }
 
@@ -246,8 +249,8 @@ mod tests {
     fn retries_do_not_displace_other_clients() {
         let refusals = RefusalLog::default();
         record(&refusals, 1, "quiet", 1);
-        let (network, device) =
-            (Ipv4Addr::LOCALHOST.into(), Some((TenantName::default(), "d".parse().expect("a name"))));
+        let network = Ipv4Addr::LOCALHOST.into();
+        let device = Some((TenantName::default(), "d".parse().expect("a name")));
         for number in 0..2_000 {
             let retry = RefusedClient { client_id: number.to_string(), ..refusal(2, "noisy") };
             refusals.record(RefusedClient { device: device.clone(), ..retry.clone() }, network, 1);

@@ -47,7 +47,8 @@ impl RecordStore {
     /// its own older events. Then the largest share loses its least recently changed record.
     pub(super) fn update(
         &mut self,
-        (key, share): (ClientKey, &Share),
+        key: ClientKey,
+        share: &Share,
         bytes_max: usize,
         new: impl FnOnce() -> ClientRecord,
         change: impl FnOnce(&mut ClientRecord),
@@ -67,14 +68,14 @@ impl RecordStore {
         self.bytes += record.bytes();
         self.records.insert(key, (self.updates, record));
         let mut evicted = 0;
-        while let Some((share, oldest)) = self.next_to_evict((share, share_max), bytes_max) {
+        while let Some((share, oldest)) = self.next_to_evict(share, share_max, bytes_max) {
             self.remove(oldest, &share);
             evicted += 1;
         }
         evicted
     }
 
-    fn next_to_evict(&self, (own, own_max): (&Share, usize), bytes_max: usize) -> Option<(Share, ClientKey)> {
+    fn next_to_evict(&self, own: &Share, own_max: usize, bytes_max: usize) -> Option<(Share, ClientKey)> {
         let (share, usage) = match self.shares.get_key_value(own).filter(|(_, usage)| usage.bytes > own_max) {
             Some(own) => own,
             None if self.bytes > bytes_max => self.shares.iter().max_by_key(|(_, usage)| usage.bytes)?,
@@ -110,7 +111,7 @@ mod tests {
         let event = ClientEvent { topic, ..ClientEvent::new(EventKind::Denied, "publish") };
         let add = |record: &mut ClientRecord| record.add(1, event, "c", ([127, 0, 0, 1], 1).into());
         let evicted =
-            store.update((ClientKey::new(tenant, device, topic), &share), BYTES_MAX, Default::default, add);
+            store.update(ClientKey::new(tenant, device, topic), &share, BYTES_MAX, Default::default, add);
         assert!(store.bytes <= BYTES_MAX);
         evicted
     }
@@ -122,7 +123,8 @@ mod tests {
 
     #[test]
     fn no_noise_displaces_a_quiet_device() {
-        let (mut store, mut evicted) = (RecordStore::default(), 0);
+        let mut store = RecordStore::default();
+        let mut evicted = 0;
         for topic in ["a", "b", "a"] {
             deny(&mut store, "acme", "quiet", topic);
         }

@@ -64,8 +64,8 @@ impl TraceRegistry {
                 return None;
             }
             let trace = open.entry(wanted.id).or_insert_with(|| {
-                let (request, keys) =
-                    (wanted.request.unwrap_or_default(), ClientKey::split(&wanted.keys).collect());
+                let request = wanted.request.unwrap_or_default();
+                let keys = ClientKey::split(&wanted.keys).collect();
                 OpenTrace { addresses: request.address.parse().ok(), request, keys, ..OpenTrace::default() }
             });
             (trace.polled, trace.with_payloads) = (now, wanted.with_payloads);
@@ -124,7 +124,8 @@ impl TraceRegistry {
 
     fn change<T>(&self, change: impl FnOnce(&mut HashMap<u64, OpenTrace>) -> T) -> T {
         let (open, version) = &mut *self.open.lock();
-        let (before, result) = (open.len(), change(open));
+        let before = open.len();
+        let result = change(open);
         if open.len() != before {
             *version = version.wrapping_add(1).max(1);
             self.version.store(if open.is_empty() { 0 } else { *version }, Ordering::Release);

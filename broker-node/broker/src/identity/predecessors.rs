@@ -21,7 +21,8 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Runs until the directory has no file of another process. A predecessor may still be exiting when this
 /// process starts.
 pub(crate) async fn report_exits(directory: RuntimeDirectory, channel: ControlChannel) {
-    let (mut pause, mut has_warned) = (BACKOFF_MIN, false);
+    let mut pause = BACKOFF_MIN;
+    let mut has_warned = false;
     loop {
         match report_once(&directory, &channel).await {
             Ok(0) => return,
@@ -44,7 +45,8 @@ async fn report_once(directory: &RuntimeDirectory, channel: &ControlChannel) -> 
     let examine = move || -> io::Result<Vec<(io::Result<ExitProofStatus>, PathBuf)>> {
         Ok(directory.others()?.into_iter().map(|path| (directory.examine(&path), path)).collect())
     };
-    let (mut locked, mut failure) = (0, None);
+    let mut locked = 0;
+    let mut failure = None;
     for (evidence, path) in tokio::task::spawn_blocking(examine).await?? {
         match handle(evidence, &path, channel).await {
             Ok(is_locked) => locked += usize::from(is_locked),

@@ -29,7 +29,8 @@ pub(crate) struct IdentityRenewal {
 impl IdentityRenewal {
     /// Never returns.
     pub(crate) async fn run(self) {
-        let (mut revision, mut was_failing) = (0, false);
+        let mut revision = 0;
+        let mut was_failing = false;
         loop {
             tokio::time::sleep(POLL_INTERVAL).await;
             let call = |channel| async {

@@ -156,7 +156,9 @@ impl RuntimeDirectory {
         let metadata = file.metadata()?;
         // Some file systems record no birth time.
         let birth = metadata.created().ok().and_then(|time| time.duration_since(UNIX_EPOCH).ok());
-        let (device, inode, birth) = (metadata.dev(), metadata.ino(), birth.unwrap_or_default().as_nanos());
+        let device = metadata.dev();
+        let inode = metadata.ino();
+        let birth = birth.unwrap_or_default().as_nanos();
         Ok(format!("revoq exit proof 1: boot {} device {device} inode {inode} birth {birth}\n", self.boot_id))
     }
 }

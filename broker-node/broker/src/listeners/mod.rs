@@ -83,8 +83,9 @@ impl ListenerStarter {
         records: RecordOptions,
         socket: BoundSocket,
     ) -> Result<(), Error> {
-        let (server, unopened, what) =
-            (self.server.clone(), self.unopened.clone(), listener.kind.description());
+        let server = self.server.clone();
+        let unopened = self.unopened.clone();
+        let what = listener.kind.description();
         let by_default =
             !listener.kind.is_websocket() || self.wss_request_certificate || listener.require_certificate;
         let tls = self.tls.as_ref().filter(|_| listener.kind.is_secure());
@@ -124,7 +125,8 @@ impl ListenerStarter {
         layers: Arc<TransportLayers>,
         ready: impl Future<Output = ()> + Send + 'static,
     ) {
-        let (server, unopened) = (self.server.clone(), self.unopened.clone());
+        let server = self.server.clone();
+        let unopened = self.unopened.clone();
         self.server.tasks.spawn(async move {
             let opening = async {
                 ready.await;

@@ -39,7 +39,8 @@ impl ListenerSockets {
             let is_udp = listener.kind == ListenerKind::Quic;
             let others = listeners.iter().filter(|other| (other.kind == ListenerKind::Quic) == is_udp);
             let addresses = others.map(|other| other.address);
-            let (what, address) = (listener.kind.description(), listener.address);
+            let what = listener.kind.description();
+            let address = listener.address;
             let socket = if is_udp {
                 BoundSocket::Udp(bind_udp(what, address, is_shared(address, addresses))?)
             } else {

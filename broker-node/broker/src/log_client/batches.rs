@@ -24,7 +24,8 @@ pub(crate) struct BatchedReads {
 
 impl BatchedReads {
     pub(crate) fn new(replicas: &ControlChannel, shedder: Arc<LoadShedder>) -> BatchedReads {
-        let (for_pages, for_small) = (replicas.clone(), replicas.clone());
+        let for_pages = replicas.clone();
+        let for_small = replicas.clone();
         BatchedReads {
             pages: Batcher::new(LIMITS, None, move |pages| read_pages(for_pages.clone(), pages)),
             small: Batcher::new(LIMITS, Some(shedder), move |reads| read_small(for_small.clone(), reads)),

@@ -44,10 +44,10 @@ impl BurstBudget {
 pub(crate) struct BufferAllowance(Vec<OwnedSemaphorePermit>);
 
 impl BufferAllowance {
-    /// Returns whether a buffer with this many messages and bytes may take another message. `lag` is the number
+    /// Returns whether a buffer with this usage may take another message. `lag` is the number
     /// of entries since its oldest message.
-    pub(super) fn grow(&mut self, buffered: (usize, usize), lag: u64, budget: &BurstBudget) -> bool {
-        let needed = blocks_for(buffered);
+    pub(super) fn grow(&mut self, buffered: BufferUsage, lag: u64, budget: &BurstBudget) -> bool {
+        let needed = buffered.blocks();
         let may_borrow = needed <= SESSION_BLOCKS_MAX && lag <= LAG_MAX;
         while self.0.len() < needed {
             if may_borrow && let Ok(block) = Arc::clone(&budget.blocks).try_acquire_owned() {
@@ -61,15 +61,26 @@ impl BufferAllowance {
     }
 
     /// Releases the blocks that the buffer no longer needs. Returns `true` if that included the last one.
-    pub(super) fn shrink(&mut self, buffered: (usize, usize)) -> bool {
+    pub(super) fn shrink(&mut self, buffered: BufferUsage) -> bool {
         let had_blocks = !self.0.is_empty();
-        self.0.truncate(blocks_for(buffered));
+        self.0.truncate(buffered.blocks());
         had_blocks && self.0.is_empty()
     }
 }
 
-fn blocks_for((messages, bytes): (usize, usize)) -> usize {
-    (messages / BLOCK_MESSAGES).max((bytes + 1).saturating_sub(BASE_BYTES).div_ceil(BLOCK_BYTES))
+/// The messages in a session's buffer, and their total size.
+#[derive(Clone, Copy)]
+pub(super) struct BufferUsage {
+    pub(super) messages: usize,
+    pub(super) bytes: usize,
+}
+
+impl BufferUsage {
+    /// Returns the number of blocks that the buffer needs to take another message.
+    fn blocks(self) -> usize {
+        (self.messages / BLOCK_MESSAGES)
+            .max((self.bytes + 1).saturating_sub(BASE_BYTES).div_ceil(BLOCK_BYTES))
+    }
 }
 
 #[cfg(test)]
@@ -78,7 +89,11 @@ mod tests {
 
     /// Returns how many messages of this size a session can buffer.
     fn fill(allowance: &mut BufferAllowance, size: usize, lag: u64, budget: &BurstBudget) -> usize {
-        (0..100_000).take_while(|count| allowance.grow((*count, count * size), lag, budget)).count()
+        (0..100_000)
+            .take_while(|&messages| {
+                allowance.grow(BufferUsage { messages, bytes: messages * size }, lag, budget)
+            })
+            .count()
     }
 
     #[test]
@@ -97,11 +112,11 @@ mod tests {
 
     #[test]
     fn sessions_share_the_budget_of_their_node() {
-        let (budget, mut sessions) =
-            (BurstBudget::new(Counter::default()), <[BufferAllowance; 4]>::default());
+        let budget = BurstBudget::new(Counter::default());
+        let mut sessions = <[BufferAllowance; 4]>::default();
         let buffered: usize = sessions.iter_mut().map(|session| fill(session, 1, 0, &budget)).sum();
         assert_eq!(buffered, (4 + NODE_BLOCKS_MAX) * BLOCK_MESSAGES);
-        assert!(sessions[0].shrink((0, 0)));
+        assert!(sessions[0].shrink(BufferUsage { messages: 0, bytes: 0 }));
         assert_eq!(budget.blocks.available_permits(), SESSION_BLOCKS_MAX);
     }
 }

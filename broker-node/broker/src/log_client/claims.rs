@@ -190,7 +190,9 @@ impl LogClient {
         until: Option<Instant>,
     ) -> oneshot::Receiver<Result<SessionClaim, ClaimError>> {
         let (mut sender, receiver) = oneshot::channel();
-        let (log_client, claimant, request) = (self.clone(), entry.clone(), request.clone());
+        let log_client = self.clone();
+        let claimant = entry.clone();
+        let request = request.clone();
         // In a separate task, so that the client id is released immediately if the caller has stopped
         // waiting.
         tokio::spawn(async move {
@@ -216,7 +218,8 @@ impl LogClient {
                     log_client,
                     claimant,
                     request.expiry_s,
-                    (generation, result),
+                    generation,
+                    result,
                 ));
             }
         });
@@ -307,7 +310,8 @@ impl SessionClaim {
         log_client: Arc<LogClient>,
         entry: Arc<ConnectionEntry>,
         requested_expiry_s: u32,
-        (generation, result): (LogGeneration, LogCommandResult),
+        generation: LogGeneration,
+        result: LogCommandResult,
     ) -> Result<SessionClaim, ClaimError> {
         let (number, claim, is_present) = match result.outcome {
             Outcome::Claimed { session, claim, is_present } => (session, claim, is_present),
@@ -323,8 +327,10 @@ impl SessionClaim {
         };
         // This expiry interval and will report apply until the client is accepted. A new session that the
         // client never learned of must not be present when it reconnects.
-        let (expiry_s, will) = (if is_present { requested_expiry_s } else { 0 }, WillReport::VOID);
-        let (streams_opened, queue_reader) = (0, None);
+        let expiry_s = if is_present { requested_expiry_s } else { 0 };
+        let will = WillReport::VOID;
+        let streams_opened = 0;
+        let queue_reader = None;
         Ok(SessionClaim {
             log_client,
             entry,
@@ -358,7 +364,9 @@ impl SessionClaim {
         claimed: oneshot::Receiver<Result<SessionClaim, ClaimError>>,
     ) -> SessionClaim {
         let (ended, end) = oneshot::channel();
-        let (log, claimant, granted) = (log_client.clone(), entry.clone(), Arc::new(OnceLock::new()));
+        let log = log_client.clone();
+        let claimant = entry.clone();
+        let granted = Arc::new(OnceLock::new());
         let provisional = ProvisionalClaim { ended, granted: granted.clone() };
         tokio::spawn(async move {
             let mut claimed = claimed.await;
@@ -467,7 +475,8 @@ impl SessionClaim {
             None => Some((self.generation, self.claim)),
         };
         let Some((generation, claim)) = granted else { return ready(false).boxed() };
-        let (client, fingerprints) = (self.client(), fingerprints(new));
+        let client = self.client();
+        let fingerprints = fingerprints(new);
         let command = LogCommand::ReplaceCredentials(ReplaceCredentialsCommand {
             client,
             claim,
@@ -487,17 +496,25 @@ impl SessionClaim {
             return Ok(None);
         }
         let budget = &self.log_client.read_ahead;
-        let queue_reader = |cursor, sent| {
-            Arc::new(QueueReader::new(self.entry.clone(), self.number, cursor, sent, budget.clone()))
+        let queue_reader = |read_until, sent| {
+            let cursor = DeliveryCursor::following(read_until);
+            Arc::new(QueueReader::new(
+                self.entry.clone(),
+                self.number,
+                cursor,
+                read_until,
+                sent,
+                budget.clone(),
+            ))
         };
         let Some(RestoredSession { subscriptions, sent, floor, state }) = resumed else {
-            let queue_reader = queue_reader((DeliveryCursor::following(self.claim), self.claim), Vec::new());
+            let queue_reader = queue_reader(self.claim, Vec::new());
             self.log_client.register_new_session(&queue_reader);
             self.queue_reader = Some(queue_reader);
             return Ok(None);
         };
         // The first page is read once the leader has said where its pushes start, if it is needed at all.
-        let queue_reader = queue_reader((DeliveryCursor::following(floor), floor), sent);
+        let queue_reader = queue_reader(floor, sent);
         for RestoredSubscription { filter, terms, queue, .. } in &subscriptions {
             queue_reader.subscribe(filter, *terms);
             queue_reader.assign_queue(filter, *queue);

@@ -60,8 +60,11 @@ struct OutgoingLogFrames {
 
 impl OutgoingLogFrames {
     fn begin(log_client: Arc<LogClient>, prefix: Vec<u8>) -> OutgoingLogFrames {
-        let (stream, started) = (log_client.begin_stream(), Instant::now());
-        let (prefix, incarnation, timer) = (Some(prefix), Arc::default(), Box::pin(sleep_until(started)));
+        let stream = log_client.begin_stream();
+        let started = Instant::now();
+        let prefix = Some(prefix);
+        let incarnation = Arc::default();
+        let timer = Box::pin(sleep_until(started));
         OutgoingLogFrames { log_client, stream, prefix, incarnation, started, timer }
     }
 
@@ -172,7 +175,9 @@ impl LogClient {
 
     /// Keeps a stream open to the current leader. Never returns.
     async fn follow_leader(self: &Arc<LogClient>) {
-        let (mut backoff, mut sequence, mut resumption) = (BACKOFF_MIN, 0, StreamResumption::default());
+        let mut backoff = BACKOFF_MIN;
+        let mut sequence = 0;
+        let mut resumption = StreamResumption::default();
         let mut announced = self.announced_leader.subscribe();
         loop {
             let is_announced =
@@ -225,11 +230,14 @@ impl<'a> LogStreamReader<'a> {
         sequence: &'a mut u64,
         resumption: &'a mut StreamResumption,
     ) -> LogStreamReader<'a> {
-        let (renewals, last_frame_at) = (VecDeque::new(), Instant::now());
+        let renewals = VecDeque::new();
+        let last_frame_at = Instant::now();
         let last_acknowledged = log_client.state.lock().last_acknowledged();
         let unverified = (last_acknowledged > 0)
             .then_some(PossiblyReplacedLog { last_acknowledged, skipped: Default::default() });
-        let (is_announced, confirmed_claims, announced) = (false, HashSet::new(), 0);
+        let is_announced = false;
+        let confirmed_claims = HashSet::new();
+        let announced = 0;
         LogStreamReader {
             log_client,
             sequence,
@@ -278,7 +286,8 @@ impl<'a> LogStreamReader<'a> {
         self.log_client.set_share(DEFAULT_SHARE);
         self.last_frame_at = Instant::now();
         let mut renewal = pin!(sleep_until(self.last_frame_at));
-        let (mut urgent, mut is_served) = (None, false);
+        let mut urgent = None;
+        let mut is_served = false;
         loop {
             tokio::select! {
                 // After a pause of this process, waiting frames show that the replica was not silent.
@@ -332,7 +341,8 @@ impl<'a> LogStreamReader<'a> {
     fn renew(&mut self) {
         *self.sequence += 1;
         // The lease is measured from before the request is sent.
-        let (sequence, retained) = (*self.sequence, self.log_client.mesh.last_retained());
+        let sequence = *self.sequence;
+        let retained = self.log_client.mesh.last_retained();
         self.renewals.push_back(LeaseRenewal { sequence, sent: clock::now(), retained });
         self.log_client.state.lock().send(&NodeToLeader::Renew(*self.sequence));
     }
@@ -354,7 +364,9 @@ impl<'a> LogStreamReader<'a> {
     }
 
     fn handle_frame(&mut self, frame: &Bytes) -> Result<(), Status> {
-        let (mut items, mut interest, mut wills) = (FrameDecoder::new(frame), Vec::new(), Vec::new());
+        let mut items = FrameDecoder::new(frame);
+        let mut interest = Vec::new();
+        let mut wills = Vec::new();
         let mut has_takeover = false;
         while let Some(item) =
             items.take::<LeaderToNode<'_>>().map_err(|error| Status::data_loss(error.to_string()))?

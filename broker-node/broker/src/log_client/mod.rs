@@ -315,11 +315,11 @@ impl LogClient {
     fn complete(&self, waiter: Option<CommandWaiter>, result: LogCommandResult) {
         let Some(CommandWaiter { sender: tell, action: then }) = waiter else { return };
         if let LogResponseAction::AddQueueReader(reader, filter) = then {
-            let queue = match result.outcome {
+            let (queue, since) = match result.outcome {
                 Outcome::Subscribed { filter, since, .. } => (filter, since),
                 _ => (None, result.position),
             };
-            self.complete_subscribe(&reader, &filter, queue);
+            self.complete_subscribe(&reader, &filter, queue, since);
         }
         // The caller may be gone.
         let _ = tell.send(result);

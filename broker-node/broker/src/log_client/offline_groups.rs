@@ -89,7 +89,8 @@ impl LogClient {
             for (key, group) in &mut self.offline_groups.lock().0 {
                 if !group.is_moving && group.read_at <= now && self.mesh.is_first_owner(&key.0, &key.1) {
                     group.is_moving = true;
-                    let (log_client, key) = (self.clone(), key.clone());
+                    let log_client = self.clone();
+                    let key = key.clone();
                     tokio::spawn(async move {
                         while log_client.move_page(&key).await {}
                         log_client.offline_groups.lock().finish(&key);
@@ -119,7 +120,8 @@ impl LogClient {
 
     /// Returns `None` if the message stays in the log.
     async fn move_message(&self, tenant: &TenantName, group: u64, stored: StoredMessage) -> Option<()> {
-        let (queue, position) = (Position(*stored.queues.first()?), Position(stored.position));
+        let queue = Position(*stored.queues.first()?);
+        let position = Position(stored.position);
         let message = Arc::new(self.epoch.decode(stored.message)?);
         let remove = || async {
             let remove = RemoveSharedCommand { tenant: tenant.as_str(), group, queue, message: position };

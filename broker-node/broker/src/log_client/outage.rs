@@ -55,7 +55,8 @@ impl LogClient {
     /// Resolves when the log is unavailable, or has made no progress for too long. `has_progressed` is given the
     /// time since its last call.
     async fn until_stalled(&self, mut has_progressed: impl FnMut(Duration) -> bool) {
-        let (lease, mut since) = (self.view.load().settings().lease, Instant::now());
+        let lease = self.view.load().settings().lease;
+        let mut since = Instant::now();
         while since.elapsed() < lease / DELAY_TOLERANCE_DIVISOR && !self.is_unavailable() {
             let checked = Instant::now();
             sleep(lease / OUTAGE_TOLERANCE_DIVISOR / 2).await;

@@ -155,7 +155,7 @@ impl PendingPublish {
                 (Retention::InLog(Position::START), false, Some(log_result))
             }
         };
-        let published = router.route((&message, retention), owners, from);
+        let published = router.route(&message, retention, owners, from);
         if published.is_refused {
             return (
                 PendingAcknowledgement::Now(PublishAcknowledgement::Accepted(ReasonCode::QuotaExceeded)),

@@ -29,7 +29,8 @@ impl SessionClaim {
     #[inline]
     pub(crate) fn submit(
         &self,
-        (router, from): (&TenantRouter, PublisherIdentity),
+        router: &TenantRouter,
+        from: PublisherIdentity,
         message: Arc<Message>,
         token: Option<PublishAckToken>,
         must_retain: bool,
@@ -127,7 +128,8 @@ impl LogClient {
     /// Returns the acknowledgement's reason code once the message is accepted. That may take long if the log
     /// must store the message and has no leader.
     pub(crate) async fn publish(&self, tenant: &TenantName, message: Arc<Message>) -> Option<ReasonCode> {
-        let (router, from) = (self.router.for_tenant(tenant), PublisherIdentity::default());
+        let router = self.router.for_tenant(tenant);
+        let from = PublisherIdentity::default();
         router.copy_to_taps(&message, None);
         let (stage, owners) = if self.is_enabled() {
             let owners = self.select_owners(&router, &message, from.key);

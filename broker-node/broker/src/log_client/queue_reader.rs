@@ -10,7 +10,7 @@ use revoq_mqtt::{QoS, TopicFilter};
 use revoq_ordering::SnapshotProgress;
 use revoq_session::{HeldMemory, QueuedMemoryTracker};
 
-use super::bursts::{BufferAllowance, BurstBudget};
+use super::bursts::{BufferAllowance, BufferUsage, BurstBudget};
 use super::read_ahead::ReadAheadBudget;
 use crate::registry::{ConnectionEntry, WakeBatch};
 
@@ -95,7 +95,8 @@ impl QueueReader {
     pub(crate) fn new(
         entry: Arc<ConnectionEntry>,
         session: Position,
-        (cursor, read_until): (DeliveryCursor, Position),
+        cursor: DeliveryCursor,
+        read_until: Position,
         sent: Vec<u64>,
         budget: Arc<ReadAheadBudget>,
     ) -> QueueReader {
@@ -124,7 +125,8 @@ impl QueueReader {
         let is_current =
             |terms: &SubscriptionParameters| queue.is_none() || terms.options.qos > QoS::AtMostOnce;
         let (terms, known) = state.filters.get_mut(filter).filter(|(terms, _)| is_current(terms))?;
-        let (terms, before) = (*terms, std::mem::replace(known, queue));
+        let terms = *terms;
+        let before = std::mem::replace(known, queue);
         let replaced = before.filter(|before| Some(*before) != queue);
         if let Some(replaced) = &replaced {
             state.queues.remove(replaced);
@@ -234,7 +236,7 @@ impl QueueReader {
     }
 
     /// Lowers the limits of a page, in messages and bytes, to the room in the buffer.
-    pub(super) fn page_limits(&self, (messages, bytes): (u32, u32)) -> (u32, u32) {
+    pub(super) fn page_limits(&self, messages: u32, bytes: u32) -> (u32, u32) {
         let room = self.budget.allowance(self.state.lock().consumed);
         let lower = |limit: u32, room: usize| u32::try_from(room).map_or(limit, |room| room.min(limit));
         (lower(messages, room.div_ceil(QueuedMemoryTracker::unshared_cost(1, 0))), lower(bytes, room))
@@ -388,7 +390,7 @@ impl QueueReaderState {
         }
         let oldest = self.buffered.front().and_then(Delivery::position).map_or(position, Position);
         let lag = position.index().saturating_sub(oldest.index());
-        self.allowance.grow((self.buffered.len(), self.bytes), lag, bursts)
+        self.allowance.grow(BufferUsage { messages: self.buffered.len(), bytes: self.bytes }, lag, bursts)
     }
 
     /// Returns whether the next message of a page may be buffered.
@@ -422,7 +424,7 @@ impl QueueReaderState {
     }
 
     fn release_room(&mut self) {
-        if self.allowance.shrink((self.buffered.len(), self.bytes)) {
+        if self.allowance.shrink(BufferUsage { messages: self.buffered.len(), bytes: self.bytes }) {
             self.buffered.shrink_to_fit();
         }
     }

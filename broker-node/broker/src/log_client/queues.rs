@@ -136,7 +136,8 @@ impl LogClient {
         &self,
         reader: &Arc<QueueReader>,
         filter: &TopicFilter,
-        (queue, since): (Option<Position>, Position),
+        queue: Option<Position>,
+        since: Position,
     ) {
         let mut queues = self.queues.lock();
         queues.pending_subscriptions = queues.pending_subscriptions.saturating_sub(1);

@@ -97,7 +97,7 @@ impl SessionClaim {
 
     /// Reads the session's next page of messages, starting after `after`.
     pub(crate) fn read_page(&self, reader: &Arc<QueueReader>, after: Position) -> BoxFuture<'static, ()> {
-        let (messages_max, bytes_max) = reader.page_limits((PAGE_MESSAGES, PAGE_BYTES));
+        let (messages_max, bytes_max) = reader.page_limits(PAGE_MESSAGES, PAGE_BYTES);
         let request = v1::PageRequest {
             tenant: self.tenant().to_owned(),
             session: self.number.0,
@@ -123,7 +123,8 @@ impl SessionClaim {
             messages_max: if read.at.is_none() { RETAINED_FIRST_PAGE } else { RETAINED_PAGE },
         };
         // In a task of its own: a connection that stops polling must not hold a read permit.
-        let (log_client, filters) = (self.log_client().clone(), read.filters.clone());
+        let log_client = self.log_client().clone();
+        let filters = read.filters.clone();
         let read = AbortOnDropHandle::new(tokio::spawn(async move {
             let page = log_client.read_retained(filters, request).await;
             log_client.retained_pages.fetch_add(1, Ordering::Relaxed);
@@ -249,7 +250,9 @@ impl LogClient {
         });
         let decoded: Vec<_> = decoded.collect();
         let messages = decoded.iter().map(|(position, publisher, queues, message, is_retained)| {
-            let (position, publisher, is_retained) = (*position, *publisher, *is_retained);
+            let position = *position;
+            let publisher = *publisher;
+            let is_retained = *is_retained;
             StoredMessageRef { position, publisher, queues, message, is_retained }
         });
         reader.add_page(messages, Position(page.until));
@@ -282,7 +285,8 @@ fn decode_retained(
     mut reply: v1::RetainedReply,
     epoch: &ClusterEpoch,
 ) -> SnapshotPage {
-    let (at, further) = (Position(reply.at), std::mem::take(&mut reply.further));
+    let at = Position(reply.at);
+    let further = std::mem::take(&mut reply.further);
     let page = |(filter, reply): (TopicFilter, v1::RetainedReply)| {
         let messages = reply.messages.into_iter();
         let messages = messages.filter_map(|retained| {
@@ -377,7 +381,8 @@ fn restore_in_flight(
         let delivery = Delivery::decode(&mut stored.message.clone(), epoch.at(clock::now())).ok()?;
         return Some(InFlightStage::Published(delivery.with_position(stored.position)));
     }
-    let (message, is_retained) = (Arc::new(epoch.decode(stored.message)?), stored.is_retained);
+    let message = Arc::new(epoch.decode(stored.message)?);
+    let is_retained = stored.is_retained;
     let mut all = stored.queues.iter().filter_map(|queue| by_queue.get(queue).copied());
     let mut terms = all.next().unwrap_or_default();
     terms.options.qos = qos;

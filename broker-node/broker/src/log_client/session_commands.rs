@@ -22,7 +22,7 @@ use crate::clock;
 /// The maximum total size of the copies in one command, in bytes, unless a single copy is larger.
 const COPY_BYTES_MAX: usize = 256 * 1024;
 
-fn exchange((packet_id, position): (PacketId, u64), is_at_least_once: bool) -> InFlightMessage {
+fn exchange(packet_id: PacketId, position: u64, is_at_least_once: bool) -> InFlightMessage {
     InFlightMessage { packet_id: packet_id.get(), message: Some(Position(position)), is_at_least_once }
 }
 
@@ -89,13 +89,15 @@ impl SessionClaim {
     /// Removes a subscription. Returns `None` if the log does not store the session.
     pub(crate) fn unsubscribe(&self, filter: &TopicFilter) -> Option<oneshot::Receiver<LogCommandResult>> {
         self.log_client().remove_subscription(self.queue_reader()?, filter);
-        let (session, filter) = (self.session(), filter.as_str());
+        let session = self.session();
+        let filter = filter.as_str();
         Some(self.command(&LogCommand::Unsubscribe { session, filter }))
     }
 
     /// Records how far a subscription has received its retained messages.
     pub(crate) fn report_checkpoint(&self, checkpoint: &Checkpoint) {
-        let (session, RetainedCursor { filter, next }) = (self.session(), cursor(checkpoint));
+        let session = self.session();
+        let RetainedCursor { filter, next } = cursor(checkpoint);
         let fetch = FetchRetainedCommand { session, filter, messages: Vec::new(), next };
         self.submit_no_wait(&LogCommand::FetchRetained(fetch));
     }
@@ -108,9 +110,11 @@ impl SessionClaim {
         retained: &mut SnapshotProgress,
     ) -> Option<oneshot::Receiver<LogCommandResult>> {
         let epoch = self.log_client().epoch.at(clock::now());
-        let (mut messages, mut last) = (messages.iter().peekable(), None);
+        let mut messages = messages.iter().peekable();
+        let mut last = None;
         while messages.peek().is_some() {
-            let (mut encoded, mut bytes) = (Vec::new(), 0);
+            let mut encoded = Vec::new();
+            let mut bytes = 0;
             while let Some((packet_id, delivery)) = messages
                 .next_if(|(_, delivery)| bytes == 0 || bytes + delivery.message().size() <= COPY_BYTES_MAX)
             {
@@ -132,7 +136,8 @@ impl SessionClaim {
 
     /// Records the packet identifiers of QoS 2 messages that are about to be sent.
     pub(crate) fn record_sent(&self, exchanges: &[(PacketId, u64)]) -> oneshot::Receiver<LogCommandResult> {
-        let exchanges = exchanges.iter().map(|sent| exchange(*sent, false)).collect();
+        let exchanges =
+            exchanges.iter().map(|&(packet_id, position)| exchange(packet_id, position, false)).collect();
         self.command(&LogCommand::Sent { session: self.session(), exchanges })
     }
 
@@ -140,7 +145,7 @@ impl SessionClaim {
     pub(crate) fn record_unacknowledged(&self, messages: &[(PacketId, &Delivery)]) {
         let at_least_once = messages.iter().filter(|(_, delivery)| delivery.qos() == QoS::AtLeastOnce);
         let exchanges: Vec<_> = at_least_once
-            .filter_map(|(packet_id, delivery)| Some(exchange((*packet_id, delivery.position()?), true)))
+            .filter_map(|(packet_id, delivery)| Some(exchange(*packet_id, delivery.position()?, true)))
             .collect();
         if !exchanges.is_empty() {
             self.submit_no_wait(&LogCommand::Sent { session: self.session(), exchanges });

@@ -468,7 +468,9 @@ mod tests {
 
     #[test]
     fn a_mass_disconnect_leaves_room_for_other_commands_and_is_reported_completely() {
-        let (mut state, mut number, mut reports) = (LogClientState::default(), 0, 0);
+        let mut state = LogClientState::default();
+        let mut number = 0;
+        let mut reports = 0;
         for claim in (1..=10_000).map(Position) {
             drop(request(&mut state, any_command().paced(Pacing::Departure(claim))));
         }
@@ -482,7 +484,9 @@ mod tests {
 
     #[test]
     fn only_its_own_connection_cannot_overtake_a_command_that_waits_for_credit() {
-        let (mut state, own, other) = (LogClientState::default(), Position(1), Position(2));
+        let mut state = LogClientState::default();
+        let own = Position(1);
+        let other = Position(2);
         state.set_share(1);
         let connect = || any_command().paced(Pacing::Connect(own));
         let commands = [connect(), connect(), any_command().following(other), any_command().following(own)];
@@ -539,7 +543,8 @@ mod tests {
 
     #[test]
     fn a_response_that_makes_room_for_a_waiting_command_wakes_the_stream() {
-        let (mut state, cx) = (LogClientState::default(), Context::from_waker(Waker::noop()));
+        let mut state = LogClientState::default();
+        let cx = Context::from_waker(Waker::noop());
         let stream = state.begin_stream();
         while state.overflow.is_empty() {
             state.submit(any_command(), None);
@@ -570,7 +575,8 @@ mod tests {
 
     #[test]
     fn a_tenant_that_floods_the_log_leaves_room_for_another() {
-        let (flooding, other) = (Share::of("a"), Share::of("b"));
+        let flooding = Share::of("a");
+        let other = Share::of("b");
         assert_eq!(flood(&mut LogClientState::default(), "a", 1), 4096);
         for (bytes, expected) in [(1, 3686), (1_000_000, 7)] {
             let mut state = LogClientState::new(Tenancy::shared());

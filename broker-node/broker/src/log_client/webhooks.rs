@@ -32,7 +32,8 @@ impl WebhookFilters {
     }
 
     pub(crate) fn set(&self, tenant: &str, filter: &str, is_wanted: bool) {
-        let (mut announced, key) = (self.announced.lock(), (tenant.to_owned(), filter.to_owned()));
+        let mut announced = self.announced.lock();
+        let key = (tenant.to_owned(), filter.to_owned());
         let is_changed = if is_wanted { announced.insert(key) } else { announced.remove(&key) };
         self.is_changed.fetch_or(is_changed, Ordering::Relaxed);
     }
@@ -73,7 +74,8 @@ impl LogClient {
             self.metrics.limits.webhook_qos_0.inc();
             return true;
         }
-        let (message, groups) = (&self.epoch.encode(message), Vec::new());
+        let message = &self.epoch.encode(message);
+        let groups = Vec::new();
         let publish = PublishCommand {
             tenant,
             session: None,

@@ -35,12 +35,13 @@ impl LogClient {
         let will = Arc::new(will);
         tenant_router.stats.count_submitted(&will);
         tenant_router.copy_to_taps(&will, None);
-        tenant_router.route((&will, Retention::InLog(position)), owners, PublisherIdentity::default());
+        tenant_router.route(&will, Retention::InLog(position), owners, PublisherIdentity::default());
     }
 
     /// Confirms wills once every node has them. The log then lets their clients connect again.
     pub(super) fn confirm_wills(self: &Arc<LogClient>, wills: Vec<Position>) {
-        let (log_client, flushed) = (self.clone(), self.mesh.flush());
+        let log_client = self.clone();
+        let flushed = self.mesh.flush();
         self.deferred.spawn(async move {
             if let Some(flushed) = flushed {
                 flushed.await;

@@ -139,7 +139,8 @@ mod tests {
         let of_password = decode(v1::LookUpDetailsResponse { username: "u".into(), ..response.clone() });
         let of_certificate = decode(v1::LookUpDetailsResponse { common_name: "cn".into(), ..response });
         let all = of_password.expect("a valid response").merge(&of_certificate.expect("a valid response"));
-        let (username, common_name) = (Some("u".to_owned()), Some("cn".to_owned()));
+        let username = Some("u".to_owned());
+        let common_name = Some("cn".to_owned());
         assert_eq!(
             (all.labels.len(), all.username, all.common_name, all.uri),
             (1, username, common_name, None)

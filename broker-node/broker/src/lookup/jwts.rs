@@ -68,7 +68,8 @@ impl CredentialLookupClient {
         now: u64,
     ) -> Result<Arc<JwtLookupResult>, LookupError> {
         let key = Fingerprint::of(&[tenant.as_str().as_bytes(), b"/", &Fingerprint::of(jwt).0].concat());
-        let (generation, changes) = (self.jwts.generation(&key), self.changes.load(Ordering::SeqCst));
+        let generation = self.jwts.generation(&key);
+        let changes = self.changes.load(Ordering::SeqCst);
         if let Some((found, cached_at)) = self.jwts.find(&key, now)
             && (cached_at == changes || found.is_intact(&view))
         {
@@ -124,7 +125,8 @@ impl CredentialLookupClient {
 /// Returns `None` if the response is malformed.
 fn decode(tenant: &TenantName, found: Found) -> Option<JwtLookupResult> {
     let Found::Jwt(response) = found else { return None };
-    let (missing, device) = (response.missing(), response.device.parse().ok());
+    let missing = response.missing();
+    let device = response.device.parse().ok();
     let Some(accepted) = response.accepted else {
         let cause = response.typed_cause.unwrap_or_else(|| released_text::refusal(&response.refusal));
         return Some(JwtLookupResult::Rejected {

@@ -58,7 +58,8 @@ mod tests {
 
     #[test]
     fn labels_from_before_a_change_are_outdated_even_if_they_arrive_after_it() {
-        let (changes, tenant) = (LabelChanges::new(), TenantName::default());
+        let changes = LabelChanges::new();
+        let tenant = TenantName::default();
         let pump: DeviceName = "pump".parse().expect("a name");
         let earlier = changes.read_at(&tenant, &pump, 5);
         assert!(earlier.is_current());

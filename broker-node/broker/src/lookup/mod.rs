@@ -110,9 +110,18 @@ pub(crate) struct CredentialLookupClient {
 /// all sessions.
 type IntermediateCache = SharedCache<Arc<PathCertificate>>;
 
-/// Lookup results, each with its expiry in boot time and, if it is negative, its lifetime.
+#[derive(Clone)]
+struct CachedLookup<T> {
+    found: T,
+    /// The expiry, in boot time.
+    until: u64,
+    /// The lifetime of a negative result.
+    negative_ttl_ms: Option<u64>,
+}
+
+/// Lookup results by fingerprint.
 struct LookupCache<T> {
-    entries: SharedCache<(T, u64, Option<u64>)>,
+    entries: SharedCache<CachedLookup<T>>,
     /// One counter for each first byte of a fingerprint, incremented when an event invalidates such a
     /// fingerprint. The result of a lookup that started before the increment is not cached.
     generations: [AtomicU64; 256],
@@ -198,8 +207,8 @@ impl CredentialLookupClient {
         fingerprint: Fingerprint,
         now: u64,
     ) -> Result<CertificateLookupResult, LookupError> {
-        let (accepted, rejected) =
-            (self.cache.generation(&fingerprint), self.rejections.generation(&fingerprint));
+        let accepted = self.cache.generation(&fingerprint);
+        let rejected = self.rejections.generation(&fingerprint);
         let decode = |found| match found {
             Found::Certificate(response) => decode(fingerprint, response, &self.intermediates),
             _ => None,
@@ -285,7 +294,7 @@ impl<T: Clone> LookupCache<T> {
     }
 
     fn find(&self, fingerprint: &Fingerprint, now: u64) -> Option<T> {
-        self.entries.find(fingerprint).filter(|(_, until, _)| now < *until).map(|(found, ..)| found)
+        self.entries.find(fingerprint).filter(|entry| now < entry.until).map(|entry| entry.found)
     }
 
     fn generation(&self, fingerprint: &Fingerprint) -> u64 {
@@ -294,21 +303,24 @@ impl<T: Clone> LookupCache<T> {
 
     /// Caches a result. `generation` is the fingerprint's generation at the start of the lookup.
     fn insert(&self, fingerprint: Fingerprint, share: Share, found: T, until: u64, generation: u64) {
-        self.store(fingerprint, share, (found, until, None), generation);
+        self.store(fingerprint, share, CachedLookup { found, until, negative_ttl_ms: None }, generation);
     }
 
     /// Caches a negative result, for twice as long as the one that has just expired. A device that retries
     /// forever therefore costs one lookup per [`CACHE_TTL_MS`].
     fn insert_negative(&self, fingerprint: Fingerprint, share: Share, found: T, now: u64, generation: u64) {
         let ttl = match self.entries.find(&fingerprint) {
-            Some((_, until, Some(ttl))) if now < until => ttl,
-            Some((_, until, Some(ttl))) if now - until < CACHE_TTL_MS => (2 * ttl).min(CACHE_TTL_MS),
+            Some(CachedLookup { until, negative_ttl_ms: Some(ttl), .. }) if now < until => ttl,
+            Some(CachedLookup { until, negative_ttl_ms: Some(ttl), .. }) if now - until < CACHE_TTL_MS => {
+                (2 * ttl).min(CACHE_TTL_MS)
+            }
             _ => NEGATIVE_TTL_MS,
         };
-        self.store(fingerprint, share, (found, now.saturating_add(ttl), Some(ttl)), generation);
+        let entry = CachedLookup { found, until: now.saturating_add(ttl), negative_ttl_ms: Some(ttl) };
+        self.store(fingerprint, share, entry, generation);
     }
 
-    fn store(&self, fingerprint: Fingerprint, share: Share, entry: (T, u64, Option<u64>), generation: u64) {
+    fn store(&self, fingerprint: Fingerprint, share: Share, entry: CachedLookup<T>, generation: u64) {
         self.entries.insert_for(share, fingerprint, entry);
         // Check after inserting: if this races with `invalidate`, whichever runs last removes the entry.
         if self.generation(&fingerprint) != generation {
@@ -367,8 +379,8 @@ fn decode(
                 "" => None,
                 name => Some(name.parse::<AuthorityName>().ok()?),
             };
-            let (not_before, not_after) =
-                (Millis(certificate.not_before_ms), Millis(certificate.not_after_ms));
+            let not_before = Millis(certificate.not_before_ms);
+            let not_after = Millis(certificate.not_after_ms);
             let chain = Some(Arc::new(chain(&certificate.der, response.path, shared)?));
             let credential = TransportCredential::Certificate {
                 fingerprint,
@@ -422,7 +434,8 @@ mod tests {
             not_after_ms: 9,
             ..v1::Certificate::default()
         };
-        let (certificate, effective) = (Some(certificate), state.into());
+        let certificate = Some(certificate);
+        let effective = state.into();
         v1::LookUpResponse { certificate, effective, revision: 7, ..Default::default() }
     }
 
@@ -435,7 +448,8 @@ mod tests {
         };
         assert_eq!(principal.tenant.as_ref(), "t");
         let chain = Some(Arc::new(CertificateChain { is_partial: true, ..CertificateChain::default() }));
-        let (not_before, not_after) = (Millis(0), Millis(9));
+        let not_before = Millis(0);
+        let not_after = Millis(9);
         assert_eq!(
             principal.credential,
             TransportCredential::Certificate {
@@ -491,7 +505,8 @@ mod tests {
 
     #[test]
     fn a_device_that_retries_forever_is_rarely_looked_up() {
-        let (cached, mut lookups) = (LookupCache::new(100), Vec::new());
+        let cached = LookupCache::new(100);
+        let mut lookups = Vec::new();
         for second in 0..1_000 {
             if second == 990 {
                 cached.invalidate(&ONE);

@@ -101,7 +101,8 @@ impl CredentialLookupClient {
 /// Returns `None` if the response is malformed.
 fn decode(response: v1::LookUpPasswordResponse) -> Option<PasswordLookupResult> {
     let verifier = response.verifier?;
-    let (salt, iterations) = (verifier.salt.to_vec(), verifier.iterations);
+    let salt = verifier.salt.to_vec();
+    let iterations = verifier.iterations;
     let known = match response.password {
         None => None,
         Some(password) => Some(stored_password(password, verifier)?),

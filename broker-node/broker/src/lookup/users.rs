@@ -73,7 +73,8 @@ impl CredentialLookupClient {
         {
             return Ok(cached.user);
         }
-        let (generation, changes) = (self.users.generation(&key), self.changes.load(Ordering::SeqCst));
+        let generation = self.users.generation(&key);
+        let changes = self.changes.load(Ordering::SeqCst);
         let user = Arc::new(self.fetch_user(default_tenant, username).await?);
         let cached = CachedUsername { user: user.clone(), changes: self.changes_of(&user) };
         let is_overtaken = self.changes.load(Ordering::SeqCst) != changes;

@@ -114,7 +114,8 @@ impl MeshGateway {
         let mut others = capacity::members(view).filter(|peer| !is_waiting && peer.node != links.node);
         for peer in links.mesh.update(&*links.inbound, &mut others) {
             if peer.listed.node < links.node {
-                let (links, stop) = (links.clone(), links.stop.clone());
+                let stop = links.stop.clone();
+                let links = links.clone();
                 self.workers.spawn(async move { stop.run_until_cancelled(links.maintain_link(peer)).await });
             }
         }
@@ -124,7 +125,8 @@ impl MeshGateway {
 impl MeshLinkContext {
     /// Connects to a peer, and keeps reconnecting until it leaves the cluster.
     async fn maintain_link(&self, peer: Arc<MeshPeer>) {
-        let (mut backoff, mut outage) = (BACKOFF_MIN, LinkOutage::default());
+        let mut backoff = BACKOFF_MIN;
+        let mut outage = LinkOutage::default();
         while !peer.gone.is_cancelled() {
             let ended = match self.link(&peer).await {
                 Ok((stream, frames)) => {
@@ -164,7 +166,8 @@ impl MeshLinkContext {
         let tls = TlsConnector::from(Arc::new(config.map_err(|error| Status::internal(error.to_string()))?));
         let address = peer.listed.address.clone();
         let connector = tower::service_fn(move |_| {
-            let (tls, address) = (tls.clone(), address.clone());
+            let tls = tls.clone();
+            let address = address.clone();
             async move {
                 let socket = net::connect_node(&address, CONNECT_TIMEOUT).await?;
                 // Nodes identify each other by certificate, so the server name is irrelevant.
@@ -216,7 +219,9 @@ struct LinkOutage {
 impl LinkOutage {
     fn record_failure(&mut self, peer: &MeshPeer, status: &Status) {
         let since = *self.since.get_or_insert_with(Instant::now);
-        let (name, address, reason) = (&peer.listed.name, &peer.listed.address, status.message());
+        let name = &peer.listed.name;
+        let address = &peer.listed.address;
+        let reason = status.message();
         if self.is_reported {
             tracing::debug!(%name, address, reason, "still no link");
         } else if since.elapsed() < OUTAGE_WARNING_DELAY {
@@ -294,7 +299,8 @@ async fn accept_tls(
                 continue;
             }
         };
-        let (tls, ready) = (tls.clone(), ready.clone());
+        let tls = tls.clone();
+        let ready = ready.clone();
         tokio::spawn(async move {
             // If this fails, the socket is only slower.
             let _ = socket.set_nodelay(true);
@@ -327,10 +333,11 @@ impl mesh_server::Mesh for MeshService {
         let peer =
             peer.ok_or_else(|| Status::unavailable("the peer does not know the connecting node yet"))?;
         let progress = request.extensions().get().cloned().expect("the server's layer has attached it");
-        let (frames, stream) =
-            (IncomingMeshFrames { frames: request.into_inner(), progress }, peer.begin_stream());
+        let frames = IncomingMeshFrames { frames: request.into_inner(), progress };
+        let stream = peer.begin_stream();
         let outgoing = links.outgoing_frames(&peer, stream);
-        let (links, remote) = (links.clone(), peer.clone());
+        let links = links.clone();
+        let remote = peer.clone();
         tokio::spawn(async move {
             let ended = read_stream(&links.mesh, &*links.inbound, &remote, stream, frames).await;
             tracing::debug!(name = %remote.listed.name, ?ended, "a link ended");

@@ -212,7 +212,9 @@ impl Mesh {
 
     /// Updates the gauges.
     pub(crate) fn update_metrics(&self) {
-        let (mut links, mut queued, mut bytes) = (0, 0, 0);
+        let mut links = 0;
+        let mut queued = 0;
+        let mut bytes = 0;
         for peer in self.peers.load().iter().flatten() {
             let sending = peer.sending.lock();
             let (items, item_bytes) = sending.backlog();
@@ -260,7 +262,9 @@ impl Mesh {
     /// Whether a connected client of a peer, or a connected member of a shared subscription, subscribes to a topic.
     pub(crate) fn has_connected_subscriber(&self, tenant: &HashedTenantName, topic: &Topic) -> bool {
         // Every connected client wants QoS 0 from the mesh, even if its other messages come from the log.
-        let (others, qos, mut found) = (self.others.read(), QoS::AtMostOnce, false);
+        let others = self.others.read();
+        let qos = QoS::AtMostOnce;
+        let mut found = false;
         others.each_node(tenant.key, topic, qos, |slot| found |= slot != LOG_SLOT);
         others.each_group(tenant.key, topic, |group| found |= group.owners(qos).any(|slot| slot != LOG_SLOT));
         found
@@ -300,12 +304,14 @@ impl Mesh {
     pub(crate) fn publish(
         &self,
         tenant_key: &HashedTenantName,
-        (message, position): (&Arc<Message>, Position),
+        message: &Arc<Message>,
+        position: Position,
         owners: Option<GroupOwners>,
         draw: MemberSelectionInput,
         offer_locally: impl Fn(u64) -> bool,
     ) -> ForwardOutcome {
-        let (mut nodes, mut sent) = (Vec::new(), ForwardOutcome::default());
+        let mut nodes = Vec::new();
+        let mut sent = ForwardOutcome::default();
         let owners = if self.is_alone() {
             owners.unwrap_or_default()
         } else {
@@ -320,7 +326,8 @@ impl Mesh {
         for (group, slot) in owners.of_nodes() {
             let publisher = draw.publisher;
             let offered = || {
-                let (tenant, message) = (tenant_key.name.clone(), message.clone());
+                let tenant = tenant_key.name.clone();
+                let message = message.clone();
                 OfferedMessage { tenant, message, group, publisher, tried: vec![slot] }
             };
             if slot != LOCAL_SLOT {
@@ -337,7 +344,8 @@ impl Mesh {
         }
         let mut room = Vec::new();
         for PeerRoute { slot, is_for_non_shared, offers } in nodes {
-            let (tenant, message) = (tenant_key.name.clone(), message.clone());
+            let tenant = tenant_key.name.clone();
+            let message = message.clone();
             let publish = ForwardedMessage { tenant, message, is_for_non_shared, offers, position };
             if let Some(until) = self.send(slot, &publish, &mut sent.refused) {
                 sent.nodes += 1;
@@ -505,7 +513,8 @@ impl Mesh {
         inbound: &dyn MeshInboundHandler,
         listed: &mut dyn Iterator<Item = &PeerRecord>,
     ) -> Vec<Arc<MeshPeer>> {
-        let (mut all, mut new) = (Vec::clone(&self.peers.load()), Vec::new());
+        let mut all = Vec::clone(&self.peers.load());
+        let mut new = Vec::new();
         let mut listed: BTreeMap<NodeId, &PeerRecord> = listed.map(|one| (one.node, one)).collect();
         let mut gone = Vec::new();
         for peer in &mut all {

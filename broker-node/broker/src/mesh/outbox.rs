@@ -356,7 +356,8 @@ mod tests {
     use crate::clock;
 
     fn publish(payload: Vec<u8>, qos: QoS) -> ForwardedMessage {
-        let (tenant, message) = ("acme".parse().expect("a name"), message("t", qos, payload));
+        let tenant = "acme".parse().expect("a name");
+        let message = message("t", qos, payload);
         ForwardedMessage {
             tenant,
             message,
@@ -384,8 +385,8 @@ mod tests {
     fn a_new_stream_resends_unacknowledged_messages_but_not_notices() {
         let key = FilterKey::new(1, &"a/b".parse().expect("a filter"));
         let notice = InterestNotice::Filter { key, was: QosClasses::NOTHING, wants: QosClasses::EVERYTHING };
-        let (mut outbox, one) =
-            (MeshOutbox::new(OutboxLimit::of_one_tenant(1_000)), |n: u8| Some(Bytes::from(vec![n])));
+        let mut outbox = MeshOutbox::new(OutboxLimit::of_one_tenant(1_000));
+        let one = |n: u8| Some(Bytes::from(vec![n]));
         for n in 1..=2 {
             outbox
                 .publish(&publish(vec![n], QoS::AtLeastOnce), &ClusterEpoch::default())

@@ -102,7 +102,8 @@ impl Mesh {
         draw: MemberSelectionInput,
         may_store: bool,
     ) -> GroupOwners {
-        let (mut first, mut stored) = (Vec::new(), 0);
+        let mut first = Vec::new();
+        let mut stored = 0;
         others.each_group(tenant_key.key, message.topic(), |group| {
             let mut owners = self.owners(group, message, draw).filter(|slot| may_store || *slot != LOG_SLOT);
             let Some(mut owner) = owners.next() else { return };
@@ -165,7 +166,8 @@ impl Mesh {
 
     fn next_owner(&self, offered: &OfferedMessage) -> Option<u8> {
         let draw = MemberSelectionInput { publisher: offered.publisher, random: rand::random() };
-        let (others, mut next) = (self.others.read(), None);
+        let others = self.others.read();
+        let mut next = None;
         offered.with_group(&others, |group| {
             next = self.owners(group, &offered.message, draw).find(|slot| !offered.tried.contains(slot));
         });
@@ -201,8 +203,9 @@ impl Mesh {
         message: &Message,
         draw: MemberSelectionInput,
     ) -> impl Iterator<Item = u8> + use<'a> {
-        let (topic, qos) = (message.topic(), message.qos());
-        let order = group.order(self.strategy, LOCAL_SLOT, (topic, qos), draw, |slot| self.node_at(slot));
+        let topic = message.topic();
+        let qos = message.qos();
+        let order = group.order(self.strategy, LOCAL_SLOT, topic, qos, draw, |slot| self.node_at(slot));
         let order = order.filter(move |slot| *slot != LOG_SLOT || qos > QoS::AtMostOnce);
         let is_reachable = |slot: &u8| matches!(*slot, LOCAL_SLOT | LOG_SLOT) || self.is_linked(*slot);
         let reachable = order.clone().filter(is_reachable);
@@ -214,8 +217,8 @@ impl Mesh {
     /// Whether this node has members of a shared subscription, and no linked node with a lower id has any.
     pub(crate) fn is_first_owner(&self, tenant: &TenantName, filter: &TopicFilter) -> bool {
         let Some(inner) = filter.inner() else { return false };
-        let (key, others) =
-            (FilterKey::new(stable_hash(tenant.as_str().as_bytes()), &inner), self.others.read());
+        let key = FilterKey::new(stable_hash(tenant.as_str().as_bytes()), &inner);
+        let others = self.others.read();
         let Some(group) = others.group(key, stable_hash(filter.as_bytes())) else { return false };
         let owners =
             group.owners(QoS::AtLeastOnce).filter(|slot| *slot == LOCAL_SLOT || self.is_linked(*slot));

@@ -186,12 +186,15 @@ impl MeshItemDecoder {
                 MESSAGE => self.read_message().map(MeshItem::Publish),
                 FILTER => {
                     let key = self.read_key()?;
-                    let (was, wants) = (self.items.try_get_u8()?.into(), self.items.try_get_u8()?.into());
+                    let was = self.items.try_get_u8()?.into();
+                    let wants = self.items.try_get_u8()?.into();
                     Ok(MeshItem::Notice(InterestNotice::Filter { key, was, wants }))
                 }
                 GROUP => {
-                    let (key, group) = (self.read_key()?, self.items.try_get_u64()?);
-                    let (was, members) = (self.items.try_get_u32()?, self.items.try_get_u32()?);
+                    let key = self.read_key()?;
+                    let group = self.items.try_get_u64()?;
+                    let was = self.items.try_get_u32()?;
+                    let members = self.items.try_get_u32()?;
                     Ok(MeshItem::Notice(InterestNotice::Group { key, group, was, members }))
                 }
                 SETTLED => {
@@ -222,7 +225,8 @@ impl MeshItemDecoder {
     }
 
     fn read_key(&mut self) -> Result<FilterKey, DecodeError> {
-        let (tenant, shape) = (self.items.try_get_u64()?, FilterShape::from(self.items.try_get_u32()?));
+        let tenant = self.items.try_get_u64()?;
+        let shape = FilterShape::from(self.items.try_get_u32()?);
         Ok(FilterKey { tenant, shape, hash: self.items.try_get_u64()? })
     }
 
@@ -230,7 +234,8 @@ impl MeshItemDecoder {
         let is_for_non_shared = self.items.try_get_u8()? != 0;
         let mut offers = Vec::new();
         for _ in 0..self.items.try_get_u8()? {
-            let (group, publisher) = (self.items.try_get_u64()?, self.items.try_get_u64()?);
+            let group = self.items.try_get_u64()?;
+            let publisher = self.items.try_get_u64()?;
             offers.push(SharedSubscriptionOffer { group, publisher, id: OfferId(self.items.try_get_u64()?) });
         }
         let length = usize::try_from(self.items.try_get_u32()?).unwrap_or(usize::MAX);

@@ -85,7 +85,8 @@ async fn rebalance(access: &AccessControl, share: usize, duration: Duration) {
         return;
     }
     tracing::info!(sessions = going.len(), share, ?duration, "rebalance: sending clients to other nodes");
-    let (mut rest, mut pace) = (&going[..], DrainPacer::new(duration));
+    let mut rest = &going[..];
+    let mut pace = DrainPacer::new(duration);
     while !rest.is_empty() {
         let due = pace.due(Instant::now(), rest.len());
         let (now, later) = rest.split_at(due);
@@ -136,7 +137,9 @@ mod tests {
     /// Returns how many of `count` clients are disconnected in each quarter of `duration`.
     fn quarters(count: usize, duration: Duration) -> [usize; 4] {
         let mut pace = DrainPacer::new(duration);
-        let (start, mut left, mut gone) = (pace.next, count, [0; 4]);
+        let start = pace.next;
+        let mut left = count;
+        let mut gone = [0; 4];
         while left > 0 {
             let now = pace.next;
             let due = pace.due(now, left);

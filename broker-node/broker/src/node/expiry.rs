@@ -24,7 +24,8 @@ pub(crate) async fn report(
     identity: watch::Receiver<Identity>,
     server: Option<Arc<ServerCertificate>>,
 ) {
-    let (mut sent, mut sent_at) = (None, Instant::now());
+    let mut sent = None;
+    let mut sent_at = Instant::now();
     loop {
         sleep(POLL_INTERVAL).await;
         let chain =

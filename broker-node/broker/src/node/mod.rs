@@ -143,7 +143,8 @@ impl NodeComponents {
         let algorithms = provider().signature_verification_algorithms;
         let verifier =
             ClientCertificateVerifier::new(self.access.view.clone(), self.trust.clone(), algorithms);
-        let (tickets, session_ids) = (self.tickets.clone(), self.session_ids.clone());
+        let tickets = self.tickets.clone();
+        let session_ids = self.session_ids.clone();
         let records = RecordOptions { size_max: record_size_max, is_per_packet: false };
         Some(TlsSetup { verifier, tickets, session_ids, certificate, records })
     }
@@ -176,7 +177,8 @@ impl NodeComponents {
 
     /// Updates the gauges.
     pub(crate) fn update_gauges(&self) {
-        let (access, metrics) = (&self.access, &self.metrics);
+        let access = &self.access;
+        let metrics = &self.metrics;
         let view = access.view.load();
         metrics.sessions.set(access.registry.len() as u64);
         metrics.view_revision.set(view.revision().0);

@@ -25,7 +25,8 @@ const TENANTS_PER_REQUEST_MAX: usize = 1000;
 /// Publishes statistics every `interval`, for each tenant that has had a client on this node, and at once for a
 /// tenant's first client.
 pub(crate) async fn run(router: Arc<NodeMessageRouter>, log_client: Arc<LogClient>, interval: Duration) {
-    let (start, mut new_tenants) = (Instant::now(), router.watch_new_tenants());
+    let start = Instant::now();
+    let mut new_tenants = router.watch_new_tenants();
     let first = async {
         while let Some(tenant) = new_tenants.recv().await {
             publish_stats(&router.for_tenant(&tenant), start.elapsed(), None);
@@ -63,7 +64,8 @@ async fn publish_periodically(
 
 /// Publishes each statistic as a retained message, so a new subscriber gets the latest value immediately.
 fn publish_stats(tenant_router: &TenantRouter, uptime: Duration, stored: Option<&Counts>) {
-    let (stats, log) = (&tenant_router.stats, stored.copied().unwrap_or_default());
+    let stats = &tenant_router.stats;
+    let log = stored.copied().unwrap_or_default();
     let count = |counter: &AtomicU64| counter.load(Ordering::Relaxed).to_string();
     let retained = tenant_router.retained.len().0 as u64 + log.retained_messages;
     let always = [

@@ -41,7 +41,8 @@ pub(crate) async fn run(server: Arc<MqttServer>, log_client: Arc<LogClient>) {
 /// Waits until the leader takes the offer, and starts to serve its client. After an error, the leader tries
 /// another node.
 async fn offer(server: &Arc<MqttServer>, leader: Channel) -> Result<(), Status> {
-    let ((outgoing, frames), mut leader) = (mpsc::channel(1), TunnelsClient::new(leader));
+    let (outgoing, frames) = mpsc::channel(1);
+    let mut leader = TunnelsClient::new(leader);
     let mut incoming = leader.offer(ReceiverStream::new(frames)).await?.into_inner();
     let peer_info = incoming.message().await?.and_then(|frame| identify(&frame.client?));
     let peer_info = peer_info.ok_or_else(|| Status::aborted("the leader named no bridge"))?;

@@ -152,7 +152,8 @@ impl LoadShedder {
 
     /// Changes the state, and schedules the round that this may have made due.
     fn update<T>(self: &Arc<Self>, change: impl FnOnce(&mut Control, u64) -> T) -> T {
-        let (mut state, now) = (self.state.lock(), clock::now().boot);
+        let mut state = self.state.lock();
+        let now = clock::now().boot;
         let result = change(&mut state.control, now);
         self.gathers_until.store(state.control.gathers_until(), Ordering::Relaxed);
         if let Some(due) = state.control.next_timeout(now) {
@@ -183,7 +184,8 @@ impl LoadShedder {
 
     /// Returns the milliseconds until the next round.
     fn run_round(self: &Arc<Self>) -> Option<u64> {
-        let (mut state, now) = (self.state.lock(), clock::now().boot);
+        let mut state = self.state.lock();
+        let now = clock::now().boot;
         if is_behind() {
             state.control.begin_early_round(now);
         } else {

@@ -26,7 +26,8 @@ impl HashingBudget {
     pub(super) fn run<T>(&self, memory_kib: u32, hash: impl FnOnce() -> T) -> T {
         let kib = self.total_kib.min(memory_kib as usize);
         if kib > 0 {
-            let (_turn, mut free) = (self.turn.lock(), self.free_kib.lock());
+            let _turn = self.turn.lock();
+            let mut free = self.free_kib.lock();
             self.freed.wait_while(&mut free, |free| *free < kib);
             *free -= kib;
         }

@@ -122,7 +122,9 @@ impl PasswordVerifier {
         password: &Bytes,
         client: LoginClient,
     ) -> PasswordVerdict {
-        let (fingerprint, verifier, tag) = (stored.fingerprint, &stored.verifier, self.shared.tag(password));
+        let fingerprint = stored.fingerprint;
+        let verifier = &stored.verifier;
+        let tag = self.shared.tag(password);
         if let Some(is_correct) = self.shared.compare_with_cache(&fingerprint, verifier, password, &tag) {
             return self.guesses().attempt(
                 &client,
@@ -358,7 +360,8 @@ mod tests {
     }
 
     fn stored() -> StoredPassword {
-        let (tenant, device) = (Default::default(), "pump".parse().expect("a name"));
+        let tenant = Default::default();
+        let device = "pump".parse().expect("a name");
         StoredPassword { tenant, device, fingerprint: PUMP, verifier: verifier(), client_id: None }
     }
 
@@ -395,7 +398,8 @@ mod tests {
         let passwords = with_threads(1);
         let elsewhere = IpAddr::V4(std::net::Ipv4Addr::new(192, 0, 2, 1));
         let verify = |password: &'static str, network| {
-            let (password, reply) = (Bytes::from(password), oneshot::channel().0);
+            let password = Bytes::from(password);
+            let reply = oneshot::channel().0;
             let request = VerificationRequest {
                 share: Share::of("a"),
                 fingerprint: PUMP,
@@ -432,7 +436,9 @@ mod tests {
 
     #[tokio::test]
     async fn abandoned_and_excess_passwords_are_not_hashed() {
-        let (passwords, stored, pencil) = (with_threads(1), stored(), Bytes::from("pencil"));
+        let passwords = with_threads(1);
+        let stored = stored();
+        let pencil = Bytes::from("pencil");
         // The thread exits, and the test takes its place.
         passwords.shared.queue.lock().is_closed = true;
         while Arc::strong_count(&passwords.shared) > 1 {

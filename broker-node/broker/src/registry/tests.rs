@@ -19,7 +19,8 @@ fn view() -> View {
 }
 
 fn event(revision: u64, change: Change) -> Event {
-    let (actor, action) = (String::new(), String::new());
+    let actor = String::new();
+    let action = String::new();
     Event { revision: Revision(revision), time: NOW, actor, action, changes: vec![change] }
 }
 
@@ -62,7 +63,8 @@ fn admitted(registry: &Arc<ConnectionRegistry>, fingerprint: Option<Fingerprint>
 #[test]
 fn a_sweep_finds_all_sessions_of_a_certificate_and_no_other() {
     let registry = ConnectionRegistry::new();
-    let (one, other) = (Fingerprint([1; 32]), Fingerprint([65; 32]));
+    let one = Fingerprint([1; 32]);
+    let other = Fingerprint([65; 32]);
     let hit = [admitted(&registry, Some(one)), admitted(&registry, Some(one))];
     let missed = [admitted(&registry, Some(other)), admitted(&registry, None)];
     let mut view = view();
@@ -114,8 +116,11 @@ fn dropping_the_guard_removes_the_connection_from_both_indexes() {
 fn no_revocation_falls_between_registering_and_deciding() {
     let one = Fingerprint([1; 32]);
     for _ in 0..200 {
-        let (registry, published) = (ConnectionRegistry::new(), ArcSwap::from_pointee(view()));
-        let (started, done, left) = (AtomicU64::new(0), AtomicBool::new(false), Mutex::new(Vec::new()));
+        let registry = ConnectionRegistry::new();
+        let published = ArcSwap::from_pointee(view());
+        let started = AtomicU64::new(0);
+        let done = AtomicBool::new(false);
+        let left = Mutex::new(Vec::new());
         std::thread::scope(|scope| {
             for _ in 0..2 {
                 scope.spawn(|| {
@@ -163,7 +168,8 @@ fn one_sweep_shuts_ten_thousand_gates() {
 
 #[test]
 fn a_session_with_a_certificate_and_a_password_is_cut_if_either_is_denied() {
-    let (certificate, password) = (Fingerprint([1; 32]), Fingerprint([2; 32]));
+    let certificate = Fingerprint([1; 32]);
+    let password = Fingerprint([2; 32]);
     for ended in [certificate, password] {
         let registry = ConnectionRegistry::new();
         let mut both = new(Some(certificate));
@@ -207,7 +213,8 @@ fn no_revocation_falls_between_deciding_and_replacing_a_secret() {
     let mut view = view();
     let affected = view.apply(&event(2, denied(secret(2).fingerprint)));
     for _ in 0..200 {
-        let (registry, has_started) = (ConnectionRegistry::new(), std::sync::Barrier::new(2));
+        let registry = ConnectionRegistry::new();
+        let has_started = std::sync::Barrier::new(2);
         let mut session = admitted(&registry, Some(Fingerprint([1; 32])));
         std::thread::scope(|scope| {
             scope.spawn(|| {

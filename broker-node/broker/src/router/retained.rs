@@ -107,7 +107,8 @@ impl RetainedStore {
         let copy = Arc::new(message.detached());
         let mut inner = self.inner.write();
         let replaced = inner.messages.get(message.topic()).map(|(_, replaced)| replaced.size());
-        let (bytes, version) = (inner.bytes - replaced.unwrap_or(0) + copy.size(), inner.version + 1);
+        let bytes = inner.bytes - replaced.unwrap_or(0) + copy.size();
+        let version = inner.version + 1;
         let before = replaced.map_or(0, |size| weight(message.topic(), size));
         let after = weight(message.topic(), copy.size());
         let has_room = (replaced.is_some() || inner.messages.len() < self.messages_max)
@@ -139,7 +140,8 @@ impl RetainedStore {
 
     /// Reads a page of the unexpired messages that were stored up to `version`.
     pub(crate) fn read(&self, read: &SnapshotRead, version: u64, now: MonotonicMillis) -> SnapshotPage {
-        let (mut filters, mut room) = (Vec::new(), PAGE_MESSAGES);
+        let mut filters = Vec::new();
+        let mut room = PAGE_MESSAGES;
         for filter in &read.filters {
             let after = read.after.as_ref().filter(|_| filters.is_empty());
             filters.push(self.read_filter(filter, after, version, now, &mut room));
@@ -158,7 +160,9 @@ impl RetainedStore {
         now: MonotonicMillis,
         room: &mut usize,
     ) -> FilterPage {
-        let (mut messages, mut expired, mut next) = (Vec::new(), Vec::new(), None);
+        let mut messages = Vec::new();
+        let mut expired = Vec::new();
+        let mut next = None;
         self.inner.read().messages.matches(filter, after, |topic, (stored, message)| {
             if message.is_expired(now) {
                 expired.push(topic.clone());
@@ -210,7 +214,8 @@ mod tests {
 
     fn message(topic: &str, payload: &'static str, expiry_s: Option<u32>) -> Message {
         let properties = PublishProperties { expiry_s, ..PublishProperties::default() };
-        let (topic, payload) = (topic.parse().expect("a topic"), Bytes::from_static(payload.as_bytes()));
+        let topic = topic.parse().expect("a topic");
+        let payload = Bytes::from_static(payload.as_bytes());
         let qos = QoS::ExactlyOnce;
         Message::new(
             Publish { dup: false, qos, retain: true, topic, packet_id: None, properties, payload },
@@ -223,7 +228,9 @@ mod tests {
     }
 
     fn read(store: &RetainedStore, filter: &str, version: u64, now: MonotonicMillis) -> Vec<String> {
-        let (filter, mut after, mut found) = (filter.parse().expect("a filter"), None, Vec::new());
+        let filter = filter.parse().expect("a filter");
+        let mut after = None;
+        let mut found = Vec::new();
         loop {
             let page = store.read_filter(&filter, after.as_ref(), version, now, &mut 2);
             let messages = page.messages.iter();
@@ -263,7 +270,8 @@ mod tests {
     #[test]
     fn a_message_that_does_not_fit_changes_nothing() {
         let limits = Limits { retained_messages_max: 2, retained_bytes_max: 10, ..Limits::default() };
-        let (store, mut refused) = (store(&limits), 0);
+        let store = store(&limits);
+        let mut refused = 0;
         for (topic, payload) in [("a", "1"), ("b", "1"), ("c", "1"), ("a", "23456789"), ("b", "2345678")] {
             refused += usize::from(!store.insert(&message(topic, payload, None)));
         }

@@ -2,7 +2,7 @@
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use revoq_session::{Message, PacketCount};
+use revoq_session::{Message, PacketCount, PacketTraffic};
 
 use super::TenantUsage;
 use crate::registry::ConnectionEntry;
@@ -54,9 +54,9 @@ impl TenantStats {
     }
 
     #[inline]
-    pub(crate) fn count_traffic(&self, (received, sent): (PacketCount, PacketCount)) {
-        self.traffic_received.add(received);
-        self.traffic_sent.add(sent);
+    pub(crate) fn count_traffic(&self, packets: PacketTraffic) {
+        self.traffic_received.add(packets.received);
+        self.traffic_sent.add(packets.sent);
     }
 
     /// Counts a will, or a message from the API.
@@ -65,7 +65,8 @@ impl TenantStats {
     }
 
     pub(super) fn usage(&self) -> TenantUsage {
-        let (received, sent) = (&self.traffic_received.messages, &self.traffic_sent.messages);
+        let received = &self.traffic_received.messages;
+        let sent = &self.traffic_sent.messages;
         TenantUsage {
             connections: load(&self.clients),
             messages_in: load(&received.count) + load(&self.submitted.count),

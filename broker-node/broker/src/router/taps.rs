@@ -215,7 +215,8 @@ mod tests {
     #[test]
     fn a_tap_copies_only_matching_messages_of_its_tenant() {
         let taps = Arc::new(TapRegistry::default());
-        let (acme, other) = (tenant("acme"), tenant("other"));
+        let acme = tenant("acme");
+        let other = tenant("other");
         let pump: DeviceName = "pump".parse().expect("a name");
         let client_id = "c".parse().expect("a client id");
         taps.copy(&acme, &message("a/0", 1), None);

@@ -158,7 +158,8 @@ impl TenantRouter {
         context: Arc<DeliveryContext>,
     ) -> TenantRouter {
         let keys = HashSeeds::from(rand::random::<[u64; 4]>());
-        let (table, shared) = (SubscriptionTable::new(keys), SharedSubscriptions::new(strategy, keys));
+        let table = SubscriptionTable::new(keys);
+        let shared = SharedSubscriptions::new(strategy, keys);
         let inner = RwLock::new(RoutingTables { table, shared, targets: Slab::new() });
         let (stats, response_topics) = Default::default();
         let quota = TenantQuota::default();
@@ -239,7 +240,8 @@ impl TenantRouter {
 
     /// Returns up to `limit` connections that subscribe to a topic.
     pub(crate) fn subscribers(&self, topic: &Topic, limit: usize) -> Vec<Arc<ConnectionEntry>> {
-        let (inner, mut found) = (self.inner.read(), BTreeMap::new());
+        let inner = self.inner.read();
+        let mut found = BTreeMap::new();
         let mut add = |target| {
             if let Some(DeliveryTarget::Connected(entry) | DeliveryTarget::Replicated(entry)) =
                 inner.targets.get(target)
@@ -337,7 +339,7 @@ impl TenantRouter {
 
     /// Routes a message that is not submitted to the message log.
     pub(crate) fn publish(&self, message: &Arc<Message>, from: PublisherIdentity) -> PublishOutcome {
-        self.route((message, Retention::OnNode), None, from)
+        self.route(message, Retention::OnNode, None, from)
     }
 
     /// See [`Mesh::select_owners`].
@@ -356,7 +358,8 @@ impl TenantRouter {
     /// persistent sessions and to the shared subscriptions that `owners` assigns to it.
     pub(crate) fn route(
         &self,
-        (message, retention): (&Arc<Message>, Retention),
+        message: &Arc<Message>,
+        retention: Retention,
         owners: Option<GroupOwners>,
         from: PublisherIdentity,
     ) -> PublishOutcome {
@@ -368,15 +371,16 @@ impl TenantRouter {
         let Some(position) = self.retain(&inner, message, retention) else {
             return PublishOutcome { is_refused: true, ..PublishOutcome::default() };
         };
-        let mut delivered = self.deliver(&inner, (message, position), from.target);
-        let sent = mesh.publish(&self.name, (message, position), owners, draw, |group| {
+        let mut delivered = self.deliver(&inner, message, position, from.target);
+        let sent = mesh.publish(&self.name, message, position, owners, draw, |group| {
             self.deliver_to_group(&inner, group, message, draw, None)
         });
         // The remaining groups have only offline members, or no other node exists.
         delivered +=
             sent.taken + self.deliver_to_groups(&inner, message, draw, |group| !sent.owners.contains(group));
         drop(inner);
-        let (mut is_forwarded, mut stored) = (sent.nodes > 0, Vec::new());
+        let mut is_forwarded = sent.nodes > 0;
+        let mut stored = Vec::new();
         for owner in sent.refused.into_iter().filter_map(|refused| self.hand_over(refused)) {
             match owner {
                 NewOwner::Local => delivered += 1,
@@ -399,7 +403,7 @@ impl TenantRouter {
     pub(crate) fn publish_local(&self, message: &Arc<Message>) {
         let inner = self.inner.read();
         self.retain(&inner, message, Retention::OnNode);
-        self.deliver(&inner, (message, Position::START), None);
+        self.deliver(&inner, message, Position::START, None);
         self.deliver_to_groups(
             &inner,
             message,
@@ -410,11 +414,12 @@ impl TenantRouter {
 
     /// Delivers a message that was published on another node.
     pub(crate) fn receive(&self, publish: &ForwardedMessage, from: &Arc<MeshPeer>) {
-        let (message, position) = (&publish.message, publish.position);
+        let message = &publish.message;
+        let position = publish.position;
         self.context.mesh.record_retained(position);
         let inner = self.inner.read();
         let mut delivered =
-            if publish.is_for_non_shared { self.deliver(&inner, (message, position), None) } else { 0 };
+            if publish.is_for_non_shared { self.deliver(&inner, message, position, None) } else { 0 };
         let mut refused = Vec::new();
         for SharedSubscriptionOffer { group, publisher, id } in &publish.offers {
             let draw = MemberSelectionInput { publisher: *publisher, random: rand::random() };
@@ -477,7 +482,8 @@ impl TenantRouter {
     fn deliver(
         &self,
         inner: &RoutingTables,
-        (message, position): (&Arc<Message>, Position),
+        message: &Arc<Message>,
+        position: Position,
         publisher: Option<usize>,
     ) -> u64 {
         let position_guard = (position != Position::START).then(|| retained_position_guard(position));
@@ -591,7 +597,8 @@ impl TenantRouter {
     }
 
     fn hand_over(&self, offered: OfferedMessage) -> Option<NewOwner> {
-        let (message, group) = (offered.message.clone(), offered.group);
+        let message = offered.message.clone();
+        let group = offered.group;
         let draw = MemberSelectionInput { publisher: offered.publisher, random: rand::random() };
         let offer_locally = || self.deliver_to_group(&self.inner.read(), group, &message, draw, None);
         self.context.mesh.hand_over(offered, offer_locally)

@@ -114,7 +114,8 @@ impl ClientSubscriptions {
         if session.is_closed() {
             return false;
         }
-        let (router, rights) = (&*self.tenant_router, &self.rights);
+        let router = &*self.tenant_router;
+        let rights = &self.rights;
         let may_receive = |delivery: &Delivery| passes_filter(rights, router, delivery);
         let queued = self.storage.deliver_queued(session, now, self.snapshots.queue_limit(), &may_receive);
         let storage = &*self.storage;

@@ -225,7 +225,8 @@ impl MemorySessionStore {
     fn take_due(&self, now: u64) -> Vec<DueSessionEvent> {
         // Reset first, so that a session stored during the scan records its own deadline.
         self.next_due.store(u64::MAX, Ordering::SeqCst);
-        let (mut due, mut next) = (Vec::new(), u64::MAX);
+        let mut due = Vec::new();
+        let mut next = u64::MAX;
         for partition in &self.partitions {
             let mut partition = partition.lock();
             while partition.due.first().is_some_and(|(at, _)| *at <= now) {
@@ -285,7 +286,8 @@ impl MemorySessionStore {
             partition.holders.remove(&key);
             return Err(SessionNotStored { offline, is_full: true });
         }
-        let (fingerprints, due) = (offline.principal.fingerprints(), offline.due());
+        let fingerprints = offline.principal.fingerprints();
+        let due = offline.due();
         // This drops the senders, so connections waiting for the session retry.
         *holder = ClientIdHolder::Offline(offline);
         for fingerprint in fingerprints {

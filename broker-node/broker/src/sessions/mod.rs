@@ -132,10 +132,14 @@ impl SessionManager {
     pub(crate) fn detach(
         self: &Arc<SessionManager>,
         entry: &Arc<ConnectionEntry>,
-        (mut subscriptions, unrouted): (ClientSubscriptions, Vec<PendingPublish>),
-        (mut reason, cause, detail): (CloseReason, &'static str, Option<String>),
+        mut subscriptions: ClientSubscriptions,
+        unrouted: Vec<PendingPublish>,
+        mut reason: CloseReason,
+        cause: &'static str,
+        detail: Option<String>,
     ) -> Option<StorageResponse> {
-        let (view, principal) = (self.view.load(), entry.principal());
+        let view = self.view.load();
+        let principal = entry.principal();
         let is_remapped =
             subscriptions.renew(&view, &principal, &entry.client_id) == RightsUpdate::TopicsRemapped;
         if let Some(mut claim) = subscriptions.take_claim() {
@@ -144,7 +148,7 @@ impl SessionManager {
             let expiry_s = reason.session.as_ref().map_or(0, |state| state.expiry_s());
             let is_disconnect = matches!(reason.cause, CloseCause::Disconnected(_));
             let recorded = is_disconnect.then(|| claim.until_expiry_changed(expiry_s)).flatten();
-            self.detach_replicated(entry, (subscriptions, unrouted), claim, reason, is_remapped);
+            self.detach_replicated(entry, subscriptions, unrouted, claim, reason, is_remapped);
             return recorded;
         }
         let session = reason.session.take();
@@ -165,7 +169,7 @@ impl SessionManager {
     ) {
         let unread = entry.mailbox.close();
         if let Some(will) = will {
-            self.wills.fire(FiredWill::new((&entry.principal(), &entry.client_id), &subscriptions, will));
+            self.wills.fire(FiredWill::new(&entry.principal(), &entry.client_id, &subscriptions, will));
         }
         // Release after the will, which must precede the next connection with this client id.
         self.store.release(entry);
@@ -188,13 +192,14 @@ impl SessionManager {
         let expires = after(state.expiry_s());
         let will = match reason.will {
             Some(will) if reason.will_delay_s == 0 => {
-                self.wills.fire(FiredWill::new((&entry.principal(), &entry.client_id), &subscriptions, will));
+                self.wills.fire(FiredWill::new(&entry.principal(), &entry.client_id, &subscriptions, will));
                 None
             }
             will => will.map(|message| DelayedWill { message, due: after(reason.will_delay_s) }),
         };
         subscriptions.set_offline(entry, state);
-        let (principal, client_id) = (Principal::clone(&entry.principal()), entry.client_id.clone());
+        let principal = Principal::clone(&entry.principal());
+        let client_id = entry.client_id.clone();
         let offline =
             Box::new(OfflineSession { principal, client_id, subscriptions, will, expires, slot: None });
         if let Err(not_stored) = self.store.insert_offline(entry, offline) {

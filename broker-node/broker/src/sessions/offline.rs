@@ -82,7 +82,7 @@ impl OfflineSession {
     /// Takes the will once it is due.
     pub(super) fn take_will(&mut self) -> Option<FiredWill> {
         let will = self.will.take()?;
-        Some(FiredWill::new((&self.principal, &self.client_id), &self.subscriptions, will.message))
+        Some(FiredWill::new(&self.principal, &self.client_id, &self.subscriptions, will.message))
     }
 
     /// Ends the session, and fires its delayed will immediately ([MQTT-3.1.2-8]).

@@ -58,7 +58,7 @@ impl SessionManager {
         let topic_maps = rights.topic_maps();
         let is_renamed = |(subscribed, _): &ResumedSession| {
             subscribed.iter().any(|subscription| {
-                is_remapped((&subscription.filter, &subscription.terms), topic_maps, topic_maps)
+                is_remapped(&subscription.filter, &subscription.terms, topic_maps, topic_maps)
             })
         };
         if resumed.as_ref().is_some_and(is_renamed) {
@@ -74,7 +74,8 @@ impl SessionManager {
             claim.release(request.expiry_s, WillReport::VOID, state.streams_opened());
             return Err(ClaimError::NoMemory);
         }
-        let (progress, resumed_at) = (SnapshotProgress::new(claim.claim), claim.since);
+        let progress = SnapshotProgress::new(claim.claim);
+        let resumed_at = claim.since;
         let storage = ReplicatedStorage::new(claim);
         let mut subscriptions = ClientSubscriptions::new(router, &entry.client_id, rights, Box::new(storage));
         subscriptions.snapshots.progress = progress;
@@ -96,7 +97,8 @@ impl SessionManager {
     pub(super) fn detach_replicated(
         self: &Arc<SessionManager>,
         entry: &Arc<ConnectionEntry>,
-        (subscriptions, unrouted): (ClientSubscriptions, Vec<PendingPublish>),
+        subscriptions: ClientSubscriptions,
+        unrouted: Vec<PendingPublish>,
         mut claim: SessionClaim,
         reason: CloseReason,
         is_remapped: bool,
@@ -104,10 +106,11 @@ impl SessionManager {
         let is_delayed = reason.will_delay_s > 0 && !is_remapped;
         let will = reason
             .will
-            .map(|will| FiredWill::new((&entry.principal(), &entry.client_id), &subscriptions, will));
+            .map(|will| FiredWill::new(&entry.principal(), &entry.client_id, &subscriptions, will));
         let (expiry_s, streams_opened) =
             reason.session.as_ref().map_or((0, 0), |state| (state.expiry_s(), state.streams_opened()));
-        let (sessions, closed) = (self.clone(), entry.clone());
+        let sessions = self.clone();
+        let closed = entry.clone();
         let release = move || {
             let will =
                 will.map_or(WillReport::VOID, |will| sessions.wills.report(will, is_delayed, &mut claim));
@@ -120,8 +123,8 @@ impl SessionManager {
         } else {
             // The client's router slot may belong to another client by the time its messages are routed.
             let from = PublisherIdentity { target: None, ..subscriptions.publisher() };
-            let (router, has_forwarded) =
-                (subscriptions.tenant_router().clone(), subscriptions.has_forwarded);
+            let router = subscriptions.tenant_router().clone();
+            let has_forwarded = subscriptions.has_forwarded;
             let flushed =
                 self.clone().flush(entry.clone(), LastMessages { unrouted, has_forwarded, router, from });
             self.log_client.deferred.spawn(async move {

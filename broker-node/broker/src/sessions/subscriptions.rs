@@ -218,7 +218,7 @@ impl ClientSubscriptions {
         for RestoredSubscription { filter, terms, reads_after, .. } in subscribed {
             self.tenant_router.subscribe(&filter, target, terms);
             if let Some(after) = reads_after {
-                self.snapshots.resume((filter.clone(), terms), after, resumed_at);
+                self.snapshots.resume(filter.clone(), terms, after, resumed_at);
             }
             self.filters.push(Subscription::new(filter, terms, None));
         }
@@ -232,9 +232,12 @@ impl ClientSubscriptions {
         filters: Vec<(TopicFilter, SubscriptionParameters)>,
         session: &Session,
     ) -> PendingSubscribe {
-        let (target, request) = (self.ensure_slot(entry), self.snapshots.begin_request());
-        let (mut reasons, mut stored) = (Vec::with_capacity(filters.len()), VecDeque::new());
-        let (mut known, mut replaced) = (self.filters.len(), Vec::new());
+        let target = self.ensure_slot(entry);
+        let request = self.snapshots.begin_request();
+        let mut reasons = Vec::with_capacity(filters.len());
+        let mut stored = VecDeque::new();
+        let mut known = self.filters.len();
+        let mut replaced = Vec::new();
         for (filter, terms) in filters {
             if !self.rights.may_subscribe(&filter, terms.options.qos) {
                 self.tenant_router.metrics().denials.subscribe.inc();
@@ -264,7 +267,7 @@ impl ClientSubscriptions {
                     replaced.push((filter.clone(), before));
                 }
             }
-            let reads_log = self.begin_retained((&filter, terms), is_new, version);
+            let reads_log = self.begin_retained(&filter, terms, is_new, version);
             if index.is_none() {
                 self.filters.push(Subscription::new(filter.clone(), terms, reads_log.then_some(request)));
             }
@@ -423,7 +426,7 @@ impl ClientSubscriptions {
             && self
                 .filters
                 .iter()
-                .any(|Subscription { filter, terms, .. }| is_remapped((filter, terms), before, after))
+                .any(|Subscription { filter, terms, .. }| is_remapped(filter, terms, before, after))
     }
 
     /// Whether the client has a subscription below these topic levels, before topic mapping. An example is
@@ -448,7 +451,8 @@ impl ClientSubscriptions {
     /// retained messages (section 4.8.2). Returns whether any are read from the log.
     fn begin_retained(
         &mut self,
-        (filter, terms): (&TopicFilter, SubscriptionParameters),
+        filter: &TopicFilter,
+        terms: SubscriptionParameters,
         is_new: bool,
         version: u64,
     ) -> bool {
@@ -510,7 +514,7 @@ impl ClientSubscriptions {
         self.tenant_router.copy_to_taps(&message, Some((entry.device.as_ref(), &entry.client_id)));
         // Only MQTT 5.0 can tell the publisher that the retained store is full.
         let must_retain = message.retain() && token.is_some() && entry.version.is_v5();
-        Ok(self.storage.submit((&self.tenant_router, self.publisher()), message, token, must_retain))
+        Ok(self.storage.submit(&self.tenant_router, self.publisher(), message, token, must_retain))
     }
 
     /// Routes a message that is ready.
@@ -530,7 +534,8 @@ impl ClientSubscriptions {
 
 /// Whether a subscription made under the topic maps `before` has a different meaning under `after`.
 pub(super) fn is_remapped(
-    (filter, terms): (&TopicFilter, &SubscriptionParameters),
+    filter: &TopicFilter,
+    terms: &SubscriptionParameters,
     before: &TopicMaps,
     after: &TopicMaps,
 ) -> bool {

@@ -67,7 +67,8 @@ enum WillPostponeReason {
 
 impl FiredWill {
     pub(super) fn new(
-        (principal, client_id): (&Principal, &ClientId),
+        principal: &Principal,
+        client_id: &ClientId,
         subscriptions: &ClientSubscriptions,
         message: Arc<Message>,
     ) -> FiredWill {
@@ -157,7 +158,8 @@ impl WillDispatcher {
 
     fn check(&self, will: &mut FiredWill, is_delayed: bool, log: LogClock) -> WillReport {
         let now = clock::now();
-        let (is_lapsed, lease_left) = (self.access.is_lapsed(now), self.access.freshness.remaining_ms(now));
+        let is_lapsed = self.access.is_lapsed(now);
+        let lease_left = self.access.freshness.remaining_ms(now);
         let until = log.time_after(Duration::from_millis(lease_left)).filter(|_| !is_lapsed);
         let view = self.access.view.load();
         match will.authorize(&view) {

@@ -73,12 +73,14 @@ impl ClientHandshakeContext {
             }
             incoming_connection => incoming_connection,
         };
-        let (limiter, address) = (connection_permit.limiter(), incoming_connection.peer());
+        let limiter = connection_permit.limiter();
+        let address = incoming_connection.peer();
         let Some(slot) = limiter.handshakes.acquire(clock::now().boot, connection_permit.arrival) else {
             limiter.refuse(address, ConnectionLimit::Handshakes);
             return None;
         };
-        let (rejection, dropped) = (Arc::<CertificateRejection>::default(), slot.dropped.clone());
+        let rejection = Arc::<CertificateRejection>::default();
+        let dropped = slot.dropped.clone();
         let mut attempt =
             HandshakeAttempt { handshake: self, connection_permit, slot, address, rejection: &rejection };
         let accepted =
@@ -235,7 +237,8 @@ impl<'a> HandshakeAttempt<'a> {
         listener: &ListenerRules,
         left: impl Future<Output = ()>,
     ) -> Result<StartedHandshake<'a>, HandshakeFailure> {
-        let (shedder, since) = (&self.connection_permit.limiter().shedder, clock::now().boot);
+        let shedder = &self.connection_permit.limiter().shedder;
+        let since = clock::now().boot;
         let turn = shedder.turn(Step::Handshake(network(self.address.ip())), Share::of(&listener.tenant));
         let turn = tokio::select! {
             biased;
@@ -243,10 +246,10 @@ impl<'a> HandshakeAttempt<'a> {
             () = left => return Err(HandshakeFailure::Closed),
         };
         if let Err(bottleneck) = turn {
-            let (name, remedy) =
-                (overload::describe(bottleneck), "if this lasts, see `revoqctl cluster status`");
+            let name = overload::describe(bottleneck);
+            let remedy = "if this lasts, see `revoqctl cluster status`";
             let cause = HandshakeFailureCause::new(name, remedy).with_code(CauseCode::Overloaded);
-            record_failure(&self.handshake.refusals, self.address, None, (cause, None), &"connection closed");
+            record_failure(&self.handshake.refusals, self.address, None, cause, None, &"connection closed");
             return Err(HandshakeFailure::Closed);
         }
         self.slot.start();
@@ -354,7 +357,7 @@ impl<'a> HandshakeAttempt<'a> {
             HandshakeFailure::Closed
         })?;
         self.handshake.metrics.handshakes.quic.inc();
-        let streams = connection.accept_bi().await.map_err(|_| HandshakeFailure::Closed)?;
+        let (send, receive) = connection.accept_bi().await.map_err(|_| HandshakeFailure::Closed)?;
         let identity = connection.peer_identity();
         let chain = identity.and_then(|identity| identity.downcast::<Vec<CertificateDer<'static>>>().ok());
         let peer_info = PeerInfo {
@@ -364,7 +367,7 @@ impl<'a> HandshakeAttempt<'a> {
             listener,
         };
         Ok((
-            TransportStream::Quic(Box::new(QuicConnection::new(connection, streams, multi_stream))),
+            TransportStream::Quic(Box::new(QuicConnection::new(connection, send, receive, multi_stream))),
             peer_info,
         ))
     }
@@ -377,7 +380,7 @@ impl<'a> HandshakeAttempt<'a> {
         self.handshake.metrics.handshake_failures(cause.name).inc();
         self.connection_permit.limiter().shedder.record_verdict(network(self.address.ip()), true);
         let rejection = Some(self.rejection).filter(|_| cause.identifies_client());
-        record_failure(&self.handshake.refusals, self.address, rejection, (cause, detail), error);
+        record_failure(&self.handshake.refusals, self.address, rejection, cause, detail, error);
     }
 }
 
@@ -386,15 +389,17 @@ pub(super) fn record_failure(
     refusals: &RefusalLog,
     address: SocketAddr,
     rejection: Option<&CertificateRejection>,
-    (HandshakeFailureCause { name, remedy, code }, detail): (HandshakeFailureCause, Option<&str>),
+    failure: HandshakeFailureCause,
+    detail: Option<&str>,
     error: &dyn Display,
 ) {
+    let HandshakeFailureCause { name, remedy, code } = failure;
     let cause = match code {
         CauseCode::Denied => code.with(CauseField::Subject, "certificate"),
         _ => code.with(CauseField::Failure, name),
     };
-    let (now, why) =
-        (clock::now(), detail.into_iter().fold(Explanation::new(cause, name), Explanation::detailed));
+    let now = clock::now();
+    let why = detail.into_iter().fold(Explanation::new(cause, name), Explanation::detailed);
     let (device, certificate) = rejection.map(|of| (of.device(), of.certificate())).unwrap_or_default();
     let refusal = RefusedClient {
         time: now.millis(),

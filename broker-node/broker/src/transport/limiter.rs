@@ -180,7 +180,7 @@ impl ConnectionLimiter {
         counter.inc();
         let cause = HandshakeFailureCause::new(name, "raise the limit, or add broker nodes")
             .with_code(CauseCode::Overloaded);
-        record_failure(&self.refusals, peer, None, (cause, None), &"connection closed");
+        record_failure(&self.refusals, peer, None, cause, None, &"connection closed");
     }
 
     /// Returns whether this address is within its rate limit, and counts the rejection if not.

@@ -58,7 +58,8 @@ impl HandshakeSlots {
             }
             first.remove().notify_one();
         }
-        let (key, dropped) = ((Progress::Idle, arrival, now), Arc::<Notify>::default());
+        let key = (Progress::Idle, arrival, now);
+        let dropped = Arc::<Notify>::default();
         taken.insert(key, dropped.clone());
         Some(HandshakeSlot { slots: self, key, dropped })
     }

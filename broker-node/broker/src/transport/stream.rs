@@ -200,7 +200,8 @@ impl TransportStream {
 }
 
 fn enable_probes(socket: &TcpStream, idle: Duration) -> io::Result<()> {
-    let (socket, interval) = (SockRef::from(socket), (idle / 10).max(Duration::from_secs(1)));
+    let socket = SockRef::from(socket);
+    let interval = (idle / 10).max(Duration::from_secs(1));
     // The kernel sends no probes while data is unacknowledged. This timeout covers both cases.
     #[cfg(target_os = "linux")]
     socket.set_tcp_user_timeout(Some(idle * 3 / 2))?;

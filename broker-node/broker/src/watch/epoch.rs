@@ -56,7 +56,8 @@ pub(super) async fn report_before_exit(view: &View, replica: Channel) {
 /// Reports the denials of a view, if the cluster may have lost any. Fails without a quorum, so a lost replica
 /// that returns cannot replace the view.
 pub(super) async fn report_denials(view: &View, replica: Channel) -> Result<(), Status> {
-    let (mut client, revision) = (RecoveryClient::new(replica), view.revision().0);
+    let mut client = RecoveryClient::new(replica);
+    let revision = view.revision().0;
     let mut send = async |denials| {
         let call = client.report(v1::ReportDenialsRequest { revision, denials });
         tokio::time::timeout(REPORT_TIMEOUT, call)
@@ -72,7 +73,8 @@ pub(super) async fn report_denials(view: &View, replica: Channel) -> Result<(), 
     let mut denials =
         view.denials(&tenants).filter_map(|change| change_for_broker(&change, &mut |_| None)).peekable();
     while denials.peek().is_some() {
-        let (mut page, mut bytes) = (Vec::new(), 0);
+        let mut page = Vec::new();
+        let mut bytes = 0;
         while let Some(denial) = denials.next_if(|_| bytes < REPORT_BYTES) {
             bytes += denial.encoded_len();
             page.push(denial);

@@ -68,7 +68,8 @@ async fn forward_copies(
 ) {
     // The first request needs a response too.
     renewals.mark_changed();
-    let (mut until, mut copies) = (Instant::now() + TAP_TTL, Vec::with_capacity(BATCH));
+    let mut until = Instant::now() + TAP_TTL;
+    let mut copies = Vec::with_capacity(BATCH);
     loop {
         let mut tapped = Tapped { tap: number, ..Tapped::default() };
         tokio::select! {
@@ -161,7 +162,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn each_tap_request_gets_a_response_and_acknowledgements_have_room() {
-        let (open, tenant) = (Arc::<NodeTaps>::default(), TenantName::default());
+        let open = Arc::<NodeTaps>::default();
+        let tenant = TenantName::default();
         let topics = || taps::TapFilter::Topics("#".parse().expect("a filter"));
         let (out, mut sent) = mpsc::channel(4);
         let (again, renewals) = watch::channel(());
@@ -185,7 +187,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_tap_closes_unless_it_is_renewed() {
-        let (open, tenant) = (Arc::<NodeTaps>::default(), TenantName::default());
+        let open = Arc::<NodeTaps>::default();
+        let tenant = TenantName::default();
         let device = taps::TapFilter::Device("pump".parse().expect("a name"));
         let (out, _sent) = mpsc::channel(4);
         let (_again, renewals) = watch::channel(());

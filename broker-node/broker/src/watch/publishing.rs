@@ -44,11 +44,13 @@ pub(super) async fn serve(context: Arc<WatchContext>, replica: Channel) {
 }
 
 async fn serve_stream(context: Arc<WatchContext>, replica: Channel) -> Result<(), Status> {
-    let ((results, outbound), (queue, queued)) = (mpsc::channel(QUEUED_MAX), mpsc::channel(QUEUED_MAX));
+    let (results, outbound) = mpsc::channel(QUEUED_MAX);
+    let (queue, queued) = mpsc::channel(QUEUED_MAX);
     let mut messages =
         PublishRelayClient::new(replica).serve(ReceiverStream::new(outbound)).await?.into_inner();
     let execute = move |v1::RelayedMessage { number, request }| {
-        let (context, results) = (context.clone(), results.clone());
+        let context = context.clone();
+        let results = results.clone();
         async move {
             let result = publish(&context, request.unwrap_or_default()).await;
             // If the stream has closed, the caller is told that the outcome is unknown.
@@ -72,7 +74,8 @@ pub(super) async fn publish(context: &WatchContext, request: v1::PublishMessageR
     let Some((tenant, publish, response_topic)) = decode(&request) else {
         return Some(Relayed::Rejected("the broker node cannot decode it".to_owned()));
     };
-    let (router, topic) = (context.router.for_tenant(&tenant), publish.topic.clone());
+    let router = context.router.for_tenant(&tenant);
+    let topic = publish.topic.clone();
     if timeout(QUOTA_TIMEOUT, router.until_turn()).await.is_err() {
         return Some(Relayed::Rejected(OVER_RATE_QUOTA.to_owned()));
     }
@@ -114,7 +117,8 @@ fn stamp(context: &WatchContext, tenant: &TenantName, publish: Publish) -> Arc<M
 
 /// Also returns the response topic, if the request waits for a reply.
 fn decode(request: &v1::PublishMessageRequest) -> Option<(TenantName, Publish, Option<TopicFilter>)> {
-    let (wire, mut forwarded) = (request.properties.clone().unwrap_or_default(), Vec::new());
+    let wire = request.properties.clone().unwrap_or_default();
+    let mut forwarded = Vec::new();
     if wire.payload_format_indicator {
         forwarded.push(ForwardedProperty::PayloadFormat(PayloadFormat::Utf8));
     }
@@ -128,7 +132,8 @@ fn decode(request: &v1::PublishMessageRequest) -> Option<(TenantName, Publish, O
     for v1::UserProperty { name, value } in &wire.user_properties {
         forwarded.push(ForwardedProperty::User(name.parse().ok()?, value.parse().ok()?));
     }
-    let (expiry_s, forwarded) = (wire.message_expiry_interval, Forwarded::new(forwarded).ok()?);
+    let expiry_s = wire.message_expiry_interval;
+    let forwarded = Forwarded::new(forwarded).ok()?;
     let publish = Publish {
         dup: false,
         qos: if request.qos == 0 { QoS::AtMostOnce } else { QoS::AtLeastOnce },
@@ -145,8 +150,8 @@ fn decode(request: &v1::PublishMessageRequest) -> Option<(TenantName, Publish, O
 /// Converts a reply. It is truncated, because a larger one than gRPC accepts would end the stream.
 fn encode(reply: &Message) -> v1::MessageReply {
     let message_expiry_interval = reply.properties().expiry_s;
-    let (mut wire, mut user_bytes) =
-        (v1::MessageProperties { message_expiry_interval, ..Default::default() }, 0);
+    let mut wire = v1::MessageProperties { message_expiry_interval, ..Default::default() };
+    let mut user_bytes = 0;
     for property in reply.properties().forwarded.iter() {
         match property {
             ForwardedProperty::PayloadFormat(format) => {

@@ -140,7 +140,8 @@ fn refusals(context: &WatchContext, filter: Option<&Filter>, count: usize) -> Ve
 
 /// Returns the most recently rejected clients of a tenant, or all if it is empty.
 pub(super) fn latest_refusals(context: &WatchContext, tenant: &str, count: usize) -> Vec<current::Refusal> {
-    let (refusals, count) = (&context.access.refusals, count.min(SESSIONS_MAX));
+    let refusals = &context.access.refusals;
+    let count = count.min(SESSIONS_MAX);
     let last = if tenant.is_empty() { refusals.last(count) } else { refusals.last_of(tenant, count) };
     last.into_iter().map(RefusedClient::into_wire).collect()
 }
@@ -154,7 +155,8 @@ fn disconnect(context: &WatchContext, entry: &ConnectionEntry) -> bool {
 }
 
 fn find(context: &WatchContext, filter: Option<&Filter>) -> Vec<Arc<ConnectionEntry>> {
-    let (view, mut found) = (context.access.view.load_full(), Vec::new());
+    let view = context.access.view.load_full();
+    let mut found = Vec::new();
     let mut take = |entry: &Arc<ConnectionEntry>| {
         if entry.is_live() {
             found.push(entry.clone());

@@ -261,7 +261,8 @@ mod tests {
 
     fn message(payload: Bytes, expiry_s: Option<u32>) -> Arc<Message> {
         let topic = "t".parse().expect("a topic");
-        let (qos, properties) = (QoS::AtMostOnce, PublishProperties { expiry_s, ..Default::default() });
+        let qos = QoS::AtMostOnce;
+        let properties = PublishProperties { expiry_s, ..Default::default() };
         let publish = Publish { dup: false, qos, retain: false, topic, packet_id: None, properties, payload };
         Arc::new(Message::new(publish, MonotonicMillis(5_000)))
     }
@@ -270,7 +271,8 @@ mod tests {
     fn a_small_queued_message_is_detached_from_the_read_buffer() {
         let mut buffer = BytesMut::from(&[0; 64 * 1024][..]);
         let message = message(buffer.split_to(100).freeze(), None);
-        let (one, two) = (message.for_queue(), message.for_queue());
+        let one = message.for_queue();
+        let two = message.for_queue();
         drop(message);
         assert!(Arc::ptr_eq(&one, &two), "all queues share one copy");
         assert!(Arc::ptr_eq(&one, &one.for_queue()), "a copy is not copied again");

@@ -164,7 +164,9 @@ mod tests {
     fn message(properties: &[ForwardedProperty]) -> Message {
         let forwarded = Forwarded::new(properties.iter().cloned()).expect("valid properties");
         let properties = PublishProperties { forwarded, ..PublishProperties::default() };
-        let (topic, qos, payload) = ("t".parse().expect("a topic"), QoS::AtMostOnce, Bytes::new());
+        let topic = "t".parse().expect("a topic");
+        let qos = QoS::AtMostOnce;
+        let payload = Bytes::new();
         let publish = Publish { dup: false, qos, retain: false, topic, packet_id: None, properties, payload };
         Message::new(publish, MonotonicMillis(0))
     }
@@ -195,7 +197,8 @@ mod tests {
 
     #[test]
     fn the_publisher_survives_copies_and_encoding() {
-        let (id, credentials) = ("c".repeat(65_535), vec!["aa".to_owned(), "bb".to_owned()]);
+        let id = "c".repeat(65_535);
+        let credentials = vec!["aa".to_owned(), "bb".to_owned()];
         let mut stamp = PublisherStamp::of_client(Some("pümp"), &id, credentials.iter()).expect("a stamp");
         let expected =
             Publisher { device: Some("pümp".into()), client_id: Some(id), credentials, received_ms: 0 };

@@ -63,7 +63,9 @@ impl Auth {
         let reason = read_reason(PacketType::Auth, reader)?;
         let mut list = PropertyReader::new(reader)?;
         let mut users = RangeCollector::new(list.frame());
-        let (mut method, mut data, mut reason_string) = (None, None, None);
+        let mut method = None;
+        let mut data = None;
+        let mut reason_string = None;
         while let Some(id) = list.next()? {
             match id {
                 PropertyId::AuthenticationMethod => method = Some(list.string()?),

@@ -131,7 +131,8 @@ impl ConnAckProperties {
         let mut list = PropertyReader::new(reader)?;
         let mut users = RangeCollector::new(list.frame());
         let mut properties = ConnAckProperties::default();
-        let (mut method, mut data) = (None, None);
+        let mut method = None;
+        let mut data = None;
         while let Some(id) = list.next()? {
             match id {
                 PropertyId::UserProperty => users.add(list.user_property()?),

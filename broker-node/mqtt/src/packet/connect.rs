@@ -159,7 +159,8 @@ impl ConnectFlags {
         } else {
             None
         };
-        let (username, password) = (bits & 0x80 != 0, bits & 0x40 != 0);
+        let username = bits & 0x80 != 0;
+        let password = bits & 0x40 != 0;
         if password && !username && version != Version::V5 {
             return Err(Fault::PasswordWithoutUserName);
         }
@@ -172,7 +173,8 @@ impl ConnectProperties {
         let mut list = PropertyReader::new(reader)?;
         let mut users = RangeCollector::new(list.frame());
         let mut properties = ConnectProperties::default();
-        let (mut method, mut data) = (None, None);
+        let mut method = None;
+        let mut data = None;
         while let Some(id) = list.next()? {
             match id {
                 PropertyId::SessionExpiryInterval => properties.session_expiry_s = Some(list.u32()?),

@@ -92,7 +92,8 @@ impl SharedGroup {
         &'a self,
         strategy: SharedSubscriptionStrategy,
         local_node: u8,
-        (topic, qos): (&Topic, QoS),
+        topic: &Topic,
+        qos: QoS,
         selection: MemberSelectionInput,
         number: N,
     ) -> impl Iterator<Item = u8> + Clone + use<'a, N> {

@@ -43,7 +43,8 @@ impl OwnInterest {
     /// Creates an empty interest.
     #[must_use]
     pub fn new(keys: HashSeeds) -> OwnInterest {
-        let (filters, groups) = (HashMap::with_hasher(keys.hasher()), HashMap::with_hasher(keys.hasher()));
+        let filters = HashMap::with_hasher(keys.hasher());
+        let groups = HashMap::with_hasher(keys.hasher());
         OwnInterest { filters, groups, checksum: 0 }
     }
 

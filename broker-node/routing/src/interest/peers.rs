@@ -309,7 +309,8 @@ mod tests {
         let announce = |peers: &mut PeerInterest, node, count: usize| {
             for number in 0..count {
                 let key = FilterKey::new(1, &format!("command/{number}").parse().expect("a filter"));
-                let (was, wants) = (QosClasses::NOTHING, QosClasses::EVERYTHING);
+                let was = QosClasses::NOTHING;
+                let wants = QosClasses::EVERYTHING;
                 assert!(peers.apply(node, &InterestNotice::Filter { key, was, wants }));
             }
         };

@@ -75,7 +75,10 @@ impl FilterKey {
     /// Computes the key of `filter`. For a shared subscription, pass [`TopicFilter::inner`].
     #[must_use]
     pub fn new(tenant: u64, filter: &TopicFilter) -> FilterKey {
-        let (mut levels, mut singles, mut multi, mut hash) = (0, 0, false, 0_u64);
+        let mut levels = 0;
+        let mut singles = 0;
+        let mut multi = false;
+        let mut hash = 0_u64;
         for level in filter.levels() {
             match level {
                 Level::Multi => multi = true,

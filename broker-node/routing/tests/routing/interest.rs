@@ -63,8 +63,8 @@ fn only_the_first_subscribe_and_last_unsubscribe_are_announced() {
 #[test]
 fn a_node_receives_only_the_qos_classes_it_announced() {
     let mut pair = InterestPair::new(UNLIMITED);
-    let (high, low) =
-        (QosClasses { qos_0: false, qos_1_2: true }, QosClasses { qos_0: true, qos_1_2: false });
+    let high = QosClasses { qos_0: false, qos_1_2: true };
+    let low = QosClasses { qos_0: true, qos_1_2: false };
     for (wants, expected) in [(high, [false, true, true]), (low, [true, true, true])] {
         let notice = pair.own.add(1, &filter("a"), wants).expect("the QoS class is new");
         pair.peers.apply(7, &notice);
@@ -256,7 +256,8 @@ proptest! {
             if let InterestAction::Publish(tenant, topic, qos) = &action {
                 let recipients = recipients(&mesh.peers, *tenant, topic.as_str(), *qos);
                 prop_assert!(recipients.is_sorted_by(|one, other| one < other), "duplicates in {:?}", recipients);
-                let (recipients, expected) = (BTreeSet::from_iter(recipients), mesh.expected(*tenant, topic, *qos));
+                let recipients = BTreeSet::from_iter(recipients);
+                let expected = mesh.expected(*tenant, topic, *qos);
                 prop_assert!(recipients.is_superset(&expected), "{}: {:?}, not {:?}", topic, recipients, expected);
                 prop_assert!(announced_max < UNLIMITED || recipients == expected, "{}: {:?} includes extra nodes", topic, recipients);
             }

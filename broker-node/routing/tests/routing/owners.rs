@@ -45,9 +45,10 @@ impl TestMesh {
     fn orders(&self, strategy: SharedSubscriptionStrategy, topic: &str, number: u32) -> Vec<Vec<u8>> {
         let topic: Topic = topic.parse().expect("a topic");
         let key = stable_hash(&number.to_be_bytes());
-        let (selection, mut orders) = (MemberSelectionInput { publisher: key, random: key }, Vec::new());
+        let selection = MemberSelectionInput { publisher: key, random: key };
+        let mut orders = Vec::new();
         self.peers.each_group(TENANT, &topic, |group| {
-            orders.push(group.order(strategy, 1, (&topic, QoS::AtLeastOnce), selection, u64::from).collect());
+            orders.push(group.order(strategy, 1, &topic, QoS::AtLeastOnce, selection, u64::from).collect());
         });
         orders
     }
@@ -194,9 +195,10 @@ fn groups_over_the_limit_are_ignored() {
 
 #[test]
 fn qos_0_members_are_offered_only_qos_0() {
-    let (topic, only_qos_0) =
-        ("a/b".parse::<Topic>().expect("a topic"), QosClasses { qos_0: true, qos_1_2: false });
-    let (mut owners, mut peers) = ([0, 1].map(|_| OwnInterest::new(keys())), PeerInterest::new(keys(), 100));
+    let topic = "a/b".parse::<Topic>().expect("a topic");
+    let only_qos_0 = QosClasses { qos_0: true, qos_1_2: false };
+    let mut owners = [0, 1].map(|_| OwnInterest::new(keys()));
+    let mut peers = PeerInterest::new(keys(), 100);
     for (node, wants) in [(0, only_qos_0), (1, QosClasses::EVERYTHING), (0, only_qos_0)] {
         let notice = owners[usize::from(node)].add(TENANT, &filter(GROUP), wants).expect("a new member");
         peers.apply(node, &notice);
@@ -206,7 +208,7 @@ fn qos_0_members_are_offered_only_qos_0() {
         peers.each_group(TENANT, &topic, |group| {
             let selection = MemberSelectionInput { publisher: 0, random: 0 };
             let mut owners: Vec<u8> = group
-                .order(SharedSubscriptionStrategy::Random, 2, (&topic, qos), selection, u64::from)
+                .order(SharedSubscriptionStrategy::Random, 2, &topic, qos, selection, u64::from)
                 .collect();
             owners.sort_unstable();
             offered.push(owners);

@@ -91,7 +91,9 @@ impl ModelGroup {
     fn check(
         &mut self,
         strategy: SharedSubscriptionStrategy,
-        (topic, publisher, target): (usize, u8, u32),
+        topic: usize,
+        publisher: u8,
+        target: u32,
         available: &BTreeSet<u32>,
     ) -> Result<(), TestCaseError> {
         prop_assert!(available.contains(&target), "{} declines messages or is not a member", target);
@@ -99,7 +101,8 @@ impl ModelGroup {
         match strategy {
             SharedSubscriptionStrategy::RoundRobin | SharedSubscriptionStrategy::LocalFirst => {
                 let counts = available.iter().map(|member| self.counts.get(member).copied().unwrap_or(0));
-                let (least, most) = (counts.clone().min(), counts.max());
+                let least = counts.clone().min();
+                let most = counts.max();
                 prop_assert!(most <= least.map(|least| least + 1), "{:?} of {:?}", self.counts, available);
             }
             SharedSubscriptionStrategy::Sticky => {
@@ -123,11 +126,14 @@ fn publish(
     shared: &SharedSubscriptions<u32, usize>,
     model: &mut ReferenceModel,
     strategy: SharedSubscriptionStrategy,
-    (topic, publisher, random): (usize, u8, u64),
+    topic: usize,
+    publisher: u8,
+    random: u64,
 ) -> Result<(), TestCaseError> {
     let name: Topic = TOPICS[topic].parse().expect("a topic");
     let selection = MemberSelectionInput { publisher: stable_hash(&[publisher]), random };
-    let (mut offered, mut taken) = (BTreeSet::new(), BTreeMap::new());
+    let mut offered = BTreeSet::new();
+    let mut taken = BTreeMap::new();
     let mut twice = false;
     let groups = shared.offer(
         &name,
@@ -151,14 +157,15 @@ fn publish(
             prop_assert!(available.is_empty(), "{} got nothing", FILTERS[filter]);
             continue;
         };
-        group.check(strategy, (topic, publisher, target), &available)?;
+        group.check(strategy, topic, publisher, target, &available)?;
     }
     prop_assert!(taken.is_empty(), "groups that do not match: {:?}", taken);
     Ok(())
 }
 
 fn run(strategy: SharedSubscriptionStrategy, actions: Vec<GroupAction>) -> Result<(), TestCaseError> {
-    let (mut shared, mut model) = (SharedSubscriptions::new(strategy, keys()), ReferenceModel::default());
+    let mut shared = SharedSubscriptions::new(strategy, keys());
+    let mut model = ReferenceModel::default();
     let filters = FILTERS.map(|text| text.parse::<TopicFilter>().expect("a filter"));
     for action in actions {
         match action {
@@ -180,7 +187,7 @@ fn run(strategy: SharedSubscriptionStrategy, actions: Vec<GroupAction>) -> Resul
                 model.groups.values_mut().for_each(ModelGroup::reset_history);
             }
             GroupAction::Publish { topic, publisher, random } => {
-                publish(&shared, &mut model, strategy, (topic, publisher, random))?;
+                publish(&shared, &mut model, strategy, topic, publisher, random)?;
             }
         }
         let members = model.groups.values().map(|group| group.members.len()).sum();
@@ -249,7 +256,8 @@ fn messages_are_spread_evenly() {
         }
         for strategy in [SharedSubscriptionStrategy::RoundRobin, SharedSubscriptionStrategy::LocalFirst] {
             let counts = spread(strategy, members as usize, count);
-            let (least, most) = (counts.iter().min(), counts.iter().max());
+            let least = counts.iter().min();
+            let most = counts.iter().max();
             assert!(most <= least.map(|least| least + 1).as_ref(), "{strategy:?}: {counts:?}");
         }
     }

@@ -132,7 +132,8 @@ impl ReferenceModel {
 }
 
 fn run(actions: Vec<TableAction>) -> Result<(), TestCaseError> {
-    let (mut table, mut model) = (SubscriptionTable::new(keys()), ReferenceModel::default());
+    let mut table = SubscriptionTable::new(keys());
+    let mut model = ReferenceModel::default();
     for action in actions {
         match action {
             TableAction::Subscribe(filter, target, options) => {

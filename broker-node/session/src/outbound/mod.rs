@@ -49,6 +49,15 @@ pub struct LimitCounters {
     pub filters_refused: u64,
 }
 
+/// The packets of a connection in both directions.
+#[derive(Clone, Copy, Debug)]
+pub struct PacketTraffic {
+    /// The packets from the client.
+    pub received: PacketCount,
+    /// The packets to the client.
+    pub sent: PacketCount,
+}
+
 /// Counts of MQTT packets of any type, and of their bytes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct PacketCount {
@@ -163,7 +172,8 @@ impl OutboundState {
     /// an overflow, so it ends when the queue is half full.
     #[inline]
     fn awaits_write_memory(&self, now: MonotonicMillis, config: &Config) -> bool {
-        let (messages, bytes) = (self.current.queue.len(), self.current.queue.memory());
+        let messages = self.current.queue.len();
+        let bytes = self.current.queue.memory();
         bytes > messages.saturating_mul(config.write_bytes_high)
             && (messages == 1 || (messages < config.queue_max / 2 && bytes < config.queue_bytes_max / 2))
             && !config.backlog.admits_large_write(now)
@@ -499,7 +509,7 @@ impl OutboundState {
         let packet_id = awaited.and_then(|awaited| self.window.send(awaited)).or(reserved);
         debug_assert!(awaited.is_none() || packet_id.is_some(), "QoS 1 and 2 need an open window");
         if !self.write(now, &packet, packet_id, expiry_s, mapped)
-            && !self.write_without_publisher(now, (packet_id, false), expiry_s, mapped)
+            && !self.write_without_publisher(now, packet_id, false, expiry_s, mapped)
         {
             self.counters.dropped_too_large += 1;
             if let (Some(packet_id), Some(awaited)) = (packet_id, awaited) {
@@ -541,7 +551,7 @@ impl OutboundState {
         let mapped = if delivery.is_mapped() { map_outbound(&self.topic_maps, &delivery) } else { delivery };
         let packet = mapped.message().retransmission_packet(self.version, mapped.qos(), mapped.retain());
         if !packet.is_some_and(|packet| self.write(now, &packet, Some(packet_id), expiry_s, &mapped))
-            && !self.write_without_publisher(now, (Some(packet_id), true), expiry_s, &mapped)
+            && !self.write_without_publisher(now, Some(packet_id), true, expiry_s, &mapped)
         {
             self.counters.dropped_too_large += 1;
             let awaited = self.window.awaited(packet_id).expect("a retransmitted packet is in flight");
@@ -554,12 +564,14 @@ impl OutboundState {
     fn write_without_publisher(
         &mut self,
         now: MonotonicMillis,
-        (packet_id, is_duplicate): (Option<PacketId>, bool),
+        packet_id: Option<PacketId>,
+        is_duplicate: bool,
         expiry_s: Option<u32>,
         delivery: &Delivery,
     ) -> bool {
         let Some(message) = delivery.message().without_publisher() else { return false };
-        let (qos, retain) = (delivery.qos(), delivery.retain());
+        let qos = delivery.qos();
+        let retain = delivery.retain();
         let packet = match is_duplicate {
             true => message.retransmission_packet(self.version, qos, retain).map(Cow::Owned),
             false => message.packet(self.version, qos, retain),

@@ -224,7 +224,8 @@ impl OutboundQueue {
         &mut self,
         is_allowed: &dyn Fn(&Delivery) -> bool,
     ) -> (Vec<Delivery>, Vec<PacketId>) {
-        let (mut taken, mut packet_ids) = (Vec::new(), Vec::new());
+        let mut taken = Vec::new();
+        let mut packet_ids = Vec::new();
         let mut before = std::mem::take(self);
         self.usage.backlog.clone_from(&before.usage.backlog);
         while let Some((delivery, packet_id)) = before.pop_any() {
@@ -260,7 +261,8 @@ impl OutboundQueue {
             *reserved += 1;
         }
         let entry = waiting.get_mut(*reserved).filter(|_| *reserved < ahead)?;
-        let (sequence, topic) = (entry.queued.sequence, entry.queued.delivery.message().topic());
+        let sequence = entry.queued.sequence;
+        let topic = entry.queued.delivery.message().topic();
         if self.may_be_downgraded && checked.0 != sequence {
             let older = self.at_least_once.partition_point(|other| other.sequence < sequence);
             let blocker = self

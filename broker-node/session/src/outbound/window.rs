@@ -532,7 +532,8 @@ mod tests {
 
     #[test]
     fn quotas_and_acknowledgements_are_per_stream() {
-        let (mut window, mut other) = (window(2), InFlightCount::for_stream(StreamId(1)));
+        let mut window = window(2);
+        let mut other = InFlightCount::for_stream(StreamId(1));
         window.share();
         let one = window.send(PacketIdWaitState::PubAck).expect("open");
         window.swap(&mut other);

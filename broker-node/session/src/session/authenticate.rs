@@ -209,7 +209,8 @@ impl SessionCore {
     ) {
         // Copy the data, because a slice would keep the read buffer alive.
         let data = data.map_or_else(Bytes::new, |data| Bytes::copy_from_slice(data));
-        let (client_id, method) = (client_id.cloned(), method.clone());
+        let client_id = client_id.cloned();
+        let method = method.clone();
         let request = AuthenticationRequest { client_id, method, data, begins };
         self.outputs.push_back(SessionOutput::Authenticate(Box::new(request)));
     }

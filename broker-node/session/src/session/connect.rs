@@ -60,7 +60,8 @@ pub(super) fn receive(
     frame: Bytes,
     deadline: MonotonicMillis,
 ) -> Result<ConnectionState, CloseCause> {
-    let (version, is_bridge) = (Version::of_connect(&frame), Connect::is_bridge(&frame));
+    let version = Version::of_connect(&frame);
+    let is_bridge = Connect::is_bridge(&frame);
     let connect = match decode(frame, Version::V311) {
         Ok(Packet::Connect(connect)) => connect,
         Ok(_) => return Err(CloseCause::Failed(Error::ConnectExpected)),

@@ -84,7 +84,9 @@ impl SessionCore {
     /// Closes the connection of a client that was not accepted, or that has not been told of its acceptance.
     pub(super) fn close(&mut self, cause: CloseCause, session: Option<Box<SessionState>>) {
         let session = session.filter(|session| session.expiry_s > 0);
-        let (will, will_delay_s, transferable) = (None, 0, Vec::new());
+        let will = None;
+        let will_delay_s = 0;
+        let transferable = Vec::new();
         self.outputs.push_back(SessionOutput::Closed(CloseReason {
             cause,
             will,

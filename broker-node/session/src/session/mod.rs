@@ -24,7 +24,7 @@ use crate::{
     AdmissionDecision, CloseCause, CloseReason, Config, Delivery, Error, LimitCounters, Message,
     MonotonicMillis, PublishAckToken, SessionOutput, StreamId, TopicMaps,
 };
-use crate::{CapturedPackets, PacketCount};
+use crate::{CapturedPackets, PacketCount, PacketTraffic};
 use connected::ConnectedState;
 pub use streams::DATA_STREAMS_MAX;
 use unidentified::UnidentifiedClient;
@@ -521,8 +521,11 @@ impl Session {
 
     /// Returns the packets received and the packets sent since the last call.
     #[inline]
-    pub fn take_traffic(&mut self) -> (PacketCount, PacketCount) {
-        (std::mem::take(&mut self.core.received), std::mem::take(&mut self.core.outbound.sent))
+    pub fn take_traffic(&mut self) -> PacketTraffic {
+        PacketTraffic {
+            received: std::mem::take(&mut self.core.received),
+            sent: std::mem::take(&mut self.core.outbound.sent),
+        }
     }
 
     /// Starts or stops copying packets.

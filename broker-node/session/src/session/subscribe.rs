@@ -126,7 +126,8 @@ impl ConnectedState {
             }
             self.subscriptions.remove(filter);
         }
-        let (stream, kind) = (core.outbound.stream(), SubscriptionRequestKind::Unsubscribe(filters.len()));
+        let stream = core.outbound.stream();
+        let kind = SubscriptionRequestKind::Unsubscribe(filters.len());
         self.requests.waiting.push_back(PendingSubscriptionRequest { stream, packet_id, kind });
         core.outputs.push_back(SessionOutput::Unsubscribe { stream, packet_id, filters });
         Ok(())

@@ -105,8 +105,8 @@ impl ConnectedState {
 
     /// Charges a packet of size `bytes` against the rate limits, if it is a PUBLISH.
     pub(super) fn meter(&mut self, core: &mut SessionCore, packet: &Packet, bytes: usize) {
-        let (messages_per_s, bytes_per_s) =
-            (core.config.publish_rate_max, core.config.publish_bytes_rate_max);
+        let messages_per_s = core.config.publish_rate_max;
+        let bytes_per_s = core.config.publish_bytes_rate_max;
         let is_limited = self.throttle.is_some() || messages_per_s.is_some() || bytes_per_s.is_some();
         if !is_limited || !matches!(packet, Packet::Publish(_)) {
             return;

@@ -125,7 +125,8 @@ impl ScriptedDriver {
 
     pub(crate) fn step(&mut self, line: &ScenarioLine<'_>) {
         let stream = self.stream(line);
-        let (session, now) = (&mut self.session, self.now);
+        let session = &mut self.session;
+        let now = self.now;
         match line.command {
             "bytes" => {
                 let hex = |word| u8::from_str_radix(word, 16).expect("a hexadecimal byte");
@@ -302,7 +303,8 @@ impl ScriptedDriver {
 
 /// Round-trips the session state through the wire format, as for a transfer to another broker node.
 fn round_trip(state: Box<SessionState>) -> Box<SessionState> {
-    let (mut snapshot, epoch) = (SessionSnapshot::from(*state), ClockEpoch(1_766_000_000_000));
+    let mut snapshot = SessionSnapshot::from(*state);
+    let epoch = ClockEpoch(1_766_000_000_000);
     let mut bytes = BytesMut::new();
     snapshot.encode(epoch, &mut bytes);
     let mut decoded = SessionSnapshot::decode(&mut bytes.freeze(), epoch).expect("encoded bytes decode");

@@ -82,8 +82,8 @@ impl<'a> Bundle<'a> {
         let mut is_relevant = false;
         let mut is_accepted = false;
         source_status::visit(record, Ok(SourceStatus::Accepted), &mut |value, status| {
-            let (element, text) =
-                (SignedSecureElement::of(value), value.as_str().filter(|text| source_status::has_pem(text)));
+            let element = SignedSecureElement::of(value);
+            let text = value.as_str().filter(|text| source_status::has_pem(text));
             let id = aws_id(value);
             if element.is_none() && text.is_none() && id.is_none() {
                 return;
@@ -204,7 +204,8 @@ impl<'a> Bundle<'a> {
         for issuer in issuers.iter().filter(|one| !x509::is_signed_by(&one.der, &one.der)) {
             by_subject.entry(&issuer.subject).or_default().push(issuer);
         }
-        let (mut chains, mut listed) = (HashMap::new(), Vec::new());
+        let mut chains = HashMap::new();
+        let mut listed = Vec::new();
         for BundledCertificate { location, der, issuer, is_ca, .. } in leaves {
             match chains.entry(issuer).or_insert_with_key(|issuer| intermediates(&by_subject, issuer)) {
                 _ if is_ca && !allows_ca => {
@@ -235,7 +236,9 @@ fn intermediates(
     by_subject: &HashMap<&Fingerprint, Vec<&BundledCertificate>>,
     issuer: &Fingerprint,
 ) -> Option<Arc<[Vec<u8>]>> {
-    let (mut names, mut searched, mut found) = (vec![issuer], HashSet::new(), Vec::new());
+    let mut names = vec![issuer];
+    let mut searched = HashSet::new();
+    let mut found = Vec::new();
     while let Some(name) = names.pop() {
         for certificate in by_subject.get(name).filter(|_| searched.insert(name)).into_iter().flatten() {
             if found.len() == CANDIDATES_MAX {

@@ -105,7 +105,9 @@ fn from_directory(
     options: CertificateListOptions<'_>,
     findings: &mut Findings,
 ) -> Result<Vec<ListedCertificate>, Error> {
-    let (mut bundle, mut others, mut unrelated) = (Bundle::new(options), Vec::new(), Vec::new());
+    let mut bundle = Bundle::new(options);
+    let mut others = Vec::new();
+    let mut unrelated = Vec::new();
     for file in files_below(path)? {
         if file.ends_with(INDEX_FILE) {
             bundle.denials.add_index(&input::loose_text(&files::read_large(&file, FILE_MIB_MAX)?));
@@ -202,8 +204,9 @@ fn from_table(path: &Path, text: &str, findings: &mut Findings) -> Vec<ListedCer
             .reject(file, "no column is titled `certificate`: add a header, such as `device,certificate`");
         return Vec::new();
     };
-    let (mut listed, mut seen, mut duplicates) =
-        (Vec::<ListedCertificate>::new(), HashMap::new(), Vec::new());
+    let mut listed = Vec::<ListedCertificate>::new();
+    let mut seen = HashMap::new();
+    let mut duplicates = Vec::new();
     for Row { location, cells: [certificate, device, cells @ ..], ignored_denial } in
         table.rows(&file, text, findings)
     {

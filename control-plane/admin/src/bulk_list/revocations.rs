@@ -78,7 +78,9 @@ pub fn parse_revocations(
     if is_inventory {
         findings.notes.push("The rows identify certificates, so their devices are not revoked.".to_owned());
     }
-    let (mut entries, mut seen, mut repeated) = (Vec::new(), HashSet::new(), Vec::new());
+    let mut entries = Vec::new();
+    let mut seen = HashSet::new();
+    let mut repeated = Vec::new();
     for (location, cells) in rows {
         match target(cells, options, is_inventory) {
             Ok(target) if seen.insert(target.clone()) => entries.push((location, target)),

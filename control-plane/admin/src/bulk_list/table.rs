@@ -89,7 +89,9 @@ impl<const N: usize> Table<N> {
             return Vec::new();
         }
         self.note_ignored_columns(findings);
-        let (mut rows, mut skipped, mut lines) = (Vec::new(), Vec::new(), fields::lines(text));
+        let mut rows = Vec::new();
+        let mut skipped = Vec::new();
+        let mut lines = fields::lines(text);
         while let Some(line) = lines.next() {
             let location = file.at(line.number);
             if is_comment(line.text) || (line.number < self.header_line && !self.could_be_entry(line.text)) {

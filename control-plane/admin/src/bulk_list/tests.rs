@@ -7,8 +7,8 @@ use super::*;
 
 /// The entries as text, or the errors.
 fn revocations(text: &str, has_issuer: bool) -> Result<String, String> {
-    let (mut findings, options) =
-        (Findings::default(), RevocationListOptions { has_issuer, serial_format: None });
+    let mut findings = Findings::default();
+    let options = RevocationListOptions { has_issuer, serial_format: None };
     let entries = parse_revocations(&Location::of(Path::new("list")), text, options, &mut findings);
     let describe = |(_, target)| match target {
         RevocationTarget::Fingerprint(fingerprint) => format!("{fingerprint:.4}"),
@@ -84,7 +84,8 @@ proptest! {
 fn chain() -> [String; 3] {
     let mut above: Option<Issuer<'_, KeyPair>> = None;
     ["root", "intermediate", "leaf"].map(|name| {
-        let (mut params, key) = (CertificateParams::default(), KeyPair::generate().expect("a key"));
+        let mut params = CertificateParams::default();
+        let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).expect("a key");
         params.distinguished_name.push(DnType::CommonName, name);
         params.is_ca = if name == "leaf" { IsCa::NoCa } else { IsCa::Ca(BasicConstraints::Unconstrained) };
         let signed =
@@ -96,9 +97,11 @@ fn chain() -> [String; 3] {
 
 #[test]
 fn bundles_directories_and_tables_yield_leaves_with_their_intermediates() {
-    let (directory, [root, intermediate, leaf]) = (tempfile::tempdir().expect("a directory"), chain());
+    let directory = tempfile::tempdir().expect("a directory");
+    let [root, intermediate, leaf] = chain();
     let read = |name: &str, text: String| {
-        let (path, mut findings) = (directory.path().join(name), Findings::default());
+        let path = directory.path().join(name);
+        let mut findings = Findings::default();
         if !name.is_empty() {
             std::fs::write(&path, text).expect("written");
         }
@@ -132,9 +135,11 @@ fn bundles_directories_and_tables_yield_leaves_with_their_intermediates() {
 
 /// Returns the statuses and the errors of an export, whose placeholders stand for a new certificate.
 fn read_export(text: &str) -> (Vec<crate::source_status::SourceStatus>, String) {
-    let (directory, [_, intermediate, leaf]) = (tempfile::tempdir().expect("a directory"), chain());
+    let directory = tempfile::tempdir().expect("a directory");
+    let [_, intermediate, leaf] = chain();
     let der = revoq_credentials::pem::der_or_pem("leaf", "CERTIFICATE", leaf.as_bytes()).expect("PEM");
-    let (path, mut findings) = (directory.path().join("export"), Findings::default());
+    let path = directory.path().join("export");
+    let mut findings = Findings::default();
     let text = text
         .replace("<id>", &Fingerprint::of(&der).to_string())
         .replace("<ca>", &format!("{intermediate:?}"));

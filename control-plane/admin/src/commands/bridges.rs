@@ -159,14 +159,15 @@ struct BridgeArgs {
 /// # Errors
 /// [`Error::Status`], [`Error::File`], [`Error::Input`], [`Error::Unconfirmed`].
 pub async fn run(app: &mut CommandContext<'_>, command: BridgeCommand) -> Result<(), Error> {
-    let (tenant, api) = (app.tenant().await?.to_string(), app.api()?);
+    let tenant = app.tenant().await?.to_string();
+    let api = app.api()?;
     let named = |name: &BridgeName| v1::BridgeName { tenant: tenant.clone(), name: name.to_string() };
     let (response, summary, wait) = match command {
         BridgeCommand::Create(CreateBridgeArgs { url, common, repeat }) => {
             let request = common.request(tenant, Some(url), common.rules())?;
             let declared =
                 v1::BridgeWithOptions { bridge: Some(request.clone()), options: Some(common.options()) };
-            if repeat.is_done(app, (&request.tenant, &request.name), Object::Bridge(declared)).await? {
+            if repeat.is_done(app, &request.tenant, &request.name, Object::Bridge(declared)).await? {
                 return Ok(());
             }
             let response = configure(&api, true, request, common.options()).await?;
@@ -321,7 +322,8 @@ impl StoredValue {
 }
 
 fn limit_to(direction: BridgeDirection, rules: Vec<v1::BridgeRule>) -> Vec<v1::BridgeRule> {
-    let (kept, both) = (direction.to_string(), BridgeDirection::Both.to_string());
+    let kept = direction.to_string();
+    let both = BridgeDirection::Both.to_string();
     let matching = rules.into_iter().filter(|rule| rule.direction == kept || rule.direction == both);
     matching.map(|rule| v1::BridgeRule { direction: kept.clone(), ..rule }).collect()
 }

@@ -19,7 +19,8 @@ pub(super) async fn run<S>(
 ) -> Result<Option<u64>, Error> {
     let total = batches.iter().map(Vec::len).sum();
     let progress = ProgressIndicator::bar(total as u64, "steps done");
-    let (mut done, mut revision) = (0, None);
+    let mut done = 0;
+    let mut revision = None;
     for batch in batches {
         let mut results = stream::iter(batch).map(|step| send(step)).buffer_unordered(IN_FLIGHT_MAX);
         while let Some(result) = results.next().await {

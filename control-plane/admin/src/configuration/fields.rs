@@ -65,7 +65,9 @@ impl Fields {
     }
 
     fn policy(&mut self, policy: v1::PolicyDeclaration) {
-        let (mut devices, mut labels, mut is_for_all) = (Vec::new(), Vec::new(), false);
+        let mut devices = Vec::new();
+        let mut labels = Vec::new();
+        let mut is_for_all = false;
         for clients in policy.clients.into_iter().filter_map(|one| one.clients) {
             match clients {
                 Clients::Device(name) => devices.push(name),
@@ -124,7 +126,8 @@ impl Fields {
     }
 
     fn bridge(&mut self, declared: v1::BridgeWithOptions) {
-        let (bridge, options) = (declared.bridge.unwrap_or_default(), declared.options.unwrap_or_default());
+        let bridge = declared.bridge.unwrap_or_default();
+        let options = declared.options.unwrap_or_default();
         let rules = bridge.rules.into_iter().filter_map(|rule| BridgeRule::try_from(rule).ok());
         self.text("url", bridge.url);
         self.list("topics", rules.map(|rule| Field::Text(rule.to_string())));

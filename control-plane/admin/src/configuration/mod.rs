@@ -58,7 +58,9 @@ pub struct Entry {
 
 impl Entry {
     fn new(tenant: &str, name: &str, object: Object, line: usize) -> Entry {
-        let (tenant, name, object) = (tenant.to_owned(), name.to_owned(), Some(object));
+        let tenant = tenant.to_owned();
+        let name = name.to_owned();
+        let object = Some(object);
         let declaration = v1::Declaration { tenant, name, object, ..Default::default() };
         Entry { declaration, line, ..Entry::default() }
     }

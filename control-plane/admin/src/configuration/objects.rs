@@ -25,7 +25,8 @@ const REGISTRATIONS: [(&str, Option<bool>); 3] =
     [("required", None), ("on-first-use", Some(false)), ("on-approval", Some(true))];
 
 pub(super) fn read(mut root: Table<'_>) -> ConfigurationFile {
-    let (mut entries, has_settings) = (Vec::new(), root.get("settings").is_some());
+    let mut entries = Vec::new();
+    let has_settings = root.get("settings").is_some();
     entries.extend(root.named("settings").into_iter().filter_map(|value| setting("", value)));
     for value in root.named("tenants") {
         if let (Some(name), Some(table)) = (value.name::<TenantName>(), value.table()) {

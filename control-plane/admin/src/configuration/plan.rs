@@ -109,7 +109,9 @@ pub(crate) fn removals(file: &ConfigurationFile, existing: Vec<v1::Declaration>)
 /// Sorts the entries so that each follows those that it needs.
 pub(crate) fn sort(entries: &mut [Entry]) {
     entries.sort_by_cached_key(|Entry { declaration, line, .. }| {
-        let (kind, name, remove) = (Kind::of(declaration), declaration.name.as_str(), declaration.remove);
+        let kind = Kind::of(declaration);
+        let name = declaration.name.as_str();
+        let remove = declaration.remove;
         let is_admission = kind == Kind::ClusterSetting && ADMISSION_SETTINGS.contains(&name);
         let is_early = match kind {
             // Requiring certificates precedes accepting anonymous clients, and refusing them precedes the opposite.
@@ -132,7 +134,8 @@ pub(crate) fn sort(entries: &mut [Entry]) {
 /// Returns the steps for the sorted entries that change, in batches. The steps of one batch may run in any order.
 pub(crate) fn batches(changed: Vec<(Entry, bool)>) -> Vec<Vec<Step>> {
     let kind = |entry: &Entry| Kind::of(&entry.declaration);
-    let (mut ordered, mut rules) = (Vec::new(), Vec::new());
+    let mut ordered = Vec::new();
+    let mut rules = Vec::new();
     let sources = changed.iter().filter(|(entry, _)| kind(entry) == Kind::CrlSource);
     let with_sources: BTreeSet<_> = sources.map(|(entry, _)| entry.declaration.tenant.clone()).collect();
     for (mut entry, is_new) in changed {
@@ -160,7 +163,8 @@ pub(crate) fn batches(changed: Vec<(Entry, bool)>) -> Vec<Vec<Step>> {
             a.is_authorization() && b.is_authorization() && one.declaration.tenant == next.declaration.tenant
         }
     };
-    let (mut batches, mut needs_fence) = (Vec::new(), false);
+    let mut batches = Vec::new();
+    let mut needs_fence = false;
     for run in ordered.chunk_by(is_together) {
         let restricts = kind(&run[0]).is_authorization();
         // A broker node looks up passwords at a replica, which can be ahead of the node's policies.

@@ -27,7 +27,9 @@ pub(crate) struct ExportedFile {
 pub(crate) fn file(declarations: &[v1::Declaration], has_settings: bool) -> ExportedFile {
     let text = if has_settings { "[settings]\n" } else { "" }.to_owned();
     let mut file = ExportedFile { text, variables: BTreeSet::new(), notes: Vec::new() };
-    let (mut section, mut labels, mut authorities) = (None, None, BTreeMap::new());
+    let mut section = None;
+    let mut labels = None;
+    let mut authorities = BTreeMap::new();
     for declaration @ v1::Declaration { tenant, name, excluded, .. } in declarations {
         let (Some(object), kind) = (declaration.object.clone(), Kind::of(declaration)) else {
             file.notes.push(format!("left out {tenant}/{name}, which needs a newer revoqctl"));
@@ -99,7 +101,8 @@ fn new_variable(used: &mut BTreeSet<String>, declaration: &v1::Declaration, key:
     let name = format!("{}_{}_{key}", declaration.tenant, declaration.name).to_ascii_uppercase();
     let name = name.replace(|c: char| !c.is_ascii_alphanumeric(), "_");
     let stem = if name.starts_with(|c: char| c.is_ascii_digit()) { format!("_{name}") } else { name };
-    let (mut name, mut number) = (stem.clone(), 1);
+    let mut name = stem.clone();
+    let mut number = 1;
     while !used.insert(name.clone()) {
         number += 1;
         name = format!("{stem}_{number}");
@@ -109,7 +112,8 @@ fn new_variable(used: &mut BTreeSet<String>, declaration: &v1::Declaration, key:
 
 /// Names an object, as in `policy acme/devices`.
 pub(crate) fn subject(declaration: &v1::Declaration) -> String {
-    let (kind, v1::Declaration { tenant, name, .. }) = (Kind::of(declaration), declaration);
+    let kind = Kind::of(declaration);
+    let v1::Declaration { tenant, name, .. } = declaration;
     if tenant.is_empty() || kind == Kind::Tenant {
         format!("{} {name}", kind.noun())
     } else {
@@ -127,7 +131,8 @@ pub(crate) fn diff(result: &v1::DeclarationResult, referenced: &BTreeSet<String>
     let removed = before.0.iter().filter(|(key, _)| after.get(key).is_none());
     let mut lines = Vec::new();
     for (key, _) in after.0.iter().chain(removed) {
-        let (old, new) = (before.get(key), after.get(key));
+        let old = before.get(key);
+        let new = after.get(key);
         if old == new {
             let is_replaced = result.changed_secrets.iter().any(|changed| changed == key);
             lines.extend(is_replaced.then(|| format!("~ {key} = (another secret)")));
@@ -153,7 +158,8 @@ pub(crate) fn diff(result: &v1::DeclarationResult, referenced: &BTreeSet<String>
 
 /// Shows the lines that both texts start and end with as context.
 fn changed_lines(old: &str, new: &str) -> Vec<String> {
-    let (old, new): (Vec<_>, Vec<_>) = (old.lines().collect(), new.lines().collect());
+    let old: Vec<_> = old.lines().collect();
+    let new: Vec<_> = new.lines().collect();
     let start = old.iter().zip(&new).take_while(|(one, other)| one == other).count();
     let end = old[start..]
         .iter()

@@ -55,7 +55,8 @@ impl<'a> Table<'a> {
     pub(super) fn new(source: &'a Source<'a>, table: &'a DeTable<'a>, line: usize) -> Table<'a> {
         let mut values = Vec::new();
         for (key, value) in table {
-            let (line, offset) = (source.line(key.span().start), value.span().start);
+            let line = source.line(key.span().start);
+            let offset = value.span().start;
             values.push(Value { source, key: key.get_ref(), value: value.get_ref(), line, offset });
         }
         values.sort_by_key(|value| value.line);
@@ -102,7 +103,8 @@ impl<'a> Table<'a> {
 
     /// Reports the keys that were not requested, and adds the lines of the others to `entry`.
     pub(super) fn finish(self, entry: Entry) -> Entry {
-        let (mut lines, mut referenced) = (BTreeMap::new(), BTreeSet::new());
+        let mut lines = BTreeMap::new();
+        let mut referenced = BTreeSet::new();
         for value in &self.values {
             if !self.known.contains(&value.key) {
                 let hint = if value.value.is_table() { "; a name with a dot needs quotes" } else { "" };

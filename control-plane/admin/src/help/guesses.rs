@@ -125,7 +125,8 @@ pub(crate) fn add_tips(mut error: clap::Error, root: &Command, arguments: &[OsSt
 
 /// Returns the command that the arguments name before the word `unknown`, and its words without aliases.
 fn typed_command<'a>(root: &'a Command, arguments: &[OsString], unknown: &str) -> (String, &'a Command) {
-    let (mut path, mut command) = (Vec::new(), root);
+    let mut path = Vec::new();
+    let mut command = root;
     let mut words = arguments.iter().skip(1).map(|word| word.to_string_lossy());
     while let Some(word) = words.next() {
         if let Some(subcommand) = command.find_subcommand(&*word) {

@@ -30,7 +30,8 @@ pub(crate) fn complete(root: Command) -> Command {
 fn grouped_commands(root: &Command) -> String {
     let mut list = root.clone().help_template("{subcommands}");
     let mut text = format!("\n  {}", list.render_help().ansi().to_string().trim());
-    let (header, literal) = (root.get_styles().get_header(), root.get_styles().get_literal());
+    let header = root.get_styles().get_header();
+    let literal = root.get_styles().get_literal();
     for (first, task) in GROUPS {
         let row = format!("\n  {literal}{first}{literal:#} ");
         text = text.replacen(&row, &format!("\n\n{header}Commands to {task}:{header:#}{row}"), 1);

@@ -75,7 +75,8 @@ fn rule(line: &Directive, findings: &mut Findings) -> Option<Rule> {
         "readwrite" => Ok(Access::ReadWrite),
         _ => Err(line.finding("expected read, write, readwrite or deny before the topic")),
     };
-    let (access, filter) = (findings.require(access)?, filter.trim_ascii());
+    let access = findings.require(access)?;
+    let filter = filter.trim_ascii();
     if is_reserved(filter) {
         findings.skip(line.finding("this prefix has another meaning in Revoq"));
         return None;

@@ -120,7 +120,8 @@ fn seconds(text: &str) -> Option<u32> {
 }
 
 fn server_certificates(files: &dyn SourceFiles, listeners: &[Listener], findings: &mut Findings) -> Table {
-    let (mut certificates, mut keys) = (Vec::new(), Vec::new());
+    let mut certificates = Vec::new();
+    let mut keys = Vec::new();
     let path = |directive: &Directive| files.locate(&directive.value).display().to_string();
     for Listener { section, .. } in listeners {
         let Some((certificate, key)) = section.get("certfile").zip(section.get("keyfile")) else { continue };

@@ -116,7 +116,8 @@ impl Configuration {
     ) {
         let Some(text) = findings.require(files.text(path)) else { return };
         // As in mosquitto, a section never continues in another file.
-        let (mut current, mut bridge) = (DEFAULT_LISTENER, None);
+        let mut current = DEFAULT_LISTENER;
+        let mut bridge = None;
         for directive in Directive::lines(path, &text) {
             match directive.name.as_str() {
                 "include_dir" if is_included => {

@@ -182,7 +182,8 @@ impl Listener {
                 findings.skip(unused.finding("the listener does not ask for client certificates"));
             }
         }
-        let (has_login, has_certificate) = (self.login != Login::Ignored, self.requires_certificate);
+        let has_login = self.login != Login::Ignored;
+        let has_certificate = self.requires_certificate;
         let trusts_names = !has_login && section.get("acl_file").is_some();
         let differences = [
             (

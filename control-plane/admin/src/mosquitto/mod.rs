@@ -69,7 +69,8 @@ impl Installation {
                 file.as_ref().map_or_else(Acl::unrestricted, |file| Acl::read(files, file, findings))
             })
         };
-        let (of_users, of_anonymous) = (read_acl(&listeners.user_acl), read_acl(&listeners.anonymous_acl));
+        let of_users = read_acl(&listeners.user_acl);
+        let of_anonymous = read_acl(&listeners.anonymous_acl);
         let authorities = trust::read(files, &listeners.trust, findings);
         let mut users = users::read(files, &listeners, of_users.as_ref(), findings);
         let policies = Policies::translate(of_users.as_ref(), of_anonymous.as_ref(), &mut users, findings);

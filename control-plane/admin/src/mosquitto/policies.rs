@@ -53,7 +53,8 @@ impl Policies {
     ) -> Policies {
         let anonymous =
             of_anonymous.map(|acl| [ordered(acl.anonymous.clone()), patterns(acl, None)].concat());
-        let (mut blocks, mut shared) = (Vec::new(), Vec::new());
+        let mut blocks = Vec::new();
+        let mut shared = Vec::new();
         if let Some(acl) = of_users {
             blocks = translate_blocks(acl, users, findings);
             let needs_guard =
@@ -105,7 +106,8 @@ fn translate_blocks(
     users: &mut BTreeMap<DeviceName, User>,
     findings: &mut Findings,
 ) -> Vec<AttachedPolicy> {
-    let (mut policies, mut known) = (Vec::new(), BTreeSet::new());
+    let mut policies = Vec::new();
+    let mut known = BTreeSet::new();
     for user in users.values_mut() {
         let (place, own) =
             acl.users.get(&user.name).cloned().unwrap_or_else(|| (user.place.clone(), Vec::new()));

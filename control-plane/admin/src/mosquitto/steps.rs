@@ -199,7 +199,9 @@ fn delete(name: &str) -> Step {
 /// Deleting a denied password would forget its denial, so it is kept. A suspended one is replaced by one that
 /// nothing matches, so that a reactivation does not admit a removed user.
 fn removed_passwords(source: &Installation, cluster: &ClusterState) -> [Vec<Step>; 3] {
-    let (mut before, mut passwords, mut after) = (Vec::new(), Vec::new(), Vec::new());
+    let mut before = Vec::new();
+    let mut passwords = Vec::new();
+    let mut after = Vec::new();
     for password @ v1::Password { username, device, .. } in cluster.passwords.values() {
         let is_removed = source.users.get(device.as_str()).is_none_or(|user| user.verifier.is_none());
         let Some(label) = cluster.label(device, PASSWORD_LABEL).filter(|_| is_removed) else { continue };
@@ -224,7 +226,9 @@ fn label_password(device: &str, value: &str) -> Step {
 
 /// Returns three batches: the devices, their passwords, and their final labels.
 fn devices(source: &Installation, cluster: &ClusterState) -> [Vec<Step>; 3] {
-    let (mut before, mut passwords, mut after) = (Vec::new(), Vec::new(), Vec::new());
+    let mut before = Vec::new();
+    let mut passwords = Vec::new();
+    let mut after = Vec::new();
     let suspended = cluster.passwords.values().filter(|it| it.state() == v1::State::Suspended);
     let kept: BTreeSet<_> = suspended.map(|it| it.device.as_str()).collect();
     let relabel = |name: &str, labels| relabel(cluster, name, labels, kept.contains(name));
@@ -232,13 +236,15 @@ fn devices(source: &Installation, cluster: &ClusterState) -> [Vec<Step>; 3] {
         let name = device.to_string();
         let labels: LabelTexts =
             user.labels.iter().map(|(key, value)| ((*key).into(), value.clone())).collect();
-        let (existing, password) = (cluster.devices.get(&name), cluster.passwords.get(&user.name));
+        let existing = cluster.devices.get(&name);
+        let password = cluster.passwords.get(&user.name);
         let is_revoked =
             cluster.is_revoked(&name) || password.is_some_and(|it| it.state() == v1::State::Revoked);
         let is_current = password.is_some()
             && cluster.label(&name, PASSWORD_LABEL) == labels.get(PASSWORD_LABEL).map(String::as_str);
         if let Some(verifier) = user.verifier.as_ref().filter(|_| !is_revoked && !is_current) {
-            let (username, verifier) = (user.name.clone(), Box::new(verifier.into()));
+            let username = user.name.clone();
+            let verifier = Box::new(verifier.into());
             passwords.push(Step::SetPassword { username, device: name.clone(), verifier });
             if password.is_some() {
                 // The old password must not get the new rights, and the label must not vouch for either.
@@ -294,7 +300,8 @@ fn first_use_rules(source: &Installation, cluster: &ClusterState) -> Vec<Step> {
 /// The smallest change of the cluster settings that lets the listeners accept their clients.
 pub(super) fn settings(source: &Installation, cluster: &ClusterState) -> Vec<Step> {
     let listeners = &source.listeners;
-    let (certificate, anonymous) = (cluster.setting("client_certificate"), cluster.setting("anonymous"));
+    let certificate = cluster.setting("client_certificate");
+    let anonymous = cluster.setting("anonymous");
     let relaxes = certificate == "required" && listeners.imported.iter().any(|it| !it.requires_certificate);
     let requests = certificate == "off" && !listeners.trust.is_empty();
     let wanted = match (anonymous, listeners.anonymous_acl.is_some()) {

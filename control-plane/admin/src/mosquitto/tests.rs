@@ -30,7 +30,8 @@ impl SourceFiles for MemoryFiles<'_> {
 }
 
 pub(super) fn read(config: &str, others: &[(&str, &str)]) -> (Installation, Findings) {
-    let (mut findings, files) = (Findings::default(), [&[("main", config)], others].concat());
+    let mut findings = Findings::default();
+    let files = [&[("main", config)], others].concat();
     (
         Installation::read(&MemoryFiles(&files), Path::new("main"), &TenantName::default(), &mut findings),
         findings,
@@ -142,7 +143,8 @@ proptest! {
 
     #[test]
     fn an_interrupted_import_grants_no_more_than_its_sources(old in files(), new in files()) {
-        let (mut cluster, mut allowed) = (new_cluster(), BTreeSet::new());
+        let mut cluster = new_cluster();
+        let mut allowed = BTreeSet::new();
         for (passwd, acl) in [old, new] {
             let (source, findings) = read(WITH_ACL, &[("passwd", &passwd), ("acl", &acl)]);
             prop_assert!(findings.errors.is_empty(), "{findings:?}");

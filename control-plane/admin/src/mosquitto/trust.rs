@@ -33,7 +33,8 @@ pub(super) fn read(
     directives: &[Directive],
     findings: &mut Findings,
 ) -> Vec<TrustedAuthority> {
-    let (mut found, mut crls) = (BTreeMap::new(), BTreeMap::new());
+    let mut found = BTreeMap::new();
+    let mut crls = BTreeMap::new();
     for directive in directives {
         for (place, pem::Block { label, der }) in blocks(files, directive, findings) {
             match label.as_str() {

@@ -62,7 +62,8 @@ impl ColumnLayout {
         let password = order.iter().zip(&header.titles).find(|(column, _)| **column == ColumnRole::Password);
         let is_hashed =
             matches!(password, Some((_, ColumnTitle::Hash))) || header.titles.contains(&ColumnTitle::Salt);
-        let (width, titles) = (header.width.max(order.len()), header.titles.clone());
+        let width = header.width.max(order.len());
+        let titles = header.titles.clone();
         ColumnLayout { dialect: header.dialect, width, order, is_hashed, titles, is_given: !given.is_empty() }
             .checked()
     }

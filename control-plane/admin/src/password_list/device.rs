@@ -13,7 +13,8 @@ const SUFFIX_DIGITS: usize = 16;
 /// # Errors
 /// The name is too long.
 pub fn device_of(username: &Username, prefix: Option<&DeviceName>) -> Result<DeviceName, String> {
-    let (prefix, text) = (prefix.map_or("", DeviceName::as_str), username.as_str());
+    let prefix = prefix.map_or("", DeviceName::as_str);
+    let text = username.as_str();
     let mut name = format!("{prefix}{text}");
     let is_altered = name.parse::<DeviceName>().is_ok_and(|device| device.as_str() != name);
     if is_altered || text.contains('/') || has_suffix(text) {
@@ -51,7 +52,8 @@ mod tests {
         for unchanged in ["pump", "a%2Fb", "J\u{fc}rgen M", "pump (2)"] {
             assert_eq!(device(unchanged), unchanged);
         }
-        let (imitation, long) = (device("a/b"), "/".repeat(128));
+        let imitation = device("a/b");
+        let long = "/".repeat(128);
         assert_eq!(imitation, "a-b (c14cddc033f64b9d)");
         let usernames = [
             "a/b",

@@ -138,7 +138,8 @@ impl PasswordList {
         device_prefix: Option<&DeviceName>,
     ) -> Result<PasswordList, PasswordListErrors> {
         let mut problems = PasswordListErrors::default();
-        let (mut entries, mut denied) = (Vec::with_capacity(lines.len()), Vec::new());
+        let mut entries = Vec::with_capacity(lines.len());
+        let mut denied = Vec::new();
         let mut seen = HashMap::with_capacity(lines.len());
         let mut lines = lines.iter();
         while let Some(line) = lines.next() {

@@ -177,7 +177,9 @@ async fn serial_number_selector_sends_the_issuer_and_both_readings() {
     let env = CliTestEnv::start([MockResponses { transition, ..MockResponses::default() }]).await;
     let mut params = rcgen::CertificateParams::default();
     params.distinguished_name.push(rcgen::DnType::CommonName, "Factory");
-    let authority = params.self_signed(&rcgen::KeyPair::generate().expect("keys")).expect("signed");
+    let authority = params
+        .self_signed(&rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).expect("keys"))
+        .expect("signed");
     std::fs::write(env.path("ca.pem"), authority.pem()).expect("written");
     let out = env.ok("certificate revoke --yes --issuer {}/ca.pem --serial 10").await;
     assert!(out.starts_with("revoke certificate 0x10 of issuer CN=Factory"), "{out}");

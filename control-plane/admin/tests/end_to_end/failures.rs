@@ -69,7 +69,8 @@ async fn unconfirmed_fence_names_the_node() {
 
 #[tokio::test]
 async fn interrupted_fence_resumes_on_another_replica() {
-    let (waiting, done) = (fence(&[], false), fence(&[v1::FenceState::Confirmed], true));
+    let waiting = fence(&[], false);
+    let done = fence(&[v1::FenceState::Confirmed], true);
     let scripts =
         [vec![Ok(waiting)], vec![Ok(done)]].map(|fence| MockResponses { fence, ..MockResponses::default() });
     let env = CliTestEnv::start(scripts).await;

@@ -32,7 +32,8 @@ struct CommandOutput {
 
 impl CliTestEnv {
     async fn start(scripts: impl IntoIterator<Item = MockResponses>) -> CliTestEnv {
-        let (pki, directory) = (TestPki::new(), tempfile::tempdir().expect("a temporary directory"));
+        let pki = TestPki::new();
+        let directory = tempfile::tempdir().expect("a temporary directory");
         let mut servers = Vec::new();
         for script in scripts {
             servers.push(MockServer::start(&pki, script).await);
@@ -70,7 +71,8 @@ impl CliTestEnv {
                 return CommandOutput { code, stdout: String::new(), stderr: error.to_string() };
             }
         };
-        let (mut out, mut notes) = (Vec::new(), Vec::new());
+        let mut out = Vec::new();
+        let mut notes = Vec::new();
         let code = revoq_admin::run(cli, &mut out, &mut notes).await;
         let text = |bytes| String::from_utf8(bytes).expect("UTF-8");
         CommandOutput { code, stdout: text(out), stderr: text(notes) }
@@ -78,7 +80,8 @@ impl CliTestEnv {
 
     /// Runs the binary in a pseudoterminal and types `answer`. Returns the exit code and output.
     async fn run_in_terminal(&self, line: &str, answer: &str) -> (Option<i32>, String) {
-        let (bundle, path) = (self.path("administrator.toml"), self.path("answer"));
+        let bundle = self.path("administrator.toml");
+        let path = self.path("answer");
         let command = format!("{} --context {} {line}", env!("CARGO_BIN_EXE_revoqctl"), bundle.display());
         std::fs::write(&path, answer).expect("written");
         let done = tokio::task::spawn_blocking(move || {

@@ -59,8 +59,10 @@ fn now() -> u64 {
 }
 
 fn message(topic: &str, retain: bool, payload: &[u8]) -> Vec<u8> {
-    let (topic, payload) = (topic.parse().expect("a topic"), Bytes::copy_from_slice(payload));
-    let (qos, properties) = (QoS::AtLeastOnce, PublishProperties::default());
+    let topic = topic.parse().expect("a topic");
+    let payload = Bytes::copy_from_slice(payload);
+    let qos = QoS::AtLeastOnce;
+    let properties = PublishProperties::default();
     let packet = Packet { dup: false, qos, retain, topic, packet_id: None, properties, payload };
     let mut bytes = Vec::new();
     Message::new(packet, MonotonicMillis(now())).encode(ClockEpoch(0), &mut bytes);
@@ -112,7 +114,8 @@ impl MessageLogCluster {
 
     /// Commits these commands of the broker node in one entry.
     async fn propose(&mut self, all: &[LogCommand<'_>]) {
-        let (mut greet, mut commands) = (Vec::new(), Vec::new());
+        let mut greet = Vec::new();
+        let mut commands = Vec::new();
         LogCommand::RegisterProcess(PROCESS).encode(&mut greet);
         all.iter().for_each(|command| command.encode(&mut commands));
         let batches = vec![
@@ -127,7 +130,9 @@ impl MessageLogCluster {
 
     /// Connects a client with a session expiry of one hour.
     async fn connect<'b>(&mut self, client: Client<'b>) -> Session<'b> {
-        let (clean_start, expiry_s, revision) = (false, 3_600, u64::MAX);
+        let clean_start = false;
+        let expiry_s = 3_600;
+        let revision = u64::MAX;
         let fingerprints = Vec::new();
         let claim = ClaimCommand {
             client,
@@ -149,7 +154,10 @@ impl MessageLogCluster {
     }
 
     async fn disconnect(&mut self, client: Client<'_>, session: Session<'_>) {
-        let (claim, expiry_s, is_will_void, streams_opened) = (session.claim, 3_600, true, 0);
+        let claim = session.claim;
+        let expiry_s = 3_600;
+        let is_will_void = true;
+        let streams_opened = 0;
         self.propose(&[LogCommand::Detach(DetachCommand {
             client,
             claim,
@@ -207,7 +215,8 @@ async fn session_show_explains_queued_messages() {
     for line in ["device create pump", "tenant create acme", "device create valve --tenant acme"] {
         cluster.env.ok(line).await;
     }
-    let (pump, valve) = (client("default", "pump", "c"), client("acme", "valve", "c"));
+    let pump = client("default", "pump", "c");
+    let valve = client("acme", "valve", "c");
     let session = cluster.connect(pump).await;
     cluster.subscribe(session, "site/+/#").await;
     cluster.disconnect(pump, session).await;
@@ -239,7 +248,8 @@ async fn purge_removes_one_session_and_requires_it_to_be_offline() {
     let mut cluster = MessageLogCluster::start().await;
     cluster.keep_clients_connected().await;
     cluster.bootstrap_message_log().await;
-    let (pump, valve) = (client("default", "pump", "c"), client("default", "valve", "c"));
+    let pump = client("default", "pump", "c");
+    let valve = client("default", "valve", "c");
     let session = cluster.connect(pump).await;
     cluster.subscribe(session, "a").await;
     cluster.disconnect(pump, session).await;

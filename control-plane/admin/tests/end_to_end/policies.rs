@@ -42,7 +42,8 @@ impl policies_server::Policies for MockPolicies {
     async fn apply(&self, request: Request<v1::ApplyPolicyRequest>) -> Reply<v1::ChangeResponse> {
         let v1::ApplyPolicyRequest { policy, clients, beside } = request.into_inner();
         let (tenant, parsed) = convert::policy(&policy.unwrap_or_default()).expect("a policy");
-        let (name, policy) = (parsed.name.to_string(), Some(convert::to_policy(&tenant, &parsed)));
+        let name = parsed.name.to_string();
+        let policy = Some(convert::to_policy(&tenant, &parsed));
         if let Some(Beside { policy, clients }) = beside {
             self.change(&policy, |known| known.clients = Vec::from_iter(clients))?;
         }

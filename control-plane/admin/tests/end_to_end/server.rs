@@ -27,11 +27,17 @@ impl TestPki {
     pub(crate) fn new() -> TestPki {
         let mut params = CertificateParams::default();
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
-        TestPki(CertifiedIssuer::self_signed(params, KeyPair::generate().expect("keys")).expect("a root"))
+        TestPki(
+            CertifiedIssuer::self_signed(
+                params,
+                KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).expect("keys"),
+            )
+            .expect("a root"),
+        )
     }
 
     pub(crate) fn identity(&self, name: &str) -> Identity {
-        let key = KeyPair::generate().expect("keys");
+        let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).expect("keys");
         let params = CertificateParams::new(vec![name.to_owned()]).expect("a DNS name");
         let certificate = params.signed_by(&key, &self.0).expect("signed");
         Identity {
@@ -105,7 +111,8 @@ impl MockServer {
         let address = incoming.local_addr().expect("bound").to_string();
         let replica =
             MockServices { script: Arc::new(script), seen: Arc::default(), passwords: Arc::default() };
-        let (seen, passwords) = (replica.seen.clone(), replica.passwords.clone());
+        let seen = replica.seen.clone();
+        let passwords = replica.passwords.clone();
         let policies = MockPolicies::default();
         let served = tonic::transport::Server::builder()
             .tls_config(tls)

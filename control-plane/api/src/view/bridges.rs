@@ -94,7 +94,8 @@ impl Bridge {
     #[must_use]
     pub fn new(wire: v1::Bridge, details: &v1::ForwardingDetails) -> Bridge {
         let details = details_of(&details.bridges, &wire.name);
-        let (queue, options) = (queue_status!(wire, details), details.options.unwrap_or_default());
+        let queue = queue_status!(wire, details);
+        let options = details.options.unwrap_or_default();
         from_wire!(wire => Bridge {
             tenant, name, url, protocol, client_id, has_password, ca_certificates, received, inbound_skipped,
             unretained;

@@ -180,7 +180,8 @@ impl IssuedCertificateView {
     /// Converts the response to a registration. Returns `None` if it has no certificate.
     #[must_use]
     pub fn registered(wire: v1::RegisterCertificateResponse) -> Option<IssuedCertificateView> {
-        let (certificate, revision) = (wire.certificate, wire.revision);
+        let certificate = wire.certificate;
+        let revision = wire.revision;
         IssuedCertificateView::new(v1::IssueCertificateResponse {
             certificate,
             revision,

@@ -42,7 +42,8 @@ pub struct Diagnosis {
 
 impl From<v1::Diagnosis> for Diagnosis {
     fn from(wire: v1::Diagnosis) -> Diagnosis {
-        let (sessions, time_ms) = (wire.persistent_sessions.into_iter(), wire.time_ms);
+        let sessions = wire.persistent_sessions.into_iter();
+        let time_ms = wire.time_ms;
         from_wire!(wire => Diagnosis {
             is_connected, status, connections_count, limits, missing, is_log_missing;
             client: wire.client.unwrap_or_default().into(),
@@ -149,7 +150,8 @@ pub struct ConnectionActivity {
 
 impl From<v1::ClientConnection> for ClientConnection {
     fn from(wire: v1::ClientConnection) -> ClientConnection {
-        let (mut session, total) = (wire.session.unwrap_or_default(), wire.total.unwrap_or_default());
+        let mut session = wire.session.unwrap_or_default();
+        let total = wire.total.unwrap_or_default();
         let activity = session.activity.take().map(|activity| {
             from_wire!(activity => ConnectionActivity {
                 subscriptions_count, queued, dropped, is_persistent;

@@ -181,7 +181,8 @@ impl<'de> Deserialize<'de> for Timestamp {
 /// Formats a duration in its two largest units: `3d 4h`.
 #[must_use]
 pub fn time_span(ms: u64) -> String {
-    let (seconds, mut parts) = (ms / 1000, Vec::new());
+    let seconds = ms / 1000;
+    let mut parts = Vec::new();
     for (unit, length, of_larger) in [("d", 86_400, u64::MAX), ("h", 3_600, 24), ("m", 60, 60), ("s", 1, 60)]
     {
         let count = seconds / length % of_larger;

@@ -166,7 +166,8 @@ impl SessionPurgeResult {
     /// Returns a summary without a trailing newline.
     #[must_use]
     pub fn summary(&self) -> String {
-        let (owner, waiting) = (self.session.owner(), self.session.queued_text());
+        let owner = self.session.owner();
+        let waiting = self.session.queued_text();
         let cut = self.session.node_name.as_ref();
         if self.dry_run {
             let cut = cut.map_or(String::new(), |node| format!("; its connection to {node} would be cut"));

@@ -207,7 +207,8 @@ impl PolicyStatement {
     /// Describes the topics that the statement matches for this client.
     fn topics(&self) -> String {
         let mut words = self.text.split(' ');
-        let (effect, filter) = (words.next(), words.nth(1).filter(|_| !self.is_limit()));
+        let effect = words.next();
+        let filter = words.nth(1).filter(|_| !self.is_limit());
         match (&self.filter, filter, effect) {
             (Some(filter), ..) => filter.clone(),
             (None, None, _) => String::new(),

@@ -93,7 +93,8 @@ impl RetainedMessage {
             return "(withheld)".to_owned();
         }
         let shown = self.payload.len().min(PAYLOAD_BYTES_SHOWN as usize);
-        let (shown, is_truncated) = (&self.payload[..shown], (shown as u64) < self.size);
+        let is_truncated = (shown as u64) < self.size;
+        let shown = &self.payload[..shown];
         let Some(text) = text(shown, is_truncated) else { return first_bytes(&self.payload, self.size) };
         if is_truncated { format!("{text}…") } else { text.to_owned() }
     }
@@ -180,7 +181,8 @@ impl RetainedDeleted {
     /// Returns a summary without a trailing newline.
     #[must_use]
     pub fn summary(&self) -> String {
-        let (messages, bytes) = (plural(self.messages, "retained message"), plural(self.bytes, "byte"));
+        let messages = plural(self.messages, "retained message");
+        let bytes = plural(self.bytes, "byte");
         if self.dry_run {
             return format!("dry run: {messages} with {bytes} would be deleted");
         }

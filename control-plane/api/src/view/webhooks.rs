@@ -31,8 +31,8 @@ impl Webhook {
     /// Converts a response. `authorized` names the webhooks that have an `Authorization` header.
     #[must_use]
     pub fn new(wire: v1::Webhook, authorized: &[String], details: &v1::ForwardingDetails) -> Webhook {
-        let (has_authorization, details) =
-            (authorized.contains(&wire.name), details_of(&details.webhooks, &wire.name));
+        let has_authorization = authorized.contains(&wire.name);
+        let details = details_of(&details.webhooks, &wire.name);
         let queue = queue_status!(wire, details);
         from_wire!(wire => Webhook { tenant, name, filter, url, batch_size; has_authorization, queue, })
     }

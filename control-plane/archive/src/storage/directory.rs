@@ -64,7 +64,8 @@ impl Directory {
     }
 
     pub(super) async fn list(&self) -> io::Result<Vec<(String, u64)>> {
-        let (mut names, mut files) = (self.names().await?, Vec::new());
+        let mut names = self.names().await?;
+        let mut files = Vec::new();
         while !names.is_empty() {
             let page = names.split_off(names.len().saturating_sub(PAGE_FILES));
             let add_sizes = move |path: &Path| {
@@ -142,7 +143,8 @@ impl PartialFile {
 
     /// Syncs each part, so that no single call has gigabytes to flush.
     pub(super) async fn append(&mut self, name: &str, part: Vec<u8>, is_last: bool) -> io::Result<()> {
-        let (is_first, target) = (self.temporary.is_none(), self.directory.path.join(name));
+        let is_first = self.temporary.is_none();
+        let target = self.directory.path.join(name);
         let temporary = match &self.temporary {
             Some(path) => path.clone(),
             None => self.temporary.insert(self.directory.path.join(temporary_name()?)).clone(),
@@ -189,8 +191,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn calls_that_hang_time_out_and_hold_few_threads() {
-        let (directory, released) =
-            (Directory::new(Path::new("unused")), Arc::new(std::sync::OnceLock::new()));
+        let directory = Directory::new(Path::new("unused"));
+        let released = Arc::new(std::sync::OnceLock::new());
         let calls = (0..2 * THREADS_MAX).map(|_| {
             let released = released.clone();
             directory.run(move |_| Ok(*released.wait()))

@@ -153,7 +153,8 @@ fn failure(action: &'static str, path: String, error: &io::Error) -> Error {
     while let Some(source) = root.source() {
         root = source;
     }
-    let (text, root) = (error.to_string(), root.to_string());
+    let text = error.to_string();
+    let root = root.to_string();
     let reason = if text.contains(&root) { text } else { format!("{text}: {root}") };
     Error::Storage { action, path, reason: reason.replace('\n', " ") }
 }

@@ -77,7 +77,8 @@ impl Bucket {
     }
 
     pub(super) async fn list(&self) -> io::Result<Vec<(String, u64)>> {
-        let (mut files, mut page_token) = (Vec::new(), None);
+        let mut files = Vec::new();
+        let mut page_token = None;
         let prefix = (!self.prefix.is_empty()).then_some(&*self.prefix);
         loop {
             let options =
@@ -99,7 +100,8 @@ impl Bucket {
     }
 
     pub(super) async fn read(&self, name: &str, range: Range<u64>, mut data: Vec<u8>) -> io::Result<Bytes> {
-        let (key, options) = (self.key(name)?, GetOptions::new().with_range(Some(range)));
+        let key = self.key(name)?;
+        let options = GetOptions::new().with_range(Some(range));
         let mut parts = with_timeout(self.client.get_opts(&key, options)).await?.into_stream();
         // Many reads share the link, so only a lack of progress is an error.
         while let Some(part) = with_timeout(parts.try_next()).await? {

@@ -7,7 +7,8 @@ use super::*;
 
 /// A base at revision 1, and three segments up to revision 9.
 fn three_segments() -> (TestArchive, Log, [String; 3]) {
-    let (test, log) = (TestArchive::new(), Log::new(ORIGINAL, 9));
+    let test = TestArchive::new();
+    let log = Log::new(ORIGINAL, 9);
     test.base(1);
     let names = [0, 3, 6].map(|after| test.segment(&log, after, after + 3));
     assert_eq!(test.restore(None), Ok(log.expected(1, 9)));
@@ -22,7 +23,8 @@ proptest! {
         base in 0..12_u64,
         ranges in vec((0..16_u64, 0..8_u64), 0..14),
     ) {
-        let (test, log) = (TestArchive::new(), Log::new(ORIGINAL, 24));
+        let test = TestArchive::new();
+        let log = Log::new(ORIGINAL, 24);
         test.base(base);
         for (after, count) in &ranges {
             test.segment(&log, *after, after + count);
@@ -161,8 +163,8 @@ fn a_lost_or_damaged_base_never_selects_an_older_state() {
 #[test]
 fn the_latest_epoch_is_restored_unless_an_earlier_one_continued() {
     let (test, _, _) = three_segments();
-    let (original, drill) =
-        (Log::new(ORIGINAL, 10), Log::new(History { epoch: 100, kept: 9, ..ORIGINAL }, 5));
+    let original = Log::new(ORIGINAL, 10);
+    let drill = Log::new(History { epoch: 100, kept: 9, ..ORIGINAL }, 5);
     test.base(101);
     test.segment(&drill, 101, 105);
     assert_eq!(test.restore(None), Ok(drill.expected(101, 105)));
@@ -189,7 +191,8 @@ fn an_entry_may_end_anywhere_in_a_chunk_and_exceed_the_largest_chunk() {
 #[test]
 fn many_small_segments_are_restored_and_pruned() {
     let count = if is_long() { 100_000 } else { 2_500 };
-    let (test, log) = (TestArchive::new(), Log::new(ORIGINAL, count));
+    let test = TestArchive::new();
+    let log = Log::new(ORIGINAL, count);
     test.base(0);
     for after in 0..count {
         test.segment(&log, after, after + 1);

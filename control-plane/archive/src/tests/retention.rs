@@ -43,7 +43,9 @@ proptest! {
         steps in vec((0..10_u8, 0..4_u64), 0..30),
         keep in 1..5_usize,
     ) {
-        let (test, mut log, mut revision) = (TestArchive::new(), Log::new(ORIGINAL, 100), 0);
+        let test = TestArchive::new();
+        let mut log = Log::new(ORIGINAL, 100);
+        let mut revision = 0;
         let mut histories = vec![ORIGINAL];
         for (step, count) in [(1, 1)].into_iter().chain(steps) {
             if step == 0 {
@@ -65,7 +67,8 @@ proptest! {
 
 #[test]
 fn other_files_and_the_segments_of_a_manual_backup_stay() -> std::io::Result<()> {
-    let (test, log) = (TestArchive::new(), Log::new(ORIGINAL, 9));
+    let test = TestArchive::new();
+    let log = Log::new(ORIGINAL, 9);
     let expired = [test.base(1), test.segment(&log, 1, 3), ".revoq-partial-old".to_owned()];
     File::create(test.path(&expired[2]))?.set_modified(SystemTime::UNIX_EPOCH)?;
     test.write("before-upgrade.backup", &test.take(&test.base(4)));
@@ -110,7 +113,8 @@ fn unscheduled_backups_do_not_shorten_the_history() {
 
 #[test]
 fn later_epochs_are_moved_only_if_the_rest_restores_the_cluster() {
-    let (test, log) = (TestArchive::new(), Log::new(ORIGINAL, 3));
+    let test = TestArchive::new();
+    let log = Log::new(ORIGINAL, 3);
     let drill = Log::new(History { epoch: 100, kept: 2, ..ORIGINAL }, 1);
     // The last file is from a second drill, which ended before its first segment.
     let later = [test.base(100), test.segment(&drill, 100, 101), test.base(200)];

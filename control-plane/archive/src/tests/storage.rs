@@ -80,7 +80,8 @@ async fn every_request_to_a_silent_server_ends() -> TestResult {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn a_large_base_streams_and_appears_only_when_it_is_complete() -> TestResult {
-    let (parent, mebibytes) = (TempDir::new()?, if is_long() { 4_200_u32 } else { 20 });
+    let parent = TempDir::new()?;
+    let mebibytes = if is_long() { 4_200_u32 } else { 20 };
     let path = parent.path().join("new/archive");
     let archive = Archive::open(&Location::Directory(path.clone()))?;
     assert!(matches!(archive.catalog().await?.plan(None), Err(Error::NoBase { epoch: None, .. })));
@@ -91,13 +92,15 @@ async fn a_large_base_streams_and_appears_only_when_it_is_complete() -> TestResu
 
     let header = Header { cluster: "plant".into(), revision: 1, audit: 0, time: Millis(0) };
     let (mut encryptor, start) = Encryptor::new(&secret(0), &header)?;
-    let (mut upload, chunk) = (archive.upload("a.backup"), |n: u32| n.to_be_bytes().repeat(1 << 18));
+    let mut upload = archive.upload("a.backup");
+    let chunk = |n: u32| n.to_be_bytes().repeat(1 << 18);
     upload.write(&start).await?;
     for n in 1..=mebibytes {
         upload.write(&encryptor.seal(chunk(n), n == mebibytes)?).await?;
     }
     assert!(!archive.contains("a.backup").await? && archive.catalog().await?.bases.is_empty());
-    let (bytes, plan) = (upload.finish().await?, archive.catalog().await?.plan(None)?);
+    let bytes = upload.finish().await?;
+    let plan = archive.catalog().await?.plan(None)?;
     assert_eq!((bytes, path.join("a.backup").metadata()?.permissions().mode() & 0o077), (plan.bytes(), 0));
 
     let (_, mut chunks) = crate::open_backup(&[secret(0)], archive.download(&plan.base))?;

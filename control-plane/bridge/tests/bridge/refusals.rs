@@ -56,7 +56,8 @@ fn a_flood_from_one_device_is_set_aside_with_few_connections() {
 fn good_messages_keep_pace_with_refused_ones_on_many_topics() {
     for (period_ms, lag_max) in [(1_000, 20), (20_000, 100)] {
         for (seed, mut world) in (0..2).flat_map(|seed| refusing("bad").map(|world| (seed, world))) {
-            let (mut good, mut bad) = (Vec::new(), Vec::new());
+            let mut good = Vec::new();
+            let mut bad = Vec::new();
             (world.seed, world.is_fast) = (seed, true);
             world.run_with(150_000, |world| {
                 let now = world.now.min(120_000);

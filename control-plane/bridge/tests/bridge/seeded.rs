@@ -22,7 +22,8 @@ fn simulate(world: &mut World, has_refusals: bool) -> [Vec<String>; 2] {
     for _ in 0..12 {
         world.peer.limits.receive_max = NonZeroU16::new(world.random(8)).filter(|_| !world.peer.is_v3);
         world.local.limits.receive_max = NonZeroU16::new(world.random(8));
-        let (duration_ms, mut committed) = (world.random(1_500), world.progress.clone());
+        let duration_ms = world.random(1_500);
+        let mut committed = world.progress.clone();
         world.run_with(duration_ms.into(), |world| match world.random(40) {
             0..5 => {
                 world.queue.push(message(&format!("here/{}", world.now), 20));
@@ -50,7 +51,8 @@ fn simulate(world: &mut World, has_refusals: bool) -> [Vec<String>; 2] {
 #[test]
 fn every_message_arrives_in_order_and_the_bridge_recovers() {
     for seed in 0..200_u64 {
-        let (mut world, has_refusals) = (World::new(&["# both 1 here/ there/"]), seed.is_multiple_of(2));
+        let mut world = World::new(&["# both 1 here/ there/"]);
+        let has_refusals = seed.is_multiple_of(2);
         (world.seed, world.peer.is_v3) = (seed, seed.is_multiple_of(3));
         let expected = simulate(&mut world, has_refusals);
         assert!(world.is_active() && world.peer.queue.is_empty(), "seed {seed}: {:?}", world.progress);

@@ -60,8 +60,8 @@ impl Server {
     }
 
     pub(crate) fn run(&mut self) {
-        let (bytes_max, mut unacknowledged) =
-            (self.limits.packet_size_max.map_or(PACKET_SIZE_MAX, u32::from), 0);
+        let bytes_max = self.limits.packet_size_max.map_or(PACKET_SIZE_MAX, u32::from);
+        let mut unacknowledged = 0;
         while let Peek::Frame(len) = peek(&self.input, bytes_max).expect("within Maximum Packet Size") {
             let frame = self.input.split_to(len).freeze();
             unacknowledged += u16::from(frame[0] & 0xF6 == 0x32);

@@ -45,7 +45,8 @@ pub(crate) struct World {
 }
 
 pub(crate) fn message(topic: &str, bytes: usize) -> Publish {
-    let (topic, payload) = (topic.parse().expect("a topic"), Bytes::from(vec![b'x'; bytes]));
+    let topic = topic.parse().expect("a topic");
+    let payload = Bytes::from(vec![b'x'; bytes]);
     let properties = PublishProperties::default();
     Publish { dup: false, qos: QoS::AtLeastOnce, retain: false, topic, packet_id: None, properties, payload }
 }
@@ -96,13 +97,15 @@ impl World {
         let end = self.now + duration_ms;
         while self.now < end {
             let connect = Connect::new(self.peer.version(), "bridge".parse().expect("a client ID"));
-            let (address, tunnel) = (String::new(), Some(connect.client_id.clone()));
-            let (subscription, options) = (&subscription, &self.options.clone());
+            let address = String::new();
+            let tunnel = Some(connect.client_id.clone());
+            let subscription = &subscription;
+            let options = &self.options.clone();
             let connected_at = Position(self.queue.len() as u64);
             let config =
                 LinkConfig { subscription, address, epoch: 0, connect, tunnel, options, connected_at };
-            let (mut link, mut error) =
-                (Link::new(self.now, config, &mut tracker).expect("a valid login"), None);
+            let mut link = Link::new(self.now, config, &mut tracker).expect("a valid login");
+            let mut error = None;
             while self.now < end && error.is_none() {
                 let queued = self.queue.len();
                 each(self);
@@ -117,7 +120,7 @@ impl World {
                 self.peer.run();
             }
             if let Some(error) = error {
-                self.now += tracker.handle_failure((self.now, self.seed), &error);
+                self.now += tracker.handle_failure(self.now, self.seed, &error);
                 self.commit(tracker.poll_report().expect("the failure is reported"));
             }
             self.request = None;

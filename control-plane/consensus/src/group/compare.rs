@@ -44,7 +44,8 @@ enum DigestVerdict {
 pub(crate) async fn run_comparison(group: WeakGroup, mut applied: watch::Receiver<u64>, every: Duration) {
     let mut ticks = interval(every);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    let (mut undecided_rounds, mut agreed) = (0, None);
+    let mut undecided_rounds = 0;
+    let mut agreed = None;
     loop {
         if let Some(agreed) = agreed.take() {
             _ = timeout(every * IDLE_INTERVALS_MAX, applied.wait_for(|applied| *applied != agreed)).await;
@@ -63,7 +64,8 @@ impl Group {
     /// Requests the voters' digests. If a digest differs, requests every voter's digest again at the index of
     /// the mismatch. Sets `agreed` to an index at which every voter has this replica's digest, if there is one.
     async fn compare(&self, agreed: &mut Option<u64>) -> Option<(u64, DigestVerdict)> {
-        let (own, shared_state) = (self.config().node, self.shared_state());
+        let own = self.config().node;
+        let shared_state = self.shared_state();
         let members = self.status().members;
         let voters: BTreeSet<u64> =
             members.iter().filter(|member| member.voter).map(|member| member.node).collect();

@@ -243,7 +243,8 @@ const DEPOSED_LEADER_TIMEOUT: Duration = Duration::from_secs(1);
 const RETRY_DELAY: Duration = Duration::from_millis(5);
 
 pub(crate) fn check_size(command: &Bytes, size_max: usize) -> Result<(), Error> {
-    let (limit, actual) = (size_max as u64, command.len() as u64);
+    let limit = size_max as u64;
+    let actual = command.len() as u64;
     if actual <= limit {
         return Ok(());
     }

@@ -58,7 +58,8 @@ mod tests {
 
     /// Returns the intervals for heartbeats at a time, with a last index and a silence. Times are in ms.
     fn intervals(config: &Config, heartbeats: &[(u64, u64, u64)]) -> Vec<u128> {
-        let (start, ms) = (Instant::now(), Duration::from_millis);
+        let start = Instant::now();
+        let ms = Duration::from_millis;
         let mut pacer = HeartbeatPacer::new(config, start);
         let next =
             |&(at, last_log, silence)| pacer.next_interval(start + ms(at), last_log, Some(ms(silence)));

@@ -132,7 +132,8 @@ impl Group {
         if learners.is_empty() {
             return Ok(true);
         }
-        let (target, round) = (self.status().last_log, self.config().election_max);
+        let target = self.status().last_log;
+        let round = self.config().election_max;
         let have_caught_up = |metrics: &RaftMetrics<TypeConfig>| {
             learners.iter().all(|node| {
                 let matched = metrics.replication.as_ref().and_then(|all| all.get(node)?.as_ref());

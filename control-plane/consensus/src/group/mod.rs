@@ -219,9 +219,11 @@ impl Group {
         let shared_state = SharedMachineState::open(Arc::clone(&rows), config.changes_kept)?;
         let channels = Arc::new(ReplicaChannels::new(config.group, dial, Arc::clone(&config.features)));
         let mut log = LogStore::open(Arc::clone(&rows))?;
-        let (vote, log_size) = (log.read_vote().await?, Arc::clone(log.log_size()));
+        let vote = log.read_vote().await?;
+        let log_size = Arc::clone(log.log_size());
         let disk = store.stall_detector(config.response_timeout() + DISK_STALL_MARGIN);
-        let (ended, closing) = (watch::channel(None).0, watch::channel(false).0);
+        let ended = watch::channel(None).0;
+        let closing = watch::channel(false).0;
         let standbys = Arc::new(Mutex::new(Standbys::new(config.node, config.replication_delay)));
         let gate = watch::Sender::new(true);
         let network = NetworkFactory {
@@ -251,7 +253,8 @@ impl Group {
         let leadership = watch_leadership(config.node, disk.clone(), role.clone());
         tokio::spawn(reset_standbys(standbys, role.clone()));
         raft.run();
-        let (differing, last_append) = (Mutex::default(), Mutex::new(Instant::now()));
+        let differing = Mutex::default();
+        let last_append = Mutex::new(Instant::now());
         let election =
             ElectionTimer::new(&config, Instant::now(), vote.map_or(0, |vote| vote.leader_id.term));
         let inner = GroupInner {
@@ -288,7 +291,8 @@ impl Group {
             self.applied(),
             self.config().compare,
         ));
-        let (log_size, interval) = (Arc::clone(&self.inner.log_size), self.compaction_interval());
+        let log_size = Arc::clone(&self.inner.log_size);
+        let interval = self.compaction_interval();
         self.spawn_until_closed(run_compaction(Arc::downgrade(&self.inner), log_size, interval));
         self.spawn_until_closed(run_reclaim(Arc::downgrade(&self.inner.shared_state), self.applied()));
     }
@@ -364,7 +368,8 @@ impl Group {
     /// [`Error::Compacted`] if the journal lacks the next entry, and [`Error::Late`] if `after` is not applied.
     pub fn journal(&self, after: u64, bytes_max: usize) -> Result<JournalPage, Error> {
         let state = self.shared_state().state_meta();
-        let (applied, digest) = (state.index(), state.digest);
+        let applied = state.index();
+        let digest = state.digest;
         match &self.shared_state().store.journal {
             _ if after > applied => Err(Error::Late { index: after, applied }),
             _ if after == applied => Ok(JournalPage { before: digest, after: digest, entries: Vec::new() }),

@@ -33,7 +33,8 @@ impl Group {
         check_size(&command, self.config().command_size_max)?;
         self.running()?;
         self.check_leader()?;
-        let (mut deadline, applied) = (Instant::now() + PROPOSE_TIMEOUT, self.applied());
+        let mut deadline = Instant::now() + PROPOSE_TIMEOUT;
+        let applied = self.applied();
         let mut reached = *applied.borrow();
         let (responder, outcome) = ProgressResponder::complete_only();
         let handed = self.raft().client_write_ff(OpaquePayload(command), Some(responder)).await;

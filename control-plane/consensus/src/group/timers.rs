@@ -30,7 +30,8 @@ const STEP_DOWN_DELAY: Duration = Duration::from_millis(250);
 pub(super) async fn run_timers(group: WeakGroup, mut role: RoleWatch, mut pacer: HeartbeatPacer) {
     let mut timed_vote = None;
     while let Some(group) = Group::upgrade(&group) {
-        let (now, heartbeat) = (role.borrow_and_update().clone(), group.config().heartbeat);
+        let now = role.borrow_and_update().clone();
+        let heartbeat = group.config().heartbeat;
         let pause = match now.state {
             _ if group.disk_stall().is_some() => Some(heartbeat),
             ServerState::Leader => group.lead(&now, &mut pacer).await,
@@ -86,7 +87,8 @@ impl Group {
         if kind != Kind::PreVote {
             return self.raft().vote(request).await.map_err(|_| Fatal::Stopped);
         }
-        let (rival, rival_log) = (request.vote.leader_id, request.last_log_id);
+        let rival = request.vote.leader_id;
+        let rival_log = request.last_log_id;
         let mut response = self.raft().pre_vote(request).await.map_err(|_| Fatal::Stopped)?;
         if response.last_log_id == rival_log
             && self.inner.election.lock().has_precedence(Instant::now(), rival.voted_for, rival.term)

@@ -43,7 +43,8 @@ impl JournalFiles {
         }
         let mut files = Self { directory, bytes_max, sizes, bytes: 0, last: None };
         while let Some((first, _)) = files.sizes.pop_last() {
-            let (path, mut size) = (files.path(first), 0);
+            let path = files.path(first);
+            let mut size = 0;
             let content = fs::read(&path)?;
             for record in record::split(&content).take_while(|record| record.verify().is_some()) {
                 (files.last, size) = (Some(record.header), size + record.bytes.len() as u64);
@@ -62,9 +63,11 @@ impl JournalFiles {
     /// Appends records, except those that a replay of the Raft log has repeated.
     pub(super) fn append(&mut self, records: &[u8]) -> io::Result<()> {
         // After an error, `self.last` stays empty, so the next record starts again.
-        let (mut last, mut writer) = (self.last.take(), None::<BufWriter<File>>);
+        let mut last = self.last.take();
+        let mut writer = None::<BufWriter<File>>;
         for record in record::split(records) {
-            let (header, size) = (record.header, record.bytes.len() as u64);
+            let header = record.header;
+            let size = record.bytes.len() as u64;
             if last.is_some_and(|last| header.index <= last.index) {
                 continue;
             }

@@ -83,7 +83,9 @@ impl Journal {
     pub(crate) fn read(&self, after: u64, applied: u64, bytes_max: usize) -> Result<JournalPage, Error> {
         self.flush();
         let files = self.files.lock();
-        let (mut page, mut next, mut bytes) = (JournalPage::default(), after + 1, 0);
+        let mut page = JournalPage::default();
+        let mut next = after + 1;
+        let mut bytes = 0;
         'files: for path in files.paths_from(after + 1) {
             let Ok(content) = std::fs::read(path) else { break };
             for record in record::split(&content).skip_while(|record| record.header.index <= after) {

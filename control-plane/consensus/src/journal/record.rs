@@ -27,7 +27,9 @@ impl Record<'_> {
     /// Decodes the entry, unless it is damaged.
     pub(super) fn verify(&self) -> Option<Entry> {
         let RecordHeader { index, before, after } = self.header;
-        let (mut rest, mut writes, mut change) = (self.bytes.get(HEADER_BYTES..)?, Vec::new(), None);
+        let mut rest = self.bytes.get(HEADER_BYTES..)?;
+        let mut writes = Vec::new();
+        let mut change = None;
         while !rest.is_empty() {
             match take_field(&mut rest)? {
                 (b'p', key) => writes.push(Write::Put(key, take_field(&mut rest)?.1)),

@@ -16,7 +16,8 @@ fn history(sizes: &[usize]) -> History {
     let entry = |(index, size): (u64, &usize)| {
         let put = Write::Put(b"k".into(), vec![7; *size]);
         let writes = vec![put, Write::Delete(b"d".into()), Write::DeleteOnce(b"o".into())];
-        let (before, change) = (after, index.is_multiple_of(2).then(Vec::new));
+        let before = after;
+        let change = index.is_multiple_of(2).then(Vec::new);
         after = digest::advance(&before, index, &writes, change.as_deref());
         (RecordHeader { index, before, after }, Entry { index, writes, change })
     };
@@ -33,13 +34,15 @@ fn write(directory: &Path, entries: &[(RecordHeader, Entry)]) -> Journal {
 }
 
 fn page(entries: &[(RecordHeader, Entry)]) -> JournalPage {
-    let (before, after) = (entries[0].0.before, entries[entries.len() - 1].0.after);
+    let before = entries[0].0.before;
+    let after = entries[entries.len() - 1].0.after;
     JournalPage { before, after, entries: entries.iter().map(|(_, entry)| entry.clone()).collect() }
 }
 
 #[test]
 fn the_oldest_entries_are_dropped_at_the_limit() -> Result<()> {
-    let (directory, history) = (tempfile::tempdir()?, history(&[100_000; 40]));
+    let directory = tempfile::tempdir()?;
+    let history = history(&[100_000; 40]);
     for part in history.chunks(7) {
         let journal = write(directory.path(), part);
         let sizes = fs::read_dir(&directory)?.map(|file| Ok(file?.metadata()?.len()));
@@ -57,7 +60,8 @@ fn the_oldest_entries_are_dropped_at_the_limit() -> Result<()> {
 
 #[test]
 fn an_entry_above_the_limit_leaves_a_gap() -> Result<()> {
-    let (directory, history) = (tempfile::tempdir()?, history(&[1, 2_000_000, 1]));
+    let directory = tempfile::tempdir()?;
+    let history = history(&[1, 2_000_000, 1]);
     assert!(matches!(write(directory.path(), &history[..2]).read(1, 2, 1), Err(Error::Compacted { .. })));
     let journal = write(directory.path(), &history[2..]);
     assert!(matches!(journal.read(0, 3, 1), Err(Error::Compacted { oldest: 3 })));
@@ -67,7 +71,8 @@ fn an_entry_above_the_limit_leaves_a_gap() -> Result<()> {
 
 #[test]
 fn an_unreadable_journal_is_replaced() -> Result<()> {
-    let (directory, history) = (tempfile::tempdir()?, history(&[1]));
+    let directory = tempfile::tempdir()?;
+    let history = history(&[1]);
     fs::create_dir(directory.path().join(format!("{:020}", 1)))?;
     assert_eq!(write(directory.path(), &history).read(0, 1, 1)?, page(&history));
     Ok(())
@@ -75,7 +80,8 @@ fn an_unreadable_journal_is_replaced() -> Result<()> {
 
 #[test]
 fn damage_is_never_returned_and_a_replay_repairs_the_tail() -> Result<()> {
-    let (directory, history) = (tempfile::tempdir()?, history(&[3; 3]));
+    let directory = tempfile::tempdir()?;
+    let history = history(&[3; 3]);
     let mut journal = write(directory.path(), &history);
     let path = directory.path().join(format!("{:020}", 1));
     let intact = fs::read(&path)?;

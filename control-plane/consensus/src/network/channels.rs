@@ -129,7 +129,9 @@ impl ReplicaChannels {
 
     /// Addresses a request to the replica `node` of this group.
     pub(crate) fn request(&self, node: u64, kind: Kind, payload: Vec<u8>) -> RaftCall {
-        let (group, kind, payload) = (self.group, kind.into(), payload.into());
+        let group = self.group;
+        let kind = kind.into();
+        let payload = payload.into();
         self.features.guard(RaftCall { group, kind, payload, node, ..RaftCall::default() })
     }
 

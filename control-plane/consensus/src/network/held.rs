@@ -83,10 +83,12 @@ mod tests {
 
     #[test]
     fn at_200_entries_a_second_a_standby_gets_a_request_for_every_ten() {
-        let (start, mut held, mut sent) = (Instant::now(), None::<HeldRequest>, Vec::new());
+        let start = Instant::now();
+        let mut held = None::<HeldRequest>;
+        let mut sent = Vec::new();
         for index in 1..=1_000 {
-            let (entry, notice) =
-                (request(index..index + 1, index - 1, 200), request(index + 1..index + 1, index, 0));
+            let entry = request(index..index + 1, index - 1, 200);
+            let notice = request(index + 1..index + 1, index, 0);
             for (ms, next) in [(5 * index, entry), (5 * index + 1, notice)] {
                 let now = start + Duration::from_millis(ms);
                 sent.extend(held.take_if(|held| held.deadline() <= now || held.is_full()));

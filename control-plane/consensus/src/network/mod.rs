@@ -186,7 +186,8 @@ impl PeerClient {
             .channels
             .client(&self.address, self.class)
             .map_err(|e| Unreachable::<TypeConfig>::new(&e))?;
-        let (group, replica) = (self.channels.group, self.target);
+        let group = self.channels.group;
+        let replica = self.target;
         let index = snapshot.meta.last_log_id.map_or(0, |id| id.index);
         info!(group, replica, index, "sending a snapshot");
         let outgoing = self.transfers.start(replica, index);
@@ -244,7 +245,8 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
         }
         let payload =
             encode_with_entries(&rpc.to_layout(), &rpc.entries).map_err(|e| NetworkError::new(&e))?;
-        let (previous, last) = (rpc.prev_log_id, rpc.last_log_id());
+        let previous = rpc.prev_log_id;
+        let last = rpc.last_log_id();
         drop(rpc);
         let transfer = Duration::from_millis(payload.len() as u64 * 1000 / APPEND_RATE_MIN);
         let timeout = option.soft_ttl() + transfer;
@@ -271,7 +273,8 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
         let results = stream::unfold(Some((self, input.fuse(), option)), |state| async move {
             let (peer, mut input, option) = state?;
             let request = peer.next_request(&mut input).await?;
-            let (last, sent_at) = (request.last_log_id(), (!request.entries.is_empty()).then(Instant::now));
+            let last = request.last_log_id();
+            let sent_at = (!request.entries.is_empty()).then(Instant::now);
             let result = peer.append_entries(request, option.clone()).await;
             let is_accepted = matches!(result, Ok(Ok(matching)) if matching == last);
             if let Some(sent_at) = sent_at.filter(|_| is_accepted) {
@@ -306,7 +309,8 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
         cancel: impl Future<Output = ReplicationClosed> + OptionalSend + 'static,
         option: RPCOption,
     ) -> Result<SnapshotResponse<TypeConfig>, StreamingError<TypeConfig>> {
-        let (timeout, has_progressed) = (option.soft_ttl(), Arc::new(AtomicBool::new(false)));
+        let timeout = option.soft_ttl();
+        let has_progressed = Arc::new(AtomicBool::new(false));
         tokio::select! {
             sent = self.send(vote, snapshot, Arc::clone(&has_progressed)) => Ok(sent?),
             () = stalled(&has_progressed, timeout) => {

@@ -73,7 +73,8 @@ impl RaftSnapshotBuilder<TypeConfig> for StateSnapshotBuilder {
     type SnapshotData = SnapshotData;
 
     async fn build_snapshot(&mut self) -> io::Result<Snapshot> {
-        let (store, index) = (Arc::clone(&self.store), self.meta.last_log_id.map_or(0, |id| id.index));
+        let store = Arc::clone(&self.store);
+        let index = self.meta.last_log_id.map_or(0, |id| id.index);
         tokio::task::spawn_blocking(move || store.flush_state(index)).await.map_err(io::Error::other)??;
         Ok(Snapshot { meta: self.meta.clone(), snapshot: SnapshotData::Compacted(Arc::clone(&self.store)) })
     }

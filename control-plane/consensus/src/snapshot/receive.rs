@@ -110,7 +110,8 @@ mod tests {
 
     /// Returns two files in three chunks, followed by the final chunk.
     fn chunks() -> Vec<RaftSnapshotChunk> {
-        let (one, two) = (hash(&[b"first", b"second"]), hash(&[b"third"]));
+        let one = hash(&[b"first", b"second"]);
+        let two = hash(&[b"third"]);
         let overall = hash(&[&one, &two]);
         vec![
             chunk("1", b"first", Bytes::new()),
@@ -136,7 +137,8 @@ mod tests {
 
     #[tokio::test]
     async fn corruption_is_detected() {
-        let (damaged, cut) = (Err(io::ErrorKind::InvalidData), Err(io::ErrorKind::UnexpectedEof));
+        let damaged = Err(io::ErrorKind::InvalidData);
+        let cut = Err(io::ErrorKind::UnexpectedEof);
         let mut changed = chunks();
         changed[0].data = Bytes::from_static(b"First");
         assert_eq!(receive_all(changed).await, damaged);

@@ -29,7 +29,8 @@ pub(super) fn export(
     mut finished: impl FnMut(PathBuf) -> io::Result<bool>,
 ) -> io::Result<()> {
     let options = tuning.state_options();
-    let (mut next, mut count) = (Some(Vec::new()), 0_u32);
+    let mut next = Some(Vec::new());
+    let mut count = 0_u32;
     // Each file has its own iterator, because an iterator pins write buffers and obsolete files.
     while let Some(from) = next.take() {
         let path = dir.join(format!("{count:06}.sst"));

@@ -76,7 +76,8 @@ impl SharedMachineState {
         if at.applied.is_some() {
             recent.restart(at.index(), at.digest);
         }
-        let (state_meta, recent) = (Mutex::new(at), Mutex::new(recent));
+        let state_meta = Mutex::new(at);
+        let recent = Mutex::new(recent);
         // Any part of a state with short-lived rows may be garbage. Other states are worth a full compaction
         // at startup only if the disk is low.
         let may_be_garbage = store.shared.tuning.budget.write_back || store.shared.disk()?.is_low();
@@ -259,7 +260,8 @@ impl StateMachine {
             consume_budget().await;
             return self.apply_now(entry, rows, work);
         }
-        let (mut this, mut batch) = (self.clone(), std::mem::take(work));
+        let mut this = self.clone();
+        let mut batch = std::mem::take(work);
         let apply = move || (this.apply_now(entry, rows, &mut batch), this, batch);
         let response;
         (response, *self, *work) = self.thread.run(apply).await;
@@ -300,9 +302,11 @@ impl StateMachine {
         let store = Arc::clone(&self.shared_state.store);
         let mut buffer = store.write_back();
         buffer.use_prefetched(rows);
-        let (dirty, sizes) = (buffer.rows(), RefCell::new(&mut work.sizes));
-        let (cache, prefetched, reads) =
-            (RefCell::new(&mut *buffer.cache), &buffer.prefetched, &Cell::new(0));
+        let dirty = buffer.rows();
+        let sizes = RefCell::new(&mut work.sizes);
+        let cache = RefCell::new(&mut *buffer.cache);
+        let prefetched = &buffer.prefetched;
+        let reads = &Cell::new(0);
         let machine = &self.machine;
         let applied = self.evaluate(
             &entry,
@@ -358,7 +362,8 @@ impl StateMachine {
         }
         self.state_meta.applied = Some(entry.log_id);
         self.last_writes = applied.writes.len();
-        let (before, change) = (self.state_meta.digest, applied.change.as_deref());
+        let before = self.state_meta.digest;
+        let change = applied.change.as_deref();
         let after = digest::advance(&before, index, &applied.writes, change);
         self.state_meta.digest = after;
         if let Some(journal) = &self.shared_state.store.journal {
@@ -502,7 +507,8 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
     }
 
     async fn install_snapshot(&mut self, meta: &SnapshotMeta, snapshot: SnapshotData) -> io::Result<()> {
-        let (store, expected) = (Arc::clone(&self.shared_state.store), meta.clone());
+        let store = Arc::clone(&self.shared_state.store);
+        let expected = meta.clone();
         let installed = tokio::task::spawn_blocking(move || {
             let files = snapshot.into_files(&store.shared)?;
             store.replace_state(&expected, files.paths())
@@ -512,7 +518,8 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         self.prefetcher.clear();
         tracing::info!(revision = self.state_meta.index(), "installed a snapshot");
         self.shared_state.replaced(self.state_meta.clone());
-        let (state, machine) = (StateReader::new(&self.shared_state.store)?, Arc::clone(&self.machine));
+        let state = StateReader::new(&self.shared_state.store)?;
+        let machine = Arc::clone(&self.machine);
         let restored = tokio::task::spawn_blocking(move || machine.restored(state.applied(), &state));
         restored.await.map_err(io::Error::other)?.map_err(|e| io::Error::other(e.to_string()))
     }

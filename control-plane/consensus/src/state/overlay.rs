@@ -70,12 +70,11 @@ impl Reader for WriteBackReader<'_> {
 
     fn scan(&self, from: &[u8], to: &[u8], limit: usize) -> Result<Rows, ReadError> {
         let read = |from: &[u8], visit: &mut RowVisitor<'_>| {
-            self.store.with_state(|db, family| each_stored_row(db, family, (from, to), visit))
+            self.store.with_state(|db, family| each_stored_row(db, family, from..to, visit))
         };
         let stored =
-            |visit: &mut RowVisitor<'_>| self.cache.borrow_mut().scan((from, to), &self.dirty, read, visit);
-        let rows =
-            collect_rows((from, to), limit, |visit| self.dirty.merge((from, Some(to)), stored, visit))?;
+            |visit: &mut RowVisitor<'_>| self.cache.borrow_mut().scan(from..to, &self.dirty, read, visit);
+        let rows = collect_rows(from..to, limit, |visit| self.dirty.merge(from, Some(to), stored, visit))?;
         for (key, value) in &rows {
             self.sizes.borrow_mut().record(key, value);
         }
@@ -128,9 +127,8 @@ impl Reader for StoredRowReader<'_> {
     }
 
     fn scan(&self, from: &[u8], to: &[u8], limit: usize) -> Result<Rows, ReadError> {
-        let rows = collect_rows((from, to), limit, |visit| {
-            each_stored_row(self.db, self.family, (from, to), visit)
-        })?;
+        let rows =
+            collect_rows(from..to, limit, |visit| each_stored_row(self.db, self.family, from..to, visit))?;
         for (key, value) in &rows {
             self.sizes.borrow_mut().record(key, value);
         }

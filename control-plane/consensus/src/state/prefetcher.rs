@@ -43,7 +43,9 @@ impl Prefetcher {
         let EntryPayload::Normal(command) = &entry.payload else { return };
         let mut state = self.state.lock();
         if state.entries_left > 0 && state.reads.len() < ENTRIES_MAX && command.0.len() >= ENTRY_BYTES_MIN {
-            let (store, machine, command) = (self.store.clone(), self.machine.clone(), command.0.clone());
+            let store = self.store.clone();
+            let machine = self.machine.clone();
+            let command = command.0.clone();
             let read = spawn_helper(move || {
                 let mut rows = PrefetchedRows::new(&store);
                 machine.prefetch(&command, &mut |keys, visit| rows.fetch(&store, keys, visit));

@@ -44,7 +44,8 @@ pub(crate) async fn run_reclaim(state: Weak<SharedMachineState>, mut applied: wa
 /// Compacts once a quarter of the state may be garbage, so the cost is proportional to the deleted data. If
 /// the disk is low, one SST file's worth of garbage is enough to start a compaction.
 fn reclaim_if_due(state: &SharedMachineState) -> io::Result<()> {
-    let (store, tuning) = (&state.store, &state.store.shared.tuning);
+    let store = &state.store;
+    let tuning = &state.store.shared.tuning;
     let on_disk = store.state_file_bytes()?;
     let threshold = if store.shared.disk()?.is_low() {
         tuning.file_bytes()

@@ -325,11 +325,13 @@ async fn an_unreadable_store_reports_how_to_replace_it() {
 async fn only_a_synced_manifest_is_required() {
     let mut live = LiveStore::open();
     live.append().await;
-    let (database, before) = (&live.store.shared.database, live.image());
+    let database = &live.store.shared.database;
+    let before = live.image();
     database.db.flush_cf(&database.db.cf_handle("log.1").expect("the family exists")).expect("flushed");
     database.maintain();
     database.maintain();
-    let (image, watermark) = (live.image(), Path::new(WATERMARK_FILE));
+    let image = live.image();
+    let watermark = Path::new(WATERMARK_FILE);
     let with_current_watermark = |image: &CrashImage| {
         image.with(watermark, |bytes| *bytes = fs::read(live.dir.path().join(watermark)).expect("read"))
     };

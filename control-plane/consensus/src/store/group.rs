@@ -63,10 +63,12 @@ pub(crate) struct GroupStore {
 
 impl GroupStore {
     pub(super) fn open(shared: Arc<StoreResources>, group: u32) -> Result<Self, Error> {
-        let (log, meta) = (format!("log.{group}"), format!("meta.{group}"));
+        let log = format!("log.{group}");
+        let meta = format!("meta.{group}");
         shared.ensure(&log)?;
         shared.ensure(&meta)?;
-        let (generation, buffer) = (RwLock::default(), WriteBackBuffer::new(&shared.tuning));
+        let generation = RwLock::default();
+        let buffer = WriteBackBuffer::new(&shared.tuning);
         let store = Self {
             shared,
             log,
@@ -205,7 +207,8 @@ impl GroupStore {
         // No entry is applied during an installation, so the buffer stays empty.
         self.write_back().reset()?;
         let old = self.generation.read().0;
-        let (new, name) = (old + 1, self.family_name(old + 1));
+        let new = old + 1;
+        let name = self.family_name(old + 1);
         self.drop_other_generations(old).map_err(io::Error::other)?;
         self.shared.ensure(&name).map_err(io::Error::other)?;
         let family = self.family(&name)?;

@@ -16,7 +16,8 @@ pub(super) fn open(
     scratch: &Path,
     tuning: &StoreTuning,
 ) -> Result<(Db, u64, DurabilityWatermark), Error> {
-    let (db_dir, watermark) = (dir.join(DB_DIR), dir.join(WATERMARK_FILE));
+    let db_dir = dir.join(DB_DIR);
+    let watermark = dir.join(WATERMARK_FILE);
     let recorded = DurabilityWatermark::read(&watermark).map_err(|error| unreadable(dir, &error))?;
     let present = db_dir.join("CURRENT").exists();
     if recorded.is_none() && !present {

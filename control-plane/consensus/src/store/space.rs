@@ -59,7 +59,8 @@ impl GroupStore {
     pub(crate) fn delete_log_files(&self, purged: u64) -> io::Result<()> {
         // If the purge were lost in a crash, the log would have a gap.
         self.shared.flusher.flush_and_wait()?;
-        let (from, to) = (0_u64.to_be_bytes(), purged.to_be_bytes());
+        let from = 0_u64.to_be_bytes();
+        let to = purged.to_be_bytes();
         self.db().delete_file_in_range_cf(&self.log_family()?, from, to).map_err(io_error)
     }
 

@@ -95,7 +95,8 @@ fn truncate_logs(db_dir: &Path, torn: &Path, intact: u64, later: &[PathBuf]) -> 
 
 /// Returns the length of the longest prefix of `log` that consists of intact records.
 fn intact_len(mut log: impl Read) -> io::Result<u64> {
-    let (mut intact, mut before) = (0, 0);
+    let mut intact = 0;
+    let mut before = 0;
     let mut block = Vec::with_capacity(BLOCK_BYTES);
     loop {
         block.clear();
@@ -141,7 +142,8 @@ const fn crc_table() -> [u32; 256] {
     let mut table = [0; 256];
     let mut byte = 0_u32;
     while byte < 256 {
-        let (mut crc, mut bit) = (byte, 0);
+        let mut crc = byte;
+        let mut bit = 0;
         while bit < 8 {
             crc = if crc & 1 == 1 { (crc >> 1) ^ 0x82f6_3b78 } else { crc >> 1 };
             bit += 1;
@@ -187,7 +189,8 @@ mod tests {
     #[test]
     fn logs_after_a_torn_log_are_deleted() -> io::Result<()> {
         let root = tempfile::tempdir()?;
-        let (db_dir, scratch) = (root.path().join("rows"), root.path().join("scratch"));
+        let db_dir = root.path().join("rows");
+        let scratch = root.path().join("scratch");
         for dir in [&db_dir, &scratch] {
             fs::create_dir(dir)?;
         }

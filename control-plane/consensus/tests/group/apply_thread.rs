@@ -17,7 +17,8 @@ fn counts(replicas: &[TestReplica], count: impl Fn(&KvMachine) -> &AtomicUsize) 
 
 #[tokio::test]
 async fn a_large_entry_delays_no_append_and_a_small_one_wakes_no_thread() -> Result<()> {
-    let (root, mut replicas) = (tempfile::tempdir()?, Vec::<TestReplica>::new());
+    let root = tempfile::tempdir()?;
+    let mut replicas = Vec::<TestReplica>::new();
     for node in 1..=3 {
         let replica =
             TestReplica::start_on_one_thread(config(node), &root.path().join(node.to_string())).await?;

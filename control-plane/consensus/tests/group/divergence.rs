@@ -34,7 +34,8 @@ async fn a_diverged_follower_stops_permanently() -> Result<()> {
     propose(&replicas[0], "k=1").await?;
     wait_for_convergence(&replicas).await?;
     let at = leader(&replicas).await?;
-    let (follower, term) = ((at + 1) % 3, replicas[at].group.status().term);
+    let follower = (at + 1) % 3;
+    let term = replicas[at].group.status().term;
     let reason = diverge(&replicas[follower], &replicas[at]).await?;
     let refused = replicas[follower].propose("k=2").await;
     ensure!(refused == Err(reason.clone()), "{refused:?}");

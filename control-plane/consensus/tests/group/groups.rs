@@ -93,11 +93,12 @@ async fn a_stopped_group_rejects_proposals() -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_interrupted_restart_leaves_an_empty_group_uninitialized() -> Result<()> {
-    let (dir, machine) = (tempfile::tempdir()?, Arc::new(CountingMachine));
+    let dir = tempfile::tempdir()?;
+    let machine = Arc::new(CountingMachine);
     for is_complete in [false, true] {
         let store = Store::open(dir.path())?;
         let survivor = Survivor::open(&store, &config(1), Arc::clone(&machine)).await?;
-        let restart = survivor.restart(("127.0.0.1:1", 0), |_| {
+        let restart = survivor.restart("127.0.0.1:1", 0, |_| {
             ensure!(is_complete, "interrupted");
             anyhow::Ok((100, None))
         });

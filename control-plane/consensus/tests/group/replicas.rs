@@ -190,7 +190,8 @@ async fn a_graceful_shutdown_transfers_leadership() -> Result<()> {
     let root = tempfile::tempdir()?;
     // With these timeouts, an ordinary election would take longer than the test waits.
     let slow = |node| {
-        let (min, max) = (2 * TIMEOUT, 3 * TIMEOUT);
+        let min = 2 * TIMEOUT;
+        let max = 3 * TIMEOUT;
         Config { election_min: min, election_max: max, ..config(node) }
     };
     let mut replicas = crate::common::cluster_with(root.path(), 3, slow).await?;
@@ -210,7 +211,8 @@ async fn a_backlog_larger_than_a_batch_is_applied_intact() -> Result<()> {
     let roomy = |node| Config { log_bytes_max: Some(64 << 20), ..config(node) };
     let replicas = crate::common::cluster_with(root.path(), 3, roomy).await?;
     let at = leader(&replicas).await?;
-    let (slow, value) = (&replicas[(at + 1) % 3], "v".repeat(1 << 20));
+    let slow = &replicas[(at + 1) % 3];
+    let value = "v".repeat(1 << 20);
     slow.machine.paused.store(true, Ordering::Relaxed);
     let backlog = async {
         let mut last = 0;
@@ -279,7 +281,8 @@ async fn unflushed_state_is_replayed_from_the_log_after_a_crash() -> Result<()> 
 async fn an_oversized_command_is_rejected() -> Result<()> {
     let root = tempfile::tempdir()?;
     let replicas = cluster(root.path(), 1).await?;
-    let (limit, actual) = (COMMAND_SIZE_PORTABLE as u64, COMMAND_SIZE_PORTABLE as u64 + 1);
+    let limit = COMMAND_SIZE_PORTABLE as u64;
+    let actual = COMMAND_SIZE_PORTABLE as u64 + 1;
     let refused = replicas[0].propose(&"x".repeat(COMMAND_SIZE_PORTABLE + 1)).await;
     ensure!(
         matches!(&refused, Err(Error::Refused { limit: l, actual: a, .. }) if (*l, *a) == (limit, actual))
@@ -391,7 +394,9 @@ async fn a_standby_completes_the_quorum_when_the_other_follower_fails() -> Resul
 
 /// Heartbeats would carry the commit index too.
 fn without_heartbeats(node: u64, replication_delay: Duration) -> Config {
-    let (heartbeat, election_min, election_max) = (10 * TIMEOUT, 20 * TIMEOUT, 30 * TIMEOUT);
+    let heartbeat = 10 * TIMEOUT;
+    let election_min = 20 * TIMEOUT;
+    let election_max = 30 * TIMEOUT;
     Config { heartbeat, election_min, election_max, replication_delay, ..config(node) }
 }
 

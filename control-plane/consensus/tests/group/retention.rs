@@ -111,7 +111,8 @@ async fn proxy(address: String, slow: Arc<AtomicBool>) -> Result<String> {
     tokio::spawn(async move {
         while let Ok((near, _)) = listener.accept().await {
             let Ok(far) = TcpStream::connect(&address).await else { continue };
-            let ((from, back), (responses, to)) = (near.into_split(), far.into_split());
+            let (from, back) = near.into_split();
+            let (responses, to) = far.into_split();
             tokio::spawn(relay(from, to, Arc::clone(&slow)));
             tokio::spawn(relay(responses, back, Arc::default()));
         }
@@ -139,7 +140,8 @@ async fn a_slow_replica_gets_a_snapshot_and_does_not_block_purging() -> Result<(
 
 /// Returns a configuration with election timeouts long enough for a busy machine.
 fn steady(node: u64) -> Config {
-    let (election_min, election_max) = (Duration::from_secs(10), Duration::from_secs(15));
+    let election_min = Duration::from_secs(10);
+    let election_max = Duration::from_secs(15);
     Config { election_min, election_max, ..by_bytes(node) }
 }
 
@@ -171,7 +173,8 @@ async fn writes_during_a_slow_snapshot_do_not_cause_another() -> Result<()> {
     written?;
     replicas.push(replica);
     wait_for_convergence(&replicas).await?;
-    let (sent, received) = (replicas[0].group.transfer_counts(), replicas[1].group.transfer_counts());
+    let sent = replicas[0].group.transfer_counts();
+    let received = replicas[1].group.transfer_counts();
     ensure!((sent.sent, received.received) == (1, 1), "{sent:?}, {received:?}");
     ensure!(received.received_bytes > 16_000_000 && sent.sent_bytes >= received.received_bytes);
     eventually("the retained entries are purged", async || {

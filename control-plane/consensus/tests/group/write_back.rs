@@ -101,7 +101,8 @@ impl Model {
 }
 
 fn ensure_rows(reader: &StateReader, expected: &MemoryStore) -> Result<()> {
-    let (mut rows, mut is_equal) = (expected.rows(), true);
+    let mut rows = expected.rows();
+    let mut is_equal = true;
     reader.each_row(|key, value| {
         is_equal = rows.next() == Some((key, value));
         Ok(is_equal)
@@ -116,7 +117,8 @@ fn ensure_rows(reader: &StateReader, expected: &MemoryStore) -> Result<()> {
 async fn the_machine_and_old_readers_see_the_rows_of_a_plain_map() -> Result<()> {
     for seed in 1..=3 {
         println!("seed {seed}");
-        let (dir, mut model) = (tempfile::tempdir()?, Model { random: seed, ..Model::default() });
+        let dir = tempfile::tempdir()?;
+        let mut model = Model { random: seed, ..Model::default() };
         // Compactions flush the buffer concurrently.
         let replica = bootstrap(Config { snapshot_logs: 15 * seed, ..config(1) }, dir.path()).await?;
         let mut readers = VecDeque::new();
@@ -135,11 +137,13 @@ async fn the_machine_and_old_readers_see_the_rows_of_a_plain_map() -> Result<()>
 /// Entries are appended well ahead of being applied, so flushes begin and end in between.
 #[tokio::test]
 async fn prefetched_rows_are_never_outdated() -> Result<()> {
-    let (dir, mut model) = (tempfile::tempdir()?, Model::default());
+    let dir = tempfile::tempdir()?;
+    let mut model = Model::default();
     let replica = bootstrap(config(1), dir.path()).await?;
     model.steps(&replica, 1).await?;
     for _ in 0..25 {
-        let (mut commands, mut expected) = (Vec::new(), Vec::new());
+        let mut commands = Vec::new();
+        let mut expected = Vec::new();
         for _ in 0..12 {
             let gets: Vec<_> = (0..200).map(|_| model.below(3_000).to_be_bytes().to_vec()).collect();
             let writes = gets.iter().map(|key| match model.below(2) {
@@ -175,7 +179,8 @@ async fn prefetched_rows_are_never_outdated() -> Result<()> {
 
 #[tokio::test]
 async fn rows_that_are_worth_caching_are_read_from_rocksdb_only_after_a_restart() -> Result<()> {
-    let (dir, mut model) = (tempfile::tempdir()?, Model::default());
+    let dir = tempfile::tempdir()?;
+    let mut model = Model::default();
     let replica = bootstrap(config(1), dir.path()).await?;
     let keys = |last: u8| (0..500_u16).map(move |n| [&n.to_be_bytes()[..], &[last]].concat());
     let read = |last| Script { gets: keys(last).collect(), ..Script::default() };
@@ -204,7 +209,8 @@ async fn rows_that_are_worth_caching_are_read_from_rocksdb_only_after_a_restart(
 
 #[tokio::test]
 async fn absent_rows_do_not_start_the_prefetching() -> Result<()> {
-    let (dir, mut model) = (tempfile::tempdir()?, Model::default());
+    let dir = tempfile::tempdir()?;
+    let mut model = Model::default();
     let replica = bootstrap(config(1), dir.path()).await?;
     for last in 0..3 {
         let gets = (0..500_u16).map(|n| [&n.to_be_bytes()[..], &[last]].concat()).collect();
@@ -217,7 +223,8 @@ async fn absent_rows_do_not_start_the_prefetching() -> Result<()> {
 
 #[tokio::test]
 async fn a_crash_loses_the_buffer_and_the_log_restores_it() -> Result<()> {
-    let (dir, mut model) = (tempfile::tempdir()?, Model::default());
+    let dir = tempfile::tempdir()?;
+    let mut model = Model::default();
     let mut replica = bootstrap(Config { snapshot_logs: 20, ..config(1) }, dir.path()).await?;
     // A flush may happen to precede a crash, so only the crashes that cause a replay count.
     let mut replays = 0;
@@ -240,13 +247,16 @@ async fn a_crash_loses_the_buffer_and_the_log_restores_it() -> Result<()> {
 
 #[tokio::test]
 async fn snapshots_and_replays_give_the_digest_of_a_write_through_replica() -> Result<()> {
-    let (root, mut model) = (tempfile::tempdir()?, Model::default());
-    let (election_min, election_max) = (20 * config(1).election_min, 20 * config(1).election_max);
+    let root = tempfile::tempdir()?;
+    let mut model = Model::default();
+    let election_min = 20 * config(1).election_min;
+    let election_max = 20 * config(1).election_max;
     let config = |node| Config { snapshot_logs: 10, election_min, election_max, ..config(node) };
     let mut replicas = vec![bootstrap(config(1), &root.path().join("1")).await?];
     for (node, write_back) in [(2, false), (3, true)] {
         model.steps(&replicas[0], 35).await?;
-        let (dir, budget) = (root.path().join(node.to_string()), Budget { write_back, ..BUDGET });
+        let dir = root.path().join(node.to_string());
+        let budget = Budget { write_back, ..BUDGET };
         let replica = TestReplica::start_with(config(node), &dir, None, budget).await?;
         replicas[0].add_replica(node, &replica.address).await?;
         replicas.push(replica);
@@ -265,7 +275,8 @@ async fn snapshots_and_replays_give_the_digest_of_a_write_through_replica() -> R
     model.steps(&replicas[0], 20).await?;
     wait_for_convergence(&replicas).await?;
     let reads = |replica: &TestReplica| crate::common::lock(&replica.machine.published).split_off(0);
-    let (expected, found) = (reads(&replicas[0]), reads(&replicas[2]));
+    let expected = reads(&replicas[0]);
+    let found = reads(&replicas[2]);
     ensure!(found.iter().all(|read| expected.contains(read)), "the follower read other rows");
     for replica in replicas {
         ensure_rows(&replica.group.reader()?, &model.rows)?;
@@ -276,10 +287,12 @@ async fn snapshots_and_replays_give_the_digest_of_a_write_through_replica() -> R
 
 #[tokio::test]
 async fn short_lived_rows_never_reach_rocksdb_and_others_do_in_time() -> Result<()> {
-    let (dir, mut model) = (tempfile::tempdir()?, Model::default());
+    let dir = tempfile::tempdir()?;
+    let mut model = Model::default();
     let replica = bootstrap(config(1), dir.path()).await?;
     for n in 0..100 {
-        let (once, plain) = (vec![b'o', n], vec![b'p', n]);
+        let once = vec![b'o', n];
+        let plain = vec![b'p', n];
         let puts = [&once, &plain].map(|key| Write::Put(key.clone(), vec![n; 20_000]));
         model.commit(&replica, puts.into()).await?;
         model.commit(&replica, vec![Write::DeleteOnce(once), Write::Delete(plain)]).await?;
@@ -297,7 +310,8 @@ async fn short_lived_rows_never_reach_rocksdb_and_others_do_in_time() -> Result<
 
 #[tokio::test]
 async fn memory_is_bounded_whatever_is_written_read_or_held() -> Result<()> {
-    let (dir, mut model) = (tempfile::tempdir()?, Model::default());
+    let dir = tempfile::tempdir()?;
+    let mut model = Model::default();
     let replica = bootstrap(config(1), dir.path()).await?;
     let keys = |count: u16| (0..count).map(|n| n.to_be_bytes().to_vec());
     // This entry is larger than the buffer.

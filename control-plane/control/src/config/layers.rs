@@ -144,7 +144,7 @@ const KEYS: &[Key<ExtendedConfig>] = &[
     without_flag(
         key("timings.quorum_wait", |c, text| interval(text).map(|time| c.quorum_wait = Some(time))),
         "Longest time to keep serving after SIGTERM while the other replicas would have no quorum, from 1s to \
-         365d. If all running replicas are stopping, they wait 30s [default: none]",
+         365d. If all running replicas are stopping, they wait at most 30s [default: none]",
     ),
     without_flag(
         key("limits.connections", |c, text| count(text).map(|n| c.limits.connections = n)),
@@ -239,7 +239,8 @@ pub(super) fn load(
     let missing = |key: &str, remedy: &str| {
         let origin =
             args.base.config.as_ref().map_or("configuration".to_owned(), |path| path.display().to_string());
-        let (key, remedy) = (key.to_owned(), remedy.to_owned());
+        let key = key.to_owned();
+        let remedy = remedy.to_owned();
         Err(Error::Config { origin, key, value: String::new(), remedy })
     };
     if config.name.is_empty() {

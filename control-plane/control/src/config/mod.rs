@@ -292,7 +292,8 @@ impl Config {
 
 /// Returns the error for a value that conflicts with others.
 pub(crate) fn wrong(key: &str, value: &str, remedy: &str) -> Result<(), Error> {
-    let (origin, key) = ("configuration".to_owned(), key.to_owned());
+    let origin = "configuration".to_owned();
+    let key = key.to_owned();
     Err(Error::Config { origin, key, value: value.to_owned(), remedy: remedy.to_owned() })
 }
 

@@ -58,7 +58,8 @@ struct DiscoveryClient<'a> {
 /// There is no timeout, because a missing replica may start much later.
 pub(crate) async fn discover(
     config: &Config,
-    (roster, secret): (&Roster, &AcceptedSecrets),
+    roster: &Roster,
+    secret: &AcceptedSecrets,
     listener: TcpListener,
     applicant: &JoiningReplica,
 ) -> Result<DiscoveryOutcome, Error> {
@@ -89,8 +90,8 @@ fn serve(
     stop: &CancellationToken,
 ) -> Result<impl Future<Output = ()> + Send + 'static, Error> {
     let tls = tls::before_joining(discovery.secret.server_key(Sharers::Replicas)?)?;
-    let sockets = (tcp, TlsAcceptor::from(Arc::new(tls)));
-    let listener = TlsListener::new(config, sockets, stop.clone(), Arc::new(Metrics::new()));
+    let acceptor = TlsAcceptor::from(Arc::new(tls));
+    let listener = TlsListener::new(config, tcp, acceptor, stop.clone(), Arc::new(Metrics::new()));
     let host = DiscoveryService {
         name: config.name.clone(),
         roster: discovery.roster.clone(),
@@ -102,7 +103,8 @@ fn serve(
         || async { Status::unavailable("this replica has no cluster yet").into_http::<axum::body::Body>() };
     let routes = Routes::new(FoundingServer::new(host)).into_axum_router().fallback(unavailable);
     let router = Server::builder().add_routes(Routes::from(routes));
-    let (incoming, stop) = (listener.incoming(stop.clone()), stop.clone());
+    let incoming = listener.incoming(stop.clone());
+    let stop = stop.clone();
     Ok(async move {
         if let Err(error) = router.serve_with_incoming_shutdown(incoming, stop.cancelled_owned()).await {
             warn!(%error, "the discovery server failed");

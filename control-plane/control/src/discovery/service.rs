@@ -135,7 +135,8 @@ impl DiscoveryService {
 impl Founding for DiscoveryService {
     async fn meet(&self, request: Request<v1::MeetRequest>) -> Result<Response<v1::MeetResponse>, Status> {
         self.check(&request.get_ref().proof)?;
-        let (name, cluster) = (self.name.clone(), self.cluster()?);
+        let name = self.name.clone();
+        let cluster = self.cluster()?;
         Ok(Response::new(v1::MeetResponse { name, cluster, replicas: self.roster.digest().into() }))
     }
 

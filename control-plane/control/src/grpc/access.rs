@@ -107,7 +107,8 @@ impl GrpcAccess {
 
     /// Returns a check that identifies a replica again whenever the result may have changed.
     fn replica_check(self: Arc<Self>, peer: Arc<PeerCertificate>) -> CallerCheck {
-        let (applied, checked) = (self.state.group.applied(), AtomicU64::new(u64::MAX));
+        let applied = self.state.group.applied();
+        let checked = AtomicU64::new(u64::MAX);
         CallerCheck(Arc::new(move || {
             let revision = *applied.borrow();
             if revision != checked.load(Ordering::Relaxed) {

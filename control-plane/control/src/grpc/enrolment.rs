@@ -14,7 +14,8 @@ impl Enrolment for EnrolmentService {
         &self,
         request: Request<v1::EnrolRequest>,
     ) -> Result<Response<v1::EnrolmentCertificates>, Status> {
-        let (caller, request) = (caller(&request), request.into_inner());
+        let caller = caller(&request);
+        let request = request.into_inner();
         Ok(Response::new(self.0.enrol(&caller, request).await?))
     }
 

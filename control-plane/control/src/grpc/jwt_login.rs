@@ -14,7 +14,8 @@ impl JwtLogin for JwtLoginService {
         &self,
         request: Request<v1::JwtLoginRequest>,
     ) -> Result<Response<v1::JwtLoginResponse>, Status> {
-        let (caller, request) = (caller(&request), request.into_inner());
+        let caller = caller(&request);
+        let request = request.into_inner();
         if request.refreshes_keys {
             self.0.refresh_jwt_keys(&request).await?;
         }

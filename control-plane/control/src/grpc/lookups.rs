@@ -23,7 +23,8 @@ impl Lookups for LookupService {
         &self,
         request: Request<v1::FirstUsesRequest>,
     ) -> Result<Response<v1::LookupResults>, Status> {
-        let (caller, request) = (caller(&request), request.into_inner());
+        let caller = caller(&request);
+        let request = request.into_inner();
         Ok(respond(self.0.register_on_first_use(&caller, request.chains).await?, Found::Certificate))
     }
 
@@ -31,7 +32,8 @@ impl Lookups for LookupService {
         &self,
         request: Request<v1::JwtLoginsRequest>,
     ) -> Result<Response<v1::LookupResults>, Status> {
-        let (caller, request) = (caller(&request), request.into_inner());
+        let caller = caller(&request);
+        let request = request.into_inner();
         Ok(respond(self.0.verify_jwts(&caller, request.logins).await?, Found::Jwt))
     }
 

@@ -67,7 +67,8 @@ impl Node for NodeService {
         &self,
         request: Request<v1::FirstUseRequest>,
     ) -> Result<Response<v1::LookUpResponse>, Status> {
-        let (caller, request) = (caller(&request), request.into_inner());
+        let caller = caller(&request);
+        let request = request.into_inner();
         Ok(Response::new(recode(&self.nodes.register_on_first_use(&caller, vec![request]).await?.remove(0)?)))
     }
 
@@ -105,7 +106,8 @@ impl Node for NodeService {
         &self,
         request: Request<v1::IssueServerCertificateRequest>,
     ) -> Result<Response<v1::IssueServerCertificateResponse>, Status> {
-        let (caller, request) = (caller(&request), request.into_inner());
+        let caller = caller(&request);
+        let request = request.into_inner();
         Ok(Response::new(self.nodes.issue_server(&caller, &request).await?))
     }
 
@@ -117,7 +119,8 @@ impl Node for NodeService {
         &self,
         request: Request<v1::ExitProof>,
     ) -> Result<Response<v1::ReportExitResponse>, Status> {
-        let (caller, proof) = (caller(&request), request.into_inner());
+        let caller = caller(&request);
+        let proof = request.into_inner();
         let removed = self.nodes.remove_exited(&caller, &proof).await?;
         Ok(Response::new(v1::ReportExitResponse { node: removed.unwrap_or(0) }))
     }

@@ -14,7 +14,8 @@ impl Recovery for RecoveryService {
         &self,
         request: Request<v1::ReportDenialsRequest>,
     ) -> Result<Response<v1::ReportDenialsResponse>, Status> {
-        let (caller, request) = (caller(&request), request.into_inner());
+        let caller = caller(&request);
+        let request = request.into_inner();
         Ok(Response::new(self.0.report_denials(&caller, request).await?))
     }
 }

@@ -81,7 +81,8 @@ async fn ocsp_get(
 impl Responder {
     async fn ocsp(&self, tenant: &str, name: &str, request: Option<&[u8]>) -> Response {
         let signed = async {
-            let (id, request) = (self.admit(tenant, name)?, request.ok_or(OcspFailure::MalformedRequest)?);
+            let id = self.admit(tenant, name)?;
+            let request = request.ok_or(OcspFailure::MalformedRequest)?;
             self.publisher.ocsp(&id, request).await.map_err(failure)
         };
         let der = self.count("ocsp", signed.await).unwrap_or_else(|failure| failure.to_der().into());

@@ -92,7 +92,7 @@ async fn expired_administrator_gets_an_explanatory_error() -> Result<()> {
 async fn brokers_join_look_up_and_get_server_certificates() -> Result<()> {
     let mut replicas = TestCluster::start(1).await?;
     let token = replicas.get(0).create_join_token(NodeKind::Broker, None, Duration::from_secs(60)).await?;
-    let key = KeyPair::generate()?;
+    let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?;
     let csr = CertificateParams::default().serialize_request(&key)?.der().to_vec();
     let join = v1::JoinRequest {
         token,
@@ -116,7 +116,10 @@ async fn brokers_join_look_up_and_get_server_certificates() -> Result<()> {
     let mut node = NodeClient::new(broker.clone());
     let unknown = v1::LookUpRequest { fingerprint: vec![7; 32].into() };
     ensure!(node.look_up(unknown).await?.into_inner().certificate.is_none());
-    let leaf = CertificateParams::default().self_signed(&KeyPair::generate()?)?.der().to_vec();
+    let leaf = CertificateParams::default()
+        .self_signed(&KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?)?
+        .der()
+        .to_vec();
     let mut certificates = CertificatesClient::new(replicas.channel(0)?);
     let register = v1::RegisterCertificateRequest {
         tenant: TENANT.into(),

@@ -258,8 +258,9 @@ fn tone(state: &str) -> &str {
 async fn issuing_from_a_csr_offers_no_key_download() -> Result<()> {
     let mut replicas = TestCluster::start_with(1, on_loopback).await?;
     let browser = CurlBrowser::sign_in(&replicas).await?;
-    let request =
-        rcgen::CertificateParams::default().serialize_request(&rcgen::KeyPair::generate()?)?.pem()?;
+    let request = rcgen::CertificateParams::default()
+        .serialize_request(&rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?)?
+        .pem()?;
     let request = format!("csr={request}");
     let form = ["-d", "tenant=default", "-d", "device=pump-7", "--data-urlencode", &request];
     let (code, page) = browser.request("/issue", &form).await?;

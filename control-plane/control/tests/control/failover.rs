@@ -43,7 +43,8 @@ async fn a_killed_leader_is_replaced() -> Result<()> {
         times.push(failover(&mut processes).await?);
     }
     times.sort_unstable();
-    let (median, max) = (times[times.len() / 2], times[times.len() - 1]);
+    let median = times[times.len() / 2];
+    let max = times[times.len() - 1];
     println!(
         "{} kills: first new commit after {median:?} (median), {max:?} (max); all: {times:?}",
         times.len()

@@ -132,7 +132,8 @@ async fn replica_with_a_full_disk_rejects_all_clients_with_mounts() -> Result<()
     disk.free()?;
     replicas.start_one(2).await?;
     until("the replica has caught up", async || {
-        let (there, here) = (replicas.get(0).status(), replicas.get(2).status());
+        let there = replicas.get(0).status();
+        let here = replicas.get(2).status();
         Ok((replicas.get(2).is_ready() && there.applied == here.applied).then_some(()))
     })
     .await?;
@@ -175,7 +176,8 @@ async fn exit_code_indicates_whether_a_restart_can_help() -> Result<()> {
     // The bootstrap replica is the leader, so the process below never leads while it is limited.
     replicas.follower().await?;
     let token = replicas.get(0).create_join_token(NodeKind::Replica, Some(1), TOKEN_TTL).await?;
-    let (data, at) = (replicas.data(2), replicas.get(0).address().to_string());
+    let data = replicas.data(2);
+    let at = replicas.get(0).address().to_string();
     // `ulimit -f` counts blocks of 512 bytes.
     let mut process = ReplicaProcess::start_limited(&data, "replica-2", Some((&token, &at)), "-f 512")?;
     ensure!(commit_until_exit(&replicas, &mut process).await? == 3, "{}", process.log());

@@ -69,7 +69,8 @@ async fn serve(
     mute: Arc<AtomicBool>,
     granted: watch::Sender<u64>,
 ) {
-    let (mut revision, mut sequence) = (0, 0);
+    let mut revision = 0;
+    let mut sequence = 0;
     let mut renewal = tokio::time::interval(RENEWAL_INTERVAL);
     loop {
         let reply = tokio::select! {

@@ -32,7 +32,7 @@ impl FactoryAuthority {
         let mut params = CertificateParams::default();
         params.distinguished_name.push(DnType::CommonName, "Factory");
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
-        let key = KeyPair::generate()?;
+        let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?;
         Ok(FactoryAuthority {
             der: params.self_signed(&key)?.der().to_vec(),
             issuer: Issuer::new(params, key),
@@ -43,12 +43,13 @@ impl FactoryAuthority {
     fn first_use_request(&self, common_name: &str) -> Result<v1::FirstUseRequest> {
         let mut params = CertificateParams::default();
         params.distinguished_name.push(DnType::CommonName, common_name);
-        let leaf = params.signed_by(&KeyPair::generate()?, &self.issuer)?;
+        let leaf = params.signed_by(&KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?, &self.issuer)?;
         Ok(v1::FirstUseRequest { chain: vec![leaf.der().to_vec().into()] })
     }
 
     fn trust(&self, tenant: &str) -> v1::TrustAuthorityRequest {
-        let (tenant, name) = (tenant.to_owned(), "factory".to_owned());
+        let tenant = tenant.to_owned();
+        let name = "factory".to_owned();
         let certificate = self.der.clone().into();
         v1::TrustAuthorityRequest { tenant, name, certificate, first_use: Some(v1::FirstUse::default()) }
     }
@@ -65,14 +66,16 @@ async fn concurrent_first_use_registers_a_certificate_once() -> Result<()> {
     let channel = replicas.channel(0)?;
     let factory = FactoryAuthority::new()?;
     AuthoritiesClient::new(channel.clone()).trust(factory.trust(TENANT)).await?;
-    let (one, other) = (replicas.join_broker("broker-1").await?, replicas.join_broker("broker-2").await?);
+    let one = replicas.join_broker("broker-1").await?;
+    let other = replicas.join_broker("broker-2").await?;
     replicas.catch_up().await?;
     let mut one = NodeClient::new(replicas.channel_as(0, &one)?);
     let mut other = NodeClient::new(replicas.channel_as(1, &other)?);
     for number in 0..5 {
         let request = factory.first_use_request(&format!("pump {number}"))?;
         let (first, second) = tokio::join!(one.first_use(request.clone()), other.first_use(request));
-        let (first, second) = (first?.into_inner(), second?.into_inner());
+        let first = first?.into_inner();
+        let second = second?.into_inner();
         ensure!(first.certificate == second.certificate, "{first:?} and {second:?}");
         let certificate = first.certificate.context("the certificate is not registered")?;
         ensure!((&*certificate.device, &*certificate.authority) == (&*format!("pump {number}"), "factory"));
@@ -164,7 +167,8 @@ fn certificates(response: tonic::Response<v1::LookupResults>) -> Vec<Option<v1::
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn first_uses_share_commits_and_fail_independently() -> Result<()> {
     let mut replicas = TestCluster::start(3).await?;
-    let (channel, factory) = (replicas.channel(0)?, FactoryAuthority::new()?);
+    let channel = replicas.channel(0)?;
+    let factory = FactoryAuthority::new()?;
     AuthoritiesClient::new(channel.clone()).trust(factory.trust(TENANT)).await?;
     let device = v1::CreateDeviceRequest { tenant: TENANT.into(), name: "pump-0".into(), labels: Vec::new() };
     DevicesClient::new(channel.clone()).create(device).await?;
@@ -198,7 +202,8 @@ async fn first_uses_share_commits_and_fail_independently() -> Result<()> {
     ensure!(certificates(used).iter().flatten().filter(|own| own.state() == v1::State::Active).count() == 62);
 
     let (first, second) = tokio::join!(one.register(request(64..90)), other.register(request(80..100)));
-    let (first, second) = (certificates(first?), certificates(second?));
+    let first = certificates(first?);
+    let second = certificates(second?);
     ensure!(first.iter().chain(&second).all(Option::is_some) && first[16..] == second[..10]);
     replicas.stop().await;
     Ok(())
@@ -207,7 +212,8 @@ async fn first_uses_share_commits_and_fail_independently() -> Result<()> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn first_uses_of_jwts_share_a_commit() -> Result<()> {
     let mut replicas = TestCluster::start(1).await?;
-    let (channel, key) = (replicas.channel(0)?, KeyPair::generate_for(&rcgen::PKCS_ED25519)?);
+    let channel = replicas.channel(0)?;
+    let key = KeyPair::generate_for(&rcgen::PKCS_ED25519)?;
     let issuer = v1::ConfigureJwtIssuerRequest {
         tenant: TENANT.into(),
         name: "sso".into(),
@@ -219,9 +225,11 @@ async fn first_uses_of_jwts_share_a_commit() -> Result<()> {
         ..Default::default()
     };
     JwtsClient::new(channel.clone()).configure(issuer).await?;
-    let (now, mut logins) = (std::time::UNIX_EPOCH.elapsed()?.as_secs(), Vec::new());
+    let now = std::time::UNIX_EPOCH.elapsed()?.as_secs();
+    let mut logins = Vec::new();
     for n in 0..30 {
-        let (device, audience) = (format!("pump-{}", n % 20), if n == 0 { "web" } else { "mqtt" });
+        let device = format!("pump-{}", n % 20);
+        let audience = if n == 0 { "web" } else { "mqtt" };
         let claims = serde_json::json!({ "iss": "sso", "aud": audience, "sub": device, "exp": now + 3_600 });
         let signed = [r#"{"alg":"EdDSA"}"#, &claims.to_string()]
             .map(|part| BASE64_URL_SAFE_NO_PAD.encode(part))

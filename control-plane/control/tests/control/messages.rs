@@ -31,7 +31,8 @@ fn client(id: &str) -> Client<'_> {
 fn entry(node: u64, id: &str) -> Vec<u8> {
     let process = Process { node, incarnation: [7; 16] };
     let claim = ClaimCommand { client: client(id), expiry_s: u32::MAX, revision: 1, ..claim(id, &[], None) };
-    let (mut greet, mut claims) = (Vec::new(), Vec::new());
+    let mut greet = Vec::new();
+    let mut claims = Vec::new();
     LogCommand::RegisterProcess(process).encode(&mut greet);
     LogCommand::Claim(claim).encode(&mut claims);
     let limits = TenantLimits {

@@ -42,7 +42,8 @@ impl RestClient<'_> {
         role: v1::Role,
         tenant: &str,
     ) -> Result<RestClient<'a>> {
-        let (name, tenant) = (name.to_owned(), tenant.to_owned());
+        let name = name.to_owned();
+        let tenant = tenant.to_owned();
         let request = v1::CreateAccessRequest { name, role: role.into(), tenant, ttl_ms: 0 };
         let created = AdministratorsClient::new(replicas.channel(0)?).create_access(request).await?;
         Ok(RestClient { replicas, token: created.into_inner().token })

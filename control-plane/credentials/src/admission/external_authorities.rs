@@ -117,7 +117,8 @@ impl ExternalAuthorities {
 
     /// Explains why no authority is above a leaf. The search for one has already checked these signatures.
     fn missing_link(&self, leaf: &PathCertificate, offered: &[PathCertificate]) -> NotTaken {
-        let (mut top, mut unused) = (leaf, Vec::from_iter(offered));
+        let mut top = leaf;
+        let mut unused = Vec::from_iter(offered);
         loop {
             let name = &top.outline().issuer;
             let trusted = self.0.latest_named(name).and_then(|node| node.certificate.as_ref());
@@ -132,13 +133,15 @@ impl ExternalAuthorities {
                 SignatureCheck::Valid if trusted.is_none() => top = issuer,
                 SignatureCheck::Valid => return NotTaken::NotRegistered,
                 SignatureCheck::Unverifiable => {
-                    let (noun, problem) = (noun(), x509::unsupported_signature(top.der(), issuer.der()));
+                    let noun = noun();
+                    let problem = x509::unsupported_signature(top.der(), issuer.der());
                     return NotTaken::Unlinked(format!(
                         "{noun} {problem}. To accept it anyway, use `revoqctl certificate register`"
                     ));
                 }
                 SignatureCheck::Invalid => {
-                    let (noun, issuer) = (noun(), subject(issuer));
+                    let noun = noun();
+                    let issuer = subject(issuer);
                     return NotTaken::Unlinked(format!(
                         "{noun} names the issuer {issuer}, but was signed with another key. If that CA has several \
                          keys, trust the right certificate with `revoqctl authority trust`"

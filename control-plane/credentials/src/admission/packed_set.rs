@@ -190,7 +190,8 @@ mod tests {
     type DeniedSet = PackedSet<PackedDenial>;
 
     fn denial(number: u64) -> Denial {
-        let (fingerprint, reason) = (Fingerprint::of(&number.to_be_bytes()), RevocationReason::Superseded);
+        let fingerprint = Fingerprint::of(&number.to_be_bytes());
+        let reason = RevocationReason::Superseded;
         Denial { fingerprint, state: State::Revoked, reason: Some(reason), not_after: Millis(number) }
     }
 
@@ -223,7 +224,8 @@ mod tests {
     #[test]
     fn the_set_agrees_with_a_map_whether_some_all_or_no_fingerprints_start_a_chunk() {
         for last_byte in [None, Some(0), Some(1)] {
-            let (mut set, mut map) = (DeniedSet::default(), BTreeMap::new());
+            let mut set = DeniedSet::default();
+            let mut map = BTreeMap::new();
             let mut builder = PackedSetBuilder::new(DeniedSet::default());
             for step in 0..20_000 {
                 let [high, low, action, ..] = denial(step).fingerprint.0;

@@ -164,7 +164,8 @@ impl AuthorityHierarchy {
         issuer: Option<&AuthorityName>,
         chain: Option<&CertificateChain>,
     ) -> Option<PathDenial> {
-        let (is_issued_here, empty) = (chain.is_none(), CertificateChain::default());
+        let is_issued_here = chain.is_none();
+        let empty = CertificateChain::default();
         if is_issued_here {
             let own = self.authority(issuer?);
             let state = own.map_or(State::Deleted, |own| own.state);

@@ -95,8 +95,8 @@ impl AuthorityIndex {
                     && (signer.is_none() || signer == key)
             })
         };
-        let (mut walk, mut offered) =
-            (CertificatePathSearch::from_leaf(Some(leaf)), offered.iter().collect());
+        let mut walk = CertificatePathSearch::from_leaf(Some(leaf));
+        let mut offered = offered.iter().collect();
         let doubtful = tenant.map(|_| IssuerMatching::Possible);
         for matching in [IssuerMatching::Exact, IssuerMatching::Verified].into_iter().chain(doubtful) {
             walk = walk.ascend(candidates, &mut offered, matching);

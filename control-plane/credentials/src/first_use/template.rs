@@ -67,7 +67,8 @@ impl FromStr for Template {
         if text.len() > TEMPLATE_BYTES_MAX {
             return Err(error("at most 256 bytes"));
         }
-        let (mut parts, mut rest) = (Vec::new(), text);
+        let mut parts = Vec::new();
+        let mut rest = text;
         let literal = |text: &str| (!text.is_empty()).then(|| TemplatePart::Text(text.to_owned()));
         while let Some((before, after)) = rest.split_once("${") {
             let (name, after) = after.split_once('}').ok_or_else(|| error("`${` has no closing `}`"))?;

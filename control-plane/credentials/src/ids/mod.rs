@@ -265,7 +265,8 @@ impl fmt::Display for Millis {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let date = OffsetDateTime::UNIX_EPOCH + Duration::from_millis(self.0 % CYCLE_MS);
         let year = u64::from(date.year().unsigned_abs()) + self.0 / CYCLE_MS * CYCLE_YEARS;
-        let (month, day) = (u8::from(date.month()), date.day());
+        let month = u8::from(date.month());
+        let day = date.day();
         let (hour, minute, second, milli) = date.to_hms_milli();
         f.pad(&format!("{year:04}-{month:02}-{day:02}T{hour:02}:{minute:02}:{second:02}.{milli:03}Z"))
     }

@@ -40,7 +40,8 @@ impl HistoryGap {
     /// A gap that has no end yet.
     pub fn new(
         revision: Revision,
-        (last_entry, from): (u64, Millis),
+        last_entry: u64,
+        from: Millis,
         until: Millis,
         precedes_upgrade: bool,
     ) -> HistoryGap {
@@ -136,10 +137,11 @@ mod tests {
     const DAY: u64 = 86_400_000;
 
     fn gap(day: u64, last_entry: u64) -> HistoryGap {
-        let (from, until) = (Millis(day * DAY), Millis((day + 1) * DAY));
+        let from = Millis(day * DAY);
+        let until = Millis((day + 1) * DAY);
         HistoryGap {
             confirmed: Some(until),
-            ..HistoryGap::new(Revision(day), (last_entry, from), until, false)
+            ..HistoryGap::new(Revision(day), last_entry, from, until, false)
         }
     }
 

@@ -165,7 +165,9 @@ fn parse_argon2id(fields: &[&str]) -> Result<HashScheme, HashError> {
     let ["m", memory, "t", passes, "p", lanes] = costs.split([',', '=']).collect::<Vec<_>>()[..] else {
         return Err(HashError::Malformed);
     };
-    let (memory, passes, lanes): (u32, u32, u8) = (number(memory)?, number(passes)?, number(lanes)?);
+    let memory: u32 = number(memory)?;
+    let passes: u32 = number(passes)?;
+    let lanes: u8 = number(lanes)?;
     check_cost("memory in KiB", memory, ARGON2_MEMORY_KIB_MAX)?;
     // Each pass has a fixed cost too, which dominates if there is little memory.
     let work = memory.max(128 * u32::from(lanes)).saturating_mul(passes);
@@ -209,7 +211,8 @@ fn parse_salted(fields: &[&str]) -> Result<HashScheme, HashError> {
     let [name, salt, digest] = *fields else { return Err(HashError::Malformed) };
     let &(_, algorithm) =
         SALTED_ALGORITHMS.iter().find(|(known, _)| *known == name).ok_or(HashError::Unsupported)?;
-    let (salt, length) = (from_base64(salt, 0..=TEXT_BYTES_MAX)?, algorithm.output_len());
+    let salt = from_base64(salt, 0..=TEXT_BYTES_MAX)?;
+    let length = algorithm.output_len();
     Ok(HashScheme::Salted { algorithm, salt, digest: from_base64(digest, length..=length)? })
 }
 

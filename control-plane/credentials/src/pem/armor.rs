@@ -37,7 +37,8 @@ pub(super) fn blocks(text: &str) -> Vec<RawPemBlock<'_>> {
     // Adjacent boundaries overlap if a line break was lost: `-----END a----------BEGIN b-----`.
     let between = |start: usize, end: usize| text.get(start..end).unwrap_or_default();
     let mut boundaries = boundaries.into_iter().peekable();
-    let (mut blocks, mut last) = (Vec::new(), 0);
+    let mut blocks = Vec::new();
+    let mut last = 0;
     while let Some(first) = boundaries.next() {
         if first.begins && (first.exact || is_content(&text[first.end..])) {
             let end = boundaries.next_if(|end| !end.begins && end.label == first.label);
@@ -78,7 +79,8 @@ impl PemBoundary {
         let after = &text[at + word.len()..];
         let (label, after) = split_label(after)?;
         let before = text[..at].trim_end_matches(is_blank);
-        let (lead, rest) = (before.trim_end_matches(is_dash), after.trim_start_matches(is_dash));
+        let lead = before.trim_end_matches(is_dash);
+        let rest = after.trim_start_matches(is_dash);
         if lead.len() == before.len() && rest.len() == after.len() {
             return None;
         }

@@ -104,7 +104,8 @@ pub fn decode(what: &str, text: &str) -> Result<Vec<Block>, PemError> {
 /// The error for a damaged block describes the damage.
 #[must_use]
 pub fn decode_each(text: &str) -> Vec<(usize, Result<Block, String>)> {
-    let (mut line, mut counted) = (1, 0);
+    let mut line = 1;
+    let mut counted = 0;
     let decode = |RawPemBlock { label, start, body }| {
         line += text.get(counted..start).unwrap_or_default().matches('\n').count();
         counted = counted.max(start);

@@ -40,7 +40,8 @@ impl FromStr for AddressRange {
             .and_then(|prefix| canonical(address, prefix))
             .ok_or_else(|| format!("give a prefix length from 0 to {longest} after the slash"))?;
         if net != net.trunc() {
-            let (range, host) = (net.trunc(), net.addr());
+            let range = net.trunc();
+            let host = net.addr();
             return Err(format!("host bits are set; write {range} for the range, or {host} for one address"));
         }
         Ok(AddressRange(net))

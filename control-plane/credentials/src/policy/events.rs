@@ -41,7 +41,8 @@ mod tests {
         ] {
             let policy = Policy::parse("p".parse().expect("a name"), text).expect("a policy");
             let rules = CompiledPolicyRules::compile(policy.statements(), &subject);
-            let (topic, qos) = ("$revoq/events/presence/pump/connected", QoS::AtLeastOnce);
+            let topic = "$revoq/events/presence/pump/connected";
+            let qos = QoS::AtLeastOnce;
             assert_eq!(rules.receive(topic, qos).allowed, expected, "{text}");
             assert_eq!(rules.subscribe(format!("$share/g/{topic}"), qos).allowed, expected, "{text}");
         }

@@ -81,7 +81,8 @@ impl<'a> SplitTopicFilter<'a> {
         if self.hides(other) || other.hides(self) {
             return false;
         }
-        let (mut left, mut right) = (self.levels(), other.levels());
+        let mut left = self.levels();
+        let mut right = other.levels();
         loop {
             match (left.next(), right.next()) {
                 (None, None) => return true,
@@ -98,7 +99,8 @@ impl<'a> SplitTopicFilter<'a> {
         if self.hides(inner) {
             return false;
         }
-        let (mut expected, mut found) = (self.levels(), inner.levels());
+        let mut expected = self.levels();
+        let mut found = inner.levels();
         loop {
             match (expected.next(), found.next()) {
                 (None, None) => return self.is_open || !inner.is_open,

@@ -36,7 +36,10 @@ pub struct ClientLimits {
 impl ClientLimits {
     /// Combines a client's policies, given in evaluation order. The first line of each kind decides.
     pub fn of<'a>(policies: impl IntoIterator<Item = &'a Policy>) -> ClientLimits {
-        let (mut messages, mut bytes, mut connections, mut addresses) = (None, None, None, None);
+        let mut messages = None;
+        let mut bytes = None;
+        let mut connections = None;
+        let mut addresses = None;
         for limit in policies.into_iter().flat_map(Policy::limits) {
             match limit {
                 Limit::Messages(rate) => messages = messages.or(Some(*rate)),

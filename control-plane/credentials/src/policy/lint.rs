@@ -41,7 +41,8 @@ pub struct PolicyWarning {
 
 impl fmt::Display for PolicyWarning {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (line, literal) = (self.line, self.literal.join(" and "));
+        let line = self.line;
+        let literal = self.literal.join(" and ");
         write!(f, "line {line}: this topic filter matches only topics that literally contain {literal}")?;
         match &self.correction {
             Some(correction) => write!(f, "; write `{correction}`"),
@@ -94,7 +95,8 @@ fn intended(filter: &str) -> (String, Vec<String>) {
 /// Replaces a placeholder, except where it is part of a variable or of a longer word such as `%c3` or
 /// `$devices`.
 fn replace(filter: &str, placeholder: &str, variable: &str) -> String {
-    let (mut replaced, mut rest) = (String::new(), filter);
+    let mut replaced = String::new();
+    let mut rest = filter;
     while let Some((before, after)) = rest.split_once(placeholder) {
         let is_part = if placeholder.starts_with('{') {
             before.ends_with('$')

@@ -177,7 +177,8 @@ struct EncodedPolicy {
 impl<'b, C> Decode<'b, C> for Policy {
     fn decode(d: &mut Decoder<'b>, c: &mut C) -> Result<Self, decode::Error> {
         let EncodedPolicy { name, statements, limits } = EncodedPolicy::decode(d, c)?;
-        let (count, limits) = (statements.len(), limits.filter(|limits| !limits.is_empty()));
+        let count = statements.len();
+        let limits = limits.filter(|limits| !limits.is_empty());
         if count > STATEMENTS_PER_POLICY_MAX || (count == 0 && limits.is_none()) {
             return Err(decode::Error::message(format!("a policy cannot have {count} statements")));
         }

@@ -106,7 +106,8 @@ impl FromStr for Pattern {
         if text.len() > PATTERN_BYTES_MAX {
             return Err(error("at most 1024 bytes"));
         }
-        let (mut parts, mut rest) = (Vec::new(), text);
+        let mut parts = Vec::new();
+        let mut rest = text;
         // The filter with each variable replaced by a letter, because a label key may contain `/`.
         let mut plain = String::new();
         while let Some((before, after)) = rest.split_once("${") {

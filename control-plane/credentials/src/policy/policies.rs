@@ -104,7 +104,8 @@ impl TenantPolicies {
     /// name. A policy attached several times appears only at its first position, since a later occurrence
     /// could never be the first match. Clients without a device get the tenant's policies.
     pub fn of<'a>(&'a self, device: Option<&DeviceName>, labels: &Labels) -> Vec<(Attachment, &'a Policy)> {
-        let (mut found, mut names) = (Vec::new(), BTreeSet::new());
+        let mut found = Vec::new();
+        let mut names = BTreeSet::new();
         for attachment in TenantPolicies::attachments_of(device, labels) {
             for name in self.attached.get(&attachment).into_iter().flatten() {
                 if let Some(policy) = self.policies.get(name).filter(|_| names.insert(name)) {

@@ -59,7 +59,8 @@ impl CompiledPolicyRules {
         statements: impl IntoIterator<Item = &'a Statement>,
         subject: &Subject<'_>,
     ) -> CompiledPolicyRules {
-        let (mut rules, mut levels) = (Vec::<CompiledPolicyRule>::new(), Vec::new());
+        let mut rules = Vec::<CompiledPolicyRule>::new();
+        let mut levels = Vec::new();
         for statement in statements {
             let before = rules.last().map_or(0..0, |rule| rule.levels.clone());
             rules.push(CompiledPolicyRule::of(statement, subject, before, &mut levels));
@@ -78,11 +79,13 @@ impl CompiledPolicyRules {
 
     /// Whether the client may publish such a message. The topic name is given as text or as its bytes.
     pub fn publish(&self, topic: impl AsRef<[u8]>, qos: QoS, retain: bool) -> AuthorizationDecision {
-        let (topic, kind) = (topic.as_ref(), kind(Action::Publish, qos, retain));
+        let topic = topic.as_ref();
+        let kind = kind(Action::Publish, qos, retain);
         // Many filters share a prefix, such as the device name, so each comparison resumes where the previous
         // one failed. `matched` is how far the previous comparison got, and `shared` is the length of the
         // prefix that the two filters share.
-        let (mut matched, mut shared) = (FilterMatchProgress::default(), 0);
+        let mut matched = FilterMatchProgress::default();
+        let mut shared = 0;
         self.first(|rule| {
             shared = rule.shared.min(shared);
             // If the shared prefix extends past the previous mismatch, this filter fails at the same byte.

@@ -151,7 +151,9 @@ fn quoted<'a>(mut rest: &'a str, line: &mut PolicyLineParser<'a>) -> Result<Stri
 /// Parses the conditions after a topic filter: each at most once, in any order.
 fn conditions(line: &mut PolicyLineParser<'_>, statement: Statement) -> Result<Statement, PolicyError> {
     let is_publish = statement.actions.contains(&Action::Publish);
-    let (mut qos, mut retain, mut anonymous) = (None, None, None);
+    let mut qos = None;
+    let mut retain = None;
+    let mut anonymous = None;
     while let Some(word) = line.word() {
         if qos.is_none() && word.eq_ignore_ascii_case("qos") {
             qos = Some(line.value(|word| keyword(word, &QoS::ALL), "give 0, 1 or 2 after qos")?);

@@ -100,7 +100,8 @@ impl DeviceCredential {
 /// This text is frozen because `apply` writes it to the audit log.
 impl fmt::Display for DeviceCredential {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (tenant, device) = (self.tenant(), self.device());
+        let tenant = self.tenant();
+        let device = self.device();
         match self {
             DeviceCredential::Certificate(certificate) => write!(f, "certificate {}", certificate.id)?,
             DeviceCredential::Password(password) => write!(f, "password {tenant}/{}", password.username)?,

@@ -17,7 +17,8 @@ impl TopicToken {
     /// Extracts the token from a topic or filter. Returns `None` if it does not match the pattern.
     #[must_use]
     pub fn token<'t>(&self, topic: &'t str) -> Option<&'t str> {
-        let (mut levels, mut token) = (topic.split('/'), None);
+        let mut levels = topic.split('/');
+        let mut token = None;
         for expected in self.levels.iter() {
             if expected == "#" {
                 return token;

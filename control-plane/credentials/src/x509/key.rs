@@ -55,7 +55,8 @@ pub struct PublicKeyType {
 impl PublicKeyType {
     /// Determines the type of a public key.
     pub fn of(key: &SubjectPublicKeyInfo<'_>) -> PublicKeyType {
-        let (algorithm, parameters) = (dotted(&key.algorithm.algorithm), key.algorithm.parameters.as_ref());
+        let algorithm = dotted(&key.algorithm.algorithm);
+        let parameters = key.algorithm.parameters.as_ref();
         let parsed = key.parsed();
         let (oid, bits) = match &parsed {
             Ok(PublicKey::RSA(rsa)) => (algorithm, Some(bit_length(rsa.modulus))),

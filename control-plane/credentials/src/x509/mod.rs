@@ -130,9 +130,11 @@ pub fn parse(der: &[u8]) -> Result<ParsedCertificate, X509Error> {
     if !rest.is_empty() {
         return Err(X509Error::TrailingBytes(rest.len()));
     }
-    let (issuer, subject) = (certificate.issuer(), certificate.subject());
+    let issuer = certificate.issuer();
+    let subject = certificate.subject();
     let validity = certificate.validity();
-    let (not_before, not_after) = (millis(validity.not_before), millis(validity.not_after));
+    let not_before = millis(validity.not_before);
+    let not_after = millis(validity.not_after);
     if not_before > not_after {
         return Err(field("validity", format!("notBefore {not_before} is later than notAfter {not_after}")));
     }

@@ -42,7 +42,7 @@ impl CrlScope {
         for field in elements(fields) {
             match field {
                 (0, name) => {
-                    scope.names = names(name).map(id).collect();
+                    scope.names = names(name).map(|(tag, name)| id(tag, name)).collect();
                     scope.names.first()?;
                 }
                 (tag @ (1 | 2), [1..=0xff]) => scope.is_for_cas = Some(tag == 2),
@@ -73,7 +73,8 @@ impl CrlPartition {
     /// Reads a DER certificate; `None` if it is malformed or self-issued.
     pub fn of(der: &[u8]) -> Option<CrlPartition> {
         let (_, certificate) = X509Certificate::from_der(der).ok()?;
-        let (issuer, is_ca) = (id_of(certificate.issuer()), certificate.is_ca());
+        let issuer = id_of(certificate.issuer());
+        let is_ca = certificate.is_ca();
         let [points, key] = [CRL_DISTRIBUTION_POINTS, AUTHORITY_KEY_IDENTIFIER].map(|oid| {
             let found = certificate.extensions().iter().find(|extension| extension.oid.as_bytes() == oid);
             found.map(|extension| extension.value).unwrap_or_default()
@@ -84,7 +85,7 @@ impl CrlPartition {
             id: Fingerprint::of(&[&[u8::from(is_ca)], points, key].concat()),
             url: all.iter().find(|(tag, _)| *tag == URI).map(|(_, url)| url.escape_ascii().to_string()),
             // The issuer's name is an implicit distribution point (RFC 5280 section 6.3.3).
-            names: all.iter().copied().map(id).chain([issuer]).collect(),
+            names: all.iter().map(|&(tag, name)| id(tag, name)).chain([issuer]).collect(),
             is_ca,
         })
     }
@@ -104,7 +105,7 @@ fn names(der: &[u8]) -> impl Iterator<Item = (u32, &[u8])> {
     elements(der).flat_map(|(_, choice)| elements(choice))
 }
 
-fn id((tag, name): (u32, &[u8])) -> Fingerprint {
+fn id(tag: u32, name: &[u8]) -> Fingerprint {
     if tag == DIRECTORY_NAME { name_id(name) } else { Fingerprint::of(name) }
 }
 

@@ -52,7 +52,8 @@ pub(super) fn describe(error: &Error, certificates: &[&[u8]]) -> String {
 
 /// Describes the first link, from the leaf upwards, that path validation does not accept.
 pub(super) fn broken_link(certificates: &[&[u8]]) -> String {
-    let (chain, mut at) = (Chain::read(certificates), 0);
+    let chain = Chain::read(certificates);
+    let mut at = 0;
     // The bound ends a cycle of cross-certificates.
     for _ in 1..chain.0.len() {
         let signed = &chain.0[at];
@@ -172,7 +173,8 @@ fn signature(signed: &X509Certificate<'_>, issuer: &X509Certificate<'_>) -> Stri
         _ if has_ecdsa_parameters(signed) => " (RFC 5758 forbids parameters in this algorithm identifier)",
         _ => "",
     };
-    let (algorithm, key) = (oid_name(&algorithm.algorithm), PublicKeyType::of(issuer.public_key()));
+    let algorithm = oid_name(&algorithm.algorithm);
+    let key = PublicKeyType::of(issuer.public_key());
     format!("has an unsupported signature: {algorithm} by a CA whose key is {key}{detail}")
 }
 

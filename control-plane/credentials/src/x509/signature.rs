@@ -92,7 +92,8 @@ pub fn check_signature(certificate: &[u8], key: &[u8]) -> SignatureCheck {
     let Ok((_, certificate)) = X509Certificate::from_der(certificate) else {
         return SignatureCheck::Unverifiable;
     };
-    let (signed, signature) = (certificate.tbs_certificate.as_ref(), &certificate.signature_value.data);
+    let signed = certificate.tbs_certificate.as_ref();
+    let signature = &certificate.signature_value.data;
     if ALGORITHMS
         .iter()
         .any(|algorithm| UnparsedPublicKey::new(*algorithm, key).verify(signed, signature).is_ok())

@@ -22,7 +22,8 @@ pub(super) fn verify_path(
     now: Millis,
 ) -> Result<(), String> {
     let all = [&[leaf][..], intermediates, &[authority]].concat();
-    let (mut signed, authority) = (read(leaf)?, read(authority)?);
+    let mut signed = read(leaf)?;
+    let authority = read(authority)?;
     let mut unused: Vec<_> = intermediates.iter().filter_map(|der| read(der).ok()).collect();
     let mut depth = 0;
     while !is_signed_strongly(&signed, &authority) {
@@ -42,7 +43,8 @@ fn read(der: &[u8]) -> Result<X509Certificate<'_>, String> {
 /// Accepts the signature algorithms that `webpki` accepts for other certificates.
 pub(super) fn is_signed_strongly(certificate: &X509Certificate<'_>, signer: &X509Certificate<'_>) -> bool {
     let key = &signer.public_key().subject_public_key.data;
-    let (signed, signature) = (certificate.tbs_certificate.as_ref(), &certificate.signature_value.data);
+    let signed = certificate.tbs_certificate.as_ref();
+    let signature = &certificate.signature_value.data;
     certificate.issuer().as_raw() == signer.subject().as_raw()
         && ALL_VERIFICATION_ALGS
             .iter()

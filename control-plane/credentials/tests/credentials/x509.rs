@@ -17,7 +17,7 @@ fn leaf(change: impl FnOnce(&mut CertificateParams)) -> Vec<u8> {
     params.distinguished_name.push(DnType::CommonName, " d1+x ");
     params.serial_number = Some(vec![0, 0x80, 1].into());
     change(&mut params);
-    let key = KeyPair::generate().expect("generates");
+    let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).expect("generates");
     params.self_signed(&key).expect("signs").der().to_vec()
 }
 
@@ -232,18 +232,19 @@ fn null_parameters_of_ecdsa_are_named_as_the_problem() {
         };
         der[start..start + length].to_vec()
     };
-    let (key, mut params) = (KeyPair::generate().expect("generates"), CertificateParams::default());
+    let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).expect("generates");
+    let mut params = CertificateParams::default();
     params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
     let authority = params.self_signed(&key).expect("signs");
     let issuer = rcgen::Issuer::new(params, &key);
     let usual = CertificateParams::default()
-        .signed_by(&KeyPair::generate().expect("generates"), &issuer)
+        .signed_by(&KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).expect("generates"), &issuer)
         .expect("signs");
     let now = Millis(1_767_225_600_000);
     assert_eq!(verify_path(usual.der(), &[], authority.der(), now), Ok(()));
 
-    let (mut fields, with_null) =
-        (content(&content(usual.der())), element(0x30, &[&ECDSA[2..], b"\x05\x00"].concat()));
+    let mut fields = content(&content(usual.der()));
+    let with_null = element(0x30, &[&ECDSA[2..], b"\x05\x00"].concat());
     let at = fields.windows(ECDSA.len()).position(|part| part == ECDSA).expect("an algorithm");
     fields.splice(at..at + ECDSA.len(), with_null.clone());
     let signed = element(0x30, &fields);

@@ -23,7 +23,8 @@ const ALPN_BYTES_MAX: usize = 255;
 /// Replaces the fields of `config` that are present in the request.
 pub fn configure(
     config: &mut BridgeConfig,
-    (request, options): (&v1::ConfigureBridgeRequest, &v1::BridgeOptions),
+    request: &v1::ConfigureBridgeRequest,
+    options: &v1::BridgeOptions,
     seal: &dyn Seal,
 ) -> Result<(), Error> {
     if request.url.is_some() || config.address.host.is_empty() {
@@ -151,7 +152,8 @@ fn parse_address(text: &str) -> Result<BridgeAddress, Error> {
         "mqtts" | "ssl" | "tls" => (true, 8883),
         _ => return Err(invalid("url", URL_SYNTAX)),
     };
-    let (host, port) = (url.host_str().unwrap_or_default(), url.port().unwrap_or(default_port));
+    let host = url.host_str().unwrap_or_default();
+    let port = url.port().unwrap_or(default_port);
     let is_host = !host.is_empty() && host.chars().all(|c| c.is_ascii_alphanumeric() || "._-[:]".contains(c));
     if !url.username().is_empty() || url.password().is_some() {
         Err(invalid("url", "give the username and password separately, because the URL is audited"))

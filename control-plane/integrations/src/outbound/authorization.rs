@@ -61,7 +61,8 @@ mod tests {
 
     #[test]
     fn a_header_is_one_printable_line_within_the_limit() {
-        let (key, longest) = (KeyEncryptionKey::generate().expect("a key"), "x".repeat(HEADER_BYTES_MAX));
+        let key = KeyEncryptionKey::generate().expect("a key");
+        let longest = "x".repeat(HEADER_BYTES_MAX);
         for (text, expected) in [
             ("Bearer a:b\r\n", "Bearer a:b"),
             ("Authorization: Basic YTpi", "Basic YTpi"),

@@ -104,8 +104,10 @@ impl HttpClient {
         url: &str,
         authorization: Authorization,
     ) -> Result<Vec<u8>, HttpError> {
-        let (mut url, Authorization(mut headers)) = (parse_url(url)?, authorization);
-        let (mut left, timed_out) = (self.timeout, |_| HttpError::Timeout(self.timeout));
+        let mut url = parse_url(url)?;
+        let Authorization(mut headers) = authorization;
+        let mut left = self.timeout;
+        let timed_out = |_| HttpError::Timeout(self.timeout);
         let has_header = !headers.is_empty();
         for redirects in 0..=REDIRECTS_MAX {
             let request = self.client_for(&url).await?.get(url.clone());

@@ -87,7 +87,8 @@ impl HttpEndpoint {
             },
             error: HttpError::from(error).to_string(),
         })?;
-        let (status, retry_after) = (response.status(), retry_after(response.headers(), SystemTime::now()));
+        let status = response.status();
+        let retry_after = retry_after(response.headers(), SystemTime::now());
         // The body is read only so that the connection can be reused.
         _ = timeout_at(deadline, read_body(response, self.limits.body_bytes_max)).await;
         Ok(PostResponse { status, retry_after })
@@ -112,7 +113,8 @@ mod tests {
     async fn a_request_without_a_response_has_timed_out() {
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.expect("a free port");
         let url = format!("http://{}/", listener.local_addr().expect("bound"));
-        let (allowed, timeout) = ("127.0.0.1".parse().expect("an allow list"), Duration::from_secs(60));
+        let allowed = "127.0.0.1".parse().expect("an allow list");
+        let timeout = Duration::from_secs(60);
         let client = HttpClient { allowed, roots: Vec::new(), body_bytes_max: 0, timeout };
         let mut endpoint = client.endpoint(&url).await.expect("an allowed address");
         endpoint.limits.timeout = Duration::from_millis(100);

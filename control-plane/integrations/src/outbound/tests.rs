@@ -18,7 +18,8 @@ async fn serve(address: &str, response: &str) -> Server {
     let listener = TcpListener::bind((address, 0)).await.expect("a free port");
     let url = format!("http://{}/", listener.local_addr().expect("bound"));
     let server = Server { url, connections: Arc::default() };
-    let (connections, response) = (server.connections.clone(), format!("HTTP/1.1 {response}"));
+    let connections = server.connections.clone();
+    let response = format!("HTTP/1.1 {response}");
     tokio::spawn(async move {
         while let Ok((mut stream, _)) = listener.accept().await {
             connections.fetch_add(1, Ordering::SeqCst);
@@ -84,9 +85,10 @@ async fn a_certificate_with_only_a_common_name_is_explained() {
     let named = |name: &str| {
         let mut params = rcgen::CertificateParams::default();
         params.distinguished_name.push(rcgen::DnType::CommonName, name);
-        (params, rcgen::KeyPair::generate().expect("a key"))
+        (params, rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).expect("a key"))
     };
-    let ((mut root, root_key), (leaf, key)) = (named("root"), named("127.0.0.1"));
+    let (mut root, root_key) = named("root");
+    let (leaf, key) = named("127.0.0.1");
     root.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
     let roots = vec![root.self_signed(&root_key).expect("a CA").der().to_vec()];
     let leaf = leaf.signed_by(&key, &rcgen::Issuer::new(root, root_key)).expect("a certificate");

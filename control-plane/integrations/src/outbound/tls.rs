@@ -45,8 +45,8 @@ pub(crate) fn client_config(roots: Vec<Vec<u8>>) -> Result<ClientConfig, Error> 
 
 /// Trusts only `roots`.
 pub(crate) fn pinned_config(roots: Vec<Vec<u8>>) -> Result<ClientConfig, Error> {
-    let (provider, mut store) =
-        (Arc::new(rustls::crypto::aws_lc_rs::default_provider()), RootCertStore::empty());
+    let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
+    let mut store = RootCertStore::empty();
     let roots: Vec<_> = roots.into_iter().map(CertificateDer::from).collect();
     roots.iter().try_for_each(|root| store.add(root.clone()))?;
     let chains = WebPkiServerVerifier::builder_with_provider(Arc::new(store), provider.clone()).build();

@@ -16,7 +16,8 @@ const CLOCK_SKEW_S: f64 = 60.0;
 
 /// Checks that the provider issued an ID token to this client, for the attempt with this nonce.
 pub(super) fn check(claims: &Value, provider: &SsoProvider, nonce: &str, now: Millis) -> Result<(), Error> {
-    let (now, audiences) = (Duration::from_millis(now.0).as_secs_f64(), list(&claims["aud"]));
+    let now = Duration::from_millis(now.0).as_secs_f64();
+    let audiences = list(&claims["aud"]);
     let is_client = |value: &Value| value.as_str() == Some(provider.client_id.as_str());
     let is_past = |value: &Value| value.as_f64().is_some_and(|time| time <= now + CLOCK_SKEW_S);
     let checks = [

@@ -50,8 +50,10 @@ impl SignInAttempt {
 impl RelyingParty {
     /// The URL at which the browser signs in.
     pub fn authorization_url(&self, attempt: SignInAttempt) -> Result<String, Error> {
-        let (provider, SignInAttempt { state, nonce, verifier }) = (&self.provider, attempt);
-        let (redirect, scopes) = (provider.redirect_url(), provider.scopes.join(" "));
+        let provider = &self.provider;
+        let SignInAttempt { state, nonce, verifier } = attempt;
+        let redirect = provider.redirect_url();
+        let scopes = provider.scopes.join(" ");
         Url::parse(&redirect).map_err(unusable("redirect URL"))?;
         let mut url =
             Url::parse(&provider.endpoints.authorization).map_err(unusable("authorization endpoint"))?;

@@ -37,10 +37,12 @@ impl RelyingParty {
     /// Discovery lists the provider's ways to send the secret, but a client may be registered for only one of them.
     /// After a rejection that is not about the code, the other way is therefore tried.
     pub(super) async fn redeem(&self, code: &str, verifier: &str, secret: &str) -> Result<Tokens, Error> {
-        let (posts_secret, mut causes) = (self.provider.endpoints.posts_secret, Vec::new());
+        let posts_secret = self.provider.endpoints.posts_secret;
+        let mut causes = Vec::new();
         for in_body in [posts_secret, !posts_secret] {
             let response = self.request_tokens(code, verifier, secret, in_body).await?;
-            let (status, body) = (response.status(), ErrorBody::of(&response));
+            let status = response.status();
+            let body = ErrorBody::of(&response);
             if status.is_success() {
                 match serde_json::from_slice(response.body()) {
                     Ok(tokens) => return Ok(tokens),

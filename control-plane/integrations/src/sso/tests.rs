@@ -33,7 +33,8 @@ fn an_id_token_needs_every_claim() {
 
 #[test]
 fn the_name_is_a_verified_address_or_the_subject() {
-    let (token, longest) = (json!({"sub": "1", "realm": {"roles": "a b"}}), "x".repeat(SSO_NAME_BYTES_MAX));
+    let token = json!({"sub": "1", "realm": {"roles": "a b"}});
+    let longest = "x".repeat(SSO_NAME_BYTES_MAX);
     for (userinfo, expected) in [
         (Value::Null, Some("subject 1")),
         (json!({"sub": "1", "email": "ö@x", "realm": {"roles": ["other"]}}), Some("subject 1 (ö@x)")),

@@ -113,7 +113,8 @@ pub enum RequestOutcome {
 
 impl Delivery {
     pub fn new(progress: WebhookProgress) -> Delivery {
-        let (window, rejected_until) = (usize::MAX, Position::START);
+        let window = usize::MAX;
+        let rejected_until = Position::START;
         Delivery {
             progress,
             window,
@@ -164,14 +165,14 @@ impl Delivery {
     }
 
     /// Handles a queue without messages after the cursor. Returns `None` if the progress is unchanged.
-    pub fn handle_end(&mut self, (now, jitter): (u64, u64)) -> Option<RequestOutcome> {
+    pub fn handle_end(&mut self, now: u64, jitter: u64) -> Option<RequestOutcome> {
         let outcome = if let Search::Probing(Some(run)) = std::mem::replace(&mut self.search, Search::None) {
             // Repeating a long run for each new message would flood the receiver.
             if run.count < REJECTED_RUN_FIRST {
                 self.search = Search::AwaitsMessage;
             }
             let error = format!("{}, is kept until the receiver accepts a later one", run.description);
-            self.fail((now, jitter), &error, 0)
+            self.fail(now, jitter, &error, 0)
         } else {
             self.progress.failing_since.take()?;
             self.handle_change();
@@ -185,7 +186,8 @@ impl Delivery {
     /// Handles a response, or the reason why there is none. `jitter` is a random number.
     pub fn handle_response(
         &mut self,
-        (now, jitter): (u64, u64),
+        now: u64,
+        jitter: u64,
         batch: &SentBatch,
         response: Result<PostResponse, PostFailure>,
     ) -> RequestOutcome {
@@ -224,7 +226,7 @@ impl Delivery {
         };
         let error = match rejection.filter(|_| batch.count > 0) {
             None => error,
-            Some(cause) => match self.reject((now, batch), &cause, follows_failure) {
+            Some(cause) => match self.reject(now, batch, &cause, follows_failure) {
                 Ok(outcome) => return outcome,
                 Err(error) => error,
             },
@@ -232,7 +234,7 @@ impl Delivery {
         self.repeat = (batch.count > 0).then_some(batch.count);
         let retry_after_ms =
             retry_after.map_or(0, |wait| u64::try_from(wait.as_millis()).unwrap_or(u64::MAX));
-        self.fail((now, jitter), &error, retry_after_ms)
+        self.fail(now, jitter, &error, retry_after_ms)
     }
 
     /// Whether a failure that a message can cause counts as a rejection, as it does after `failures` others.
@@ -244,7 +246,8 @@ impl Delivery {
     /// Fails if the receiver counts as broken.
     fn reject(
         &mut self,
-        (now, batch): (u64, &SentBatch),
+        now: u64,
+        batch: &SentBatch,
         cause: &str,
         follows_failure: bool,
     ) -> Result<RequestOutcome, String> {
@@ -271,7 +274,7 @@ impl Delivery {
         Err(format!("the receiver rejected {count} messages in a row with {cause}; fix it, or skip them"))
     }
 
-    fn fail(&mut self, (now, jitter): (u64, u64), error: &str, retry_after_ms: u64) -> RequestOutcome {
+    fn fail(&mut self, now: u64, jitter: u64, error: &str, retry_after_ms: u64) -> RequestOutcome {
         self.set_error(now, error);
         let backoff = BACKOFF_MAX_MS.min(BACKOFF_FIRST_MS << self.failures.min(16));
         let requested = retry_after_ms.min(RETRY_AFTER_MAX_MS);

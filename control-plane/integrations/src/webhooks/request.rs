@@ -69,7 +69,8 @@ impl SignedRequest {
             }
             None => (format!("{:x}", now.0), now.0),
         };
-        let (id, messages) = (format!("msg_{}_{id}", webhook.id.0), messages.iter().map(to_json).collect());
+        let id = format!("msg_{}_{id}", webhook.id.0);
+        let messages = messages.iter().map(to_json).collect();
         let data = Batch { tenant: webhook.tenant.as_str(), webhook: webhook.name.as_str(), messages };
         let body = Body { r#type: "messages.published", timestamp: Millis(time).to_string(), data };
         let body = serde_json::to_vec(&body).expect("strings and numbers are valid JSON");

@@ -41,7 +41,7 @@ fn send_or_time_out(
     let batch =
         SentBatch { count: sent.clone().count(), last: Position(sent.end - 1), last_id: String::new() };
     let timeout = PostFailure { error: String::new(), kind: PostFailureKind::TimedOut };
-    let outcome = delivery.handle_response((0, 0), &batch, receiver(&sent).ok_or(timeout));
+    let outcome = delivery.handle_response(0, 0, &batch, receiver(&sent).ok_or(timeout));
     (sent, outcome)
 }
 
@@ -49,7 +49,8 @@ fn send_or_time_out(
 fn exactly_the_rejected_messages_are_skipped_whatever_else_fails() {
     for (poisoned, outage_period) in (0..256_u64).flat_map(|set| [5, 7, 1000].map(|period| (set, period))) {
         let is_poisoned = |message: &u64| poisoned >> (message - 1) & 1 == 1;
-        let (mut delivery, mut accepted) = (new(), BTreeSet::new());
+        let mut delivery = new();
+        let mut accepted = BTreeSet::new();
         while delivery.progress().until.0 < 9 {
             let request = delivery.progress().requests;
             assert!(request < 200, "no progress: {delivery:?}");
@@ -71,7 +72,8 @@ fn exactly_the_rejected_messages_are_skipped_whatever_else_fails() {
 #[test]
 fn a_long_run_of_messages_that_fail_the_receiver_is_set_aside() {
     for status in [422, 500] {
-        let (mut delivery, poisoned) = (new(), 5..205);
+        let mut delivery = new();
+        let poisoned = 5..205;
         while delivery.progress().until.0 < 300 {
             assert!(delivery.progress().requests < 5_000, "no progress: {delivery:?}");
             let fails = |sent: &Range<u64>| sent.clone().any(|message| poisoned.contains(&message));
@@ -86,7 +88,9 @@ fn a_long_run_of_messages_that_fail_the_receiver_is_set_aside() {
 #[test]
 fn a_message_that_times_out_is_set_aside_after_five_timeouts() {
     for poisoned in 1..=500 {
-        let (mut delivery, mut accepted, mut timeouts) = (new(), Vec::new(), 0);
+        let mut delivery = new();
+        let mut accepted = Vec::new();
+        let mut timeouts = 0;
         while delivery.progress().until.0 < 600 {
             let (sent, _) = send_or_time_out(&mut delivery, 600, |sent| {
                 (!sent.contains(&poisoned)).then(|| response(200))
@@ -108,7 +112,8 @@ fn a_message_that_times_out_is_set_aside_after_five_timeouts() {
 #[test]
 fn a_receiver_that_hangs_loses_nothing_whenever_it_recovers() {
     for (recovery, accepts_empty) in (0..200).flat_map(|recovery| [(recovery, false), (recovery, true)]) {
-        let (mut delivery, mut accepted) = (new(), Vec::new());
+        let mut delivery = new();
+        let mut accepted = Vec::new();
         while delivery.progress().until.0 < 300 {
             let works = delivery.progress().requests >= recovery;
             let (sent, _) = send_or_time_out(&mut delivery, 300, |sent| {
@@ -152,10 +157,11 @@ fn a_receiver_that_refuses_everything_loses_nothing_whenever_it_is_fixed() {
 #[test]
 fn a_receiver_that_accepts_only_empty_batches_loses_nothing() {
     for queued in [1, 9, 10, 3000] {
-        let (mut delivery, mut failures) = (new(), 0);
+        let mut delivery = new();
+        let mut failures = 0;
         while failures < 5 {
             let outcome = if delivery.cursor().0 == queued {
-                delivery.handle_end((0, 0)).expect("messages were passed")
+                delivery.handle_end(0, 0).expect("messages were passed")
             } else {
                 send(&mut delivery, queued, |sent| response(if sent.is_empty() { 200 } else { 422 })).1
             };
@@ -173,7 +179,8 @@ fn a_receiver_that_accepts_only_empty_batches_loses_nothing() {
 #[test]
 fn a_receiver_that_recovers_during_a_run_of_rejections_gets_every_message_once() {
     for recovery in 0..60 {
-        let (mut delivery, mut accepted) = (new(), Vec::new());
+        let mut delivery = new();
+        let mut accepted = Vec::new();
         while delivery.progress().until.0 < 30 {
             let works = delivery.progress().requests >= recovery;
             let (sent, _) =

@@ -158,7 +158,8 @@ pub struct LeaseTracker {
 impl LeaseTracker {
     /// Creates a tracker that has no nodes and is not the leader.
     pub fn new(terms: LeaseTerms) -> LeaseTracker {
-        let (nodes, removed) = (BTreeMap::new(), BTreeSet::new());
+        let nodes = BTreeMap::new();
+        let removed = BTreeSet::new();
         LeaseTracker {
             terms: LeaseTermsHistory::new(terms),
             nodes,

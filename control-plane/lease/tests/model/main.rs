@@ -51,7 +51,9 @@ use world::{BrokerHistory, ModelFencing, ModelState, REPLICAS};
 /// Checks every reachable state. The search has no depth or size limit.
 fn check(name: &str, config: Config, reachable: &'static [ReachabilityProperty]) {
     let checker = LeaseModel { config, reachable }.checker().spawn_bfs().join();
-    let (states, steps, depth) = (checker.unique_state_count(), checker.state_count(), checker.max_depth());
+    let states = checker.unique_state_count();
+    let steps = checker.state_count();
+    let depth = checker.max_depth();
     println!("{name}: {states} states, {steps} steps, depth {depth}");
     assert!(checker.is_done() && states > 1_000, "{name}: only {states} states");
     if let Some(path) = checker.discovery(INVARIANT) {

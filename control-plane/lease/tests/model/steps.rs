@@ -206,7 +206,7 @@ impl ModelState {
     fn ack(&mut self, broker: usize, replica: usize, config: &Config) -> Option<()> {
         let swept = self.brokers[broker].swept;
         let tracker = self.replicas[replica].tracker.as_mut()?;
-        tracker.acknowledge((broker, 0), swept, false, config);
+        tracker.acknowledge(broker, 0, swept, false, config);
         Some(())
     }
 
@@ -366,7 +366,7 @@ impl ModelState {
     fn last_ack(&mut self, broker: usize, replica: usize, config: &Config) -> Option<()> {
         let (acked, farewell) = self.brokers[broker].last_ack?;
         let tracker = self.replicas[replica].tracker.as_mut()?;
-        tracker.acknowledge((broker, 1), acked, farewell, config);
+        tracker.acknowledge(broker, 1, acked, farewell, config);
         Some(())
     }
 

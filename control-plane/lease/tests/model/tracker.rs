@@ -17,7 +17,8 @@ pub(crate) struct RenewalId {
 impl RenewalId {
     pub(crate) fn all() -> impl Iterator<Item = RenewalId> {
         let at = |number: usize| {
-            let (broker, process) = (number / (2 * RENEWALS_MAX), number / RENEWALS_MAX % 2);
+            let broker = number / (2 * RENEWALS_MAX);
+            let process = number / RENEWALS_MAX % 2;
             RenewalId { broker, process, slot: number % RENEWALS_MAX }
         };
         (0..BROKERS_MAX * 2 * RENEWALS_MAX).map(at)
@@ -152,7 +153,8 @@ impl ModelLeaseTracker {
         let [current, previous] = &mut self.nodes[broker].processes;
         *previous = std::mem::take(current);
         let next = |batch: u8| {
-            let (nibble, shift) = (0b1111 << (4 * broker), RENEWALS_MAX);
+            let nibble = 0b1111 << (4 * broker);
+            let shift = RENEWALS_MAX;
             batch & !nibble | (batch & nibble) << shift & nibble
         };
         self.queue = next(self.queue);
@@ -193,7 +195,8 @@ impl ModelLeaseTracker {
     /// ack counts as new, because it may carry cuts.
     pub(crate) fn acknowledge(
         &mut self,
-        (broker, process): (usize, usize),
+        broker: usize,
+        process: usize,
         revision: SmallInt,
         farewell: bool,
         config: &Config,

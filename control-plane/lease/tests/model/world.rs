@@ -158,7 +158,7 @@ impl ModelState {
         if !config.acks_late {
             for (at, broker) in self.brokers.into_iter().enumerate().take(config.brokers) {
                 let swept = if config.has(Fault::AckBeforeSweep) { broker.view } else { broker.swept };
-                self.trackers().for_each(|tracker| tracker.acknowledge((at, 0), swept, false, config));
+                self.trackers().for_each(|tracker| tracker.acknowledge(at, 0, swept, false, config));
             }
         }
         // `LeaseTracker::exit` and `is_fenced`, on every replica as soon as the change is committed.

@@ -6,16 +6,18 @@ use revoq_message::{ClockEpoch, Message, MonotonicMillis};
 use revoq_mqtt::{Publish, PublishProperties, QoS};
 use revoq_rows::{ReadError, Reader as _, decode_row};
 
+use super::publishing::Publication;
 use super::{QueueRejectionHandling, publishing, webhooks};
 use crate::bridge::{BridgeRules, QUEUE_FILTER, REMOVED_RULES_MAX, SHARE_PREFIX};
 use crate::transaction::{LogEntryTransaction, STEP_ROWS};
 use crate::webhook::{WebhookId, WebhookSubscription, bridge_filters};
-use crate::{Outcome, Position, keys};
+use crate::{Outcome, Position, SessionRef, keys};
 
 /// Replaces the rules of a bridge. If a new filter has no room, the old rules stay in force.
 pub(super) fn subscribe(
     transaction: &mut LogEntryTransaction<'_>,
-    (id, mark): (&WebhookId, u32),
+    id: &WebhookId,
+    mark: u32,
     rules: &[BridgeRule],
 ) -> Result<Outcome, ReadError> {
     if !keys::is_tenant(&id.tenant) || rules.len() > STEP_ROWS {
@@ -27,10 +29,16 @@ pub(super) fn subscribe(
     };
     let mut stored = row.rules.take().unwrap_or_default();
     if stored.current != rules {
-        let (old, new) = (bridge_filters(&row.filter, &stored.current), bridge_filters(&row.filter, rules));
+        let old = bridge_filters(&row.filter, &stored.current);
+        let new = bridge_filters(&row.filter, rules);
         for filter in new.difference(&old) {
             let number = transaction.advance();
-            if !webhooks::add_filter(transaction, (&id.tenant, row.queue), number, filter)? {
+            if !webhooks::add_filter(
+                transaction,
+                SessionRef { tenant: &id.tenant, number: row.queue },
+                number,
+                filter,
+            )? {
                 webhooks::retain_filters(transaction, &row, &old)?;
                 return Ok(Outcome::Full);
             }
@@ -61,20 +69,26 @@ pub(super) fn queues(
 /// Queues an empty retained message for those of `bridges` that forward a topic.
 pub(super) fn forward_deletion(
     transaction: &mut LogEntryTransaction<'_>,
-    (tenant, bridges): (&str, &[Position]),
+    tenant: &str,
+    bridges: &[Position],
     topic: &str,
 ) -> Result<(), ReadError> {
     let Ok(topic) = topic.parse() else { return Ok(()) };
-    let (qos, properties, payload) = (QoS::AtLeastOnce, PublishProperties::default(), Bytes::new());
+    let qos = QoS::AtLeastOnce;
+    let properties = PublishProperties::default();
+    let payload = Bytes::new();
     let publish = Publish { dup: false, qos, retain: true, topic, packet_id: None, properties, payload };
-    let (deletion, mut encoded) = (Message::new(publish, MonotonicMillis(transaction.time)), Vec::new());
+    let deletion = Message::new(publish, MonotonicMillis(transaction.time));
+    let mut encoded = Vec::new();
     let mut queues = publishing::matching(transaction, tenant, &deletion)?;
     queues.retain(|(_, queue)| bridges.contains(&queue.number));
     if !queues.is_empty() {
         deletion.encode(ClockEpoch(0), &mut encoded);
         // The deleted message has freed more space than this one takes.
-        let (origin, admission) = ((transaction.advance(), Position::START), QueueRejectionHandling::Moved);
-        publishing::enqueue_message(transaction, tenant, origin, queues, (&encoded.into(), None), admission)?;
+        let admission = QueueRejectionHandling::Moved;
+        let position = transaction.advance();
+        let publication = Publication { tenant, publisher: Position::START, message: &Bytes::from(encoded) };
+        publishing::enqueue_message(transaction, publication, position, None, queues, admission)?;
     }
     Ok(())
 }

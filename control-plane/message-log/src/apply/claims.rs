@@ -10,7 +10,7 @@ use crate::command::{
 };
 use crate::records::{PurgedCredentialRow, SessionRow, WillRow};
 use crate::transaction::LogEntryTransaction;
-use crate::{Effect, Outcome, Position, Process, TAKEOVERS_MAX, Takeover};
+use crate::{Effect, Outcome, Position, Process, SessionRef, TAKEOVERS_MAX, Takeover};
 use crate::{keys, query};
 
 /// The longest that a takeover lasts, in milliseconds. The leader normally ends it sooner.
@@ -35,7 +35,8 @@ pub(super) fn claim(
     if is_outdated(transaction, &claim.fingerprints, claim.revision)? {
         return Ok(Outcome::JudgeAgain);
     }
-    let (tenant, key) = (claim.client.tenant, keys::session(&claim.client));
+    let tenant = claim.client.tenant;
+    let key = keys::session(&claim.client);
     let stored = transaction.row::<SessionRow>(&key)?;
     let connected = stored.as_ref().filter(|stored| stored.holder.is_some()).map(|stored| stored.claim);
     if claim.yields_after.is_some_and(|known| connected > Some(known))
@@ -87,7 +88,7 @@ pub(super) fn claim(
         disconnect,
         charge: session_space::charge(transaction, tenant, session_space::of_session(&key, claim))?,
     };
-    events::connected(transaction, (&key, &session), if is_present { "resumed" } else { "new_session" })?;
+    events::connected(transaction, &key, &session, if is_present { "resumed" } else { "new_session" })?;
     transaction.put(key, &session);
     handovers::report(transaction, client, connected.is_some())?;
     Ok(Outcome::Claimed { session: number, claim: position, is_present })
@@ -115,7 +116,8 @@ fn is_device_at_limit(
     if !is_countable || compat::ignores_connection_limits(transaction)? {
         return Ok(false);
     }
-    let (of_device, mut connected) = (keys::session(&Client { id: "", ..claim.client }), 0);
+    let of_device = keys::session(&Client { id: "", ..claim.client });
+    let mut connected = 0;
     for (key, row) in transaction.scan_prefix(of_device, COUNTED_SESSIONS_MAX)? {
         connected += u32::from(decode_row::<SessionRow>(&key, &row)?.holder.is_some());
     }
@@ -175,14 +177,14 @@ fn take_over(
 ) -> Result<Option<SessionRow>, ReadError> {
     if let Some(holder) = session.holder {
         transaction.effects.push(Effect::TakenOver { from: holder, claim: session.claim });
-        disconnects::record(transaction, (key, &mut session), "taken_over", None)?;
+        disconnects::record(transaction, key, &mut session, "taken_over", None)?;
     }
     let time = transaction.time;
     let has_passed = |due: Option<u64>| due.is_some_and(|due| due <= time);
     let has_ended = clean_start || session.expiry_s == 0 || has_passed(session.expires_at);
     if session.holder.is_some() {
         let will = session.will.take_if(|will| will.delay_s == 0 || has_ended);
-        begin_takeover(transaction, (key, &session), will, has_ended)?;
+        begin_takeover(transaction, key, &session, will, has_ended)?;
     } else if let Some(will) = session.will.take_if(|will| has_passed(will.due)) {
         // The will is due, but no tick has processed it yet.
         wills::fire(transaction, key, &session.fingerprints, &will.message)?;
@@ -201,11 +203,13 @@ fn take_over(
 /// in which case its node will report that.
 fn begin_takeover(
     transaction: &mut LogEntryTransaction<'_>,
-    (session_key, session): (&[u8], &SessionRow),
+    session_key: &[u8],
+    session: &SessionRow,
     will: Option<WillRow>,
     has_ended: bool,
 ) -> Result<(), ReadError> {
-    let (tenant, has_will) = (keys::tenant(session_key)?, will.is_some());
+    let tenant = keys::tenant(session_key)?;
+    let has_will = will.is_some();
     let author = Some(wills::author(session_key, &session.fingerprints)?);
     let due = transaction.time.saturating_add(DISCONNECT_GRACE_MS);
     let (message, delay_s) = will.map(|will| (will.message, will.delay_s)).unwrap_or_default();
@@ -313,9 +317,10 @@ pub(super) fn reattach(
         session.disconnect = None;
         index_connection(transaction, &key, &process, claim);
         sessions::index_credentials(transaction, &key, &session.fingerprints, &session.fingerprints)?;
-        let groups = progress::set_connected(transaction, (client.tenant, session.number), true)?;
+        let of = SessionRef { tenant: client.tenant, number: session.number };
+        let groups = progress::set_connected(transaction, of, true)?;
         groups::go_online(transaction, client.tenant, &groups)?;
-        events::connected(transaction, (&key, &session), "node_recovered")?;
+        events::connected(transaction, &key, &session, "node_recovered")?;
         transaction.put(key, &session);
     }
     Ok(Outcome::Done)
@@ -358,22 +363,18 @@ pub(super) fn detach(
     transaction: &mut LogEntryTransaction<'_>,
     detach: &DetachCommand<'_>,
 ) -> Result<Outcome, ReadError> {
-    let (key, tenant) = (keys::session(&detach.client), detach.client.tenant);
+    let key = keys::session(&detach.client);
+    let tenant = detach.client.tenant;
     let disposition = will_disposition(transaction, detach)?;
     let session = transaction.row::<SessionRow>(&key)?.filter(|session| session.claim == detach.claim);
     let Some(mut session) = session.filter(|session| session.holder.is_some()) else {
         if let Some(reason) = detach.reason {
-            events::correct_reason(transaction, (&key, detach.claim), reason)?;
+            events::correct_reason(transaction, &key, detach.claim, reason)?;
         }
         end_takeover(transaction, &key, detach.claim, disposition)?;
         return Ok(Outcome::TakenOver);
     };
-    disconnects::record(
-        transaction,
-        (&key, &mut session),
-        detach.reason.unwrap_or("aborted"),
-        detach.detail,
-    )?;
+    disconnects::record(transaction, &key, &mut session, detach.reason.unwrap_or("aborted"), detach.detail)?;
     session.expiry_s = detach.expiry_s;
     session.streams_opened = session.streams_opened.max(detach.streams_opened);
     match disposition {

@@ -9,7 +9,7 @@ use super::{progress, subscriptions};
 use crate::quota::cost;
 use crate::records::DeliveryProgressRow;
 use crate::transaction::LogEntryTransaction;
-use crate::{CopyInFlightCommand, InFlightCopy, Outcome, Position, keys};
+use crate::{CopyInFlightCommand, InFlightCopy, Outcome, Position, SessionRef, keys};
 
 /// Stores all copies and advances the cursors, or does neither if the copies exceed a quota.
 pub(super) fn store(
@@ -17,7 +17,8 @@ pub(super) fn store(
     CopyInFlightCommand { session, copies, cursors }: &CopyInFlightCommand<'_>,
 ) -> Result<Outcome, ReadError> {
     let Some(mut row) = progress::reported_by(transaction, session)? else { return Ok(Outcome::TakenOver) };
-    let (tenant, mut uncopied) = (session.tenant, in_flight(&row));
+    let tenant = session.tenant;
+    let mut uncopied = in_flight(&row);
     row.copies.iter().flatten().for_each(|(position, _)| _ = uncopied.remove(position));
     let copies: Vec<_> = copies.iter().filter(|copy| uncopied.remove(&copy.position)).collect();
     let total: u64 = copies.iter().map(|copy| cost(copy.delivery.len())).sum();
@@ -30,7 +31,8 @@ pub(super) fn store(
     }
     transaction.charge_disk(total);
     for InFlightCopy { position, delivery } in copies {
-        let (usage, len) = (transaction.usage(tenant)?, delivery.len() as u64);
+        let usage = transaction.usage(tenant)?;
+        let len = delivery.len() as u64;
         (usage.queued, usage.queued_bytes) = (usage.queued + 1, usage.queued_bytes + len);
         transaction.put_bytes(keys::in_flight_copy(tenant, session.number, *position), delivery.to_vec());
         row.copies.get_or_insert_default().push((*position, len));
@@ -43,7 +45,7 @@ pub(super) fn store(
 /// Deletes the copies of the messages that are no longer in flight.
 pub(super) fn release(
     transaction: &mut LogEntryTransaction<'_>,
-    (tenant, session): (&str, Position),
+    session: SessionRef<'_>,
     row: &mut DeliveryProgressRow,
 ) -> Result<(), ReadError> {
     let Some(copies) = row.copies.take() else { return Ok(()) };
@@ -53,10 +55,10 @@ pub(super) fn release(
             row.copies.get_or_insert_default().push((position, len));
             continue;
         }
-        let usage = transaction.usage(tenant)?;
+        let usage = transaction.usage(session.tenant)?;
         (usage.queued, usage.queued_bytes) = (usage.queued - 1, usage.queued_bytes - len);
         transaction.release_disk(cost(usize::try_from(len).unwrap_or(usize::MAX)));
-        transaction.delete(keys::in_flight_copy(tenant, session, position));
+        transaction.delete(keys::in_flight_copy(session.tenant, session.number, position));
     }
     Ok(())
 }

@@ -23,7 +23,7 @@ pub(super) fn perform(
                 let key = keys::retained(tenant, topic.as_bytes());
                 let is_forwarded = !bridges.is_empty() && transaction.exists(&key)?;
                 if publishing::discard_row(transaction, tenant, &key, *until)? && is_forwarded {
-                    bridges::forward_deletion(transaction, (tenant, &bridges), topic)?;
+                    bridges::forward_deletion(transaction, tenant, &bridges, topic)?;
                 }
             }
             Ok(Outcome::Done)
@@ -93,7 +93,7 @@ fn end(
         if !disconnects {
             return Ok(Outcome::TakenOver);
         }
-        disconnects::record(transaction, (&key, &mut session), "ordered", None)?;
+        disconnects::record(transaction, &key, &mut session, "ordered", None)?;
         transaction.effects.push(Effect::TakenOver { from, claim: session.claim });
     }
     sessions::end(transaction, &key, &session)?;

@@ -10,7 +10,8 @@ use crate::{Client, DETAIL_BYTES_MAX, keys};
 /// Records the end of a connection in its session and as a presence event. The caller stores or ends the session.
 pub(super) fn record(
     transaction: &mut LogEntryTransaction<'_>,
-    (key, session): (&[u8], &mut SessionRow),
+    key: &[u8],
+    session: &mut SessionRow,
     reason: &str,
     detail: Option<&str>,
 ) -> Result<(), ReadError> {
@@ -23,7 +24,7 @@ pub(super) fn record(
             detail: detail[..detail.floor_char_boundary(DETAIL_BYTES_MAX)].to_owned(),
         });
     }
-    events::disconnected(transaction, (key, &*session), reason)
+    events::disconnected(transaction, key, session, reason)
 }
 
 /// Copies the last disconnect of a session that ends to its device's row, unless that row is newer.

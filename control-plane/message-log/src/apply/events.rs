@@ -27,33 +27,38 @@ pub(super) fn origin(
 /// Records the start of a connection. `client` is its session key, as in the functions below.
 pub(super) fn connected(
     transaction: &mut LogEntryTransaction<'_>,
-    (client, session): (&[u8], &SessionRow),
+    client: &[u8],
+    session: &SessionRow,
     reason: &str,
 ) -> Result<(), ReadError> {
-    record(transaction, (client, session), reason, EventBody::Connected)
+    record(transaction, client, session, reason, EventBody::Connected)
 }
 
 /// Records the end of a connection.
 pub(super) fn disconnected(
     transaction: &mut LogEntryTransaction<'_>,
-    (client, session): (&[u8], &SessionRow),
+    client: &[u8],
+    session: &SessionRow,
     reason: &str,
 ) -> Result<(), ReadError> {
-    record(transaction, (client, session), reason, EventBody::Disconnected)
+    record(transaction, client, session, reason, EventBody::Disconnected)
 }
 
 fn record(
     transaction: &mut LogEntryTransaction<'_>,
-    (client, session): (&[u8], &SessionRow),
+    client: &[u8],
+    session: &SessionRow,
     reason: &str,
     body: fn(Presence) -> EventBody,
 ) -> Result<(), ReadError> {
     if !transaction.has_events(keys::tenant(client)?)? {
         return Ok(());
     }
-    let (key, Client { tenant, device, id }) = (keys::presence(client)?, keys::client(client)?);
+    let key = keys::presence(client)?;
+    let Client { tenant, device, id } = keys::client(client)?;
     let mut waiting: Vec<TenantEvent> = transaction.row(&key)?.unwrap_or_default();
-    let (connection, origin) = (session.claim.0, session.origin.clone());
+    let connection = session.claim.0;
+    let origin = session.origin.clone();
     let is_own_start = |last: &mut TenantEvent| matches!(&last.body, EventBody::Connected(of) if of.connection == connection);
     if waiting.pop_if(is_own_start).is_none() {
         let device = (!device.is_empty()).then(|| device.to_owned());
@@ -74,7 +79,8 @@ fn record(
 /// Sets the reason that a node reports after a takeover. Its client may have disconnected just before.
 pub(super) fn correct_reason(
     transaction: &mut LogEntryTransaction<'_>,
-    (client, claim): (&[u8], Position),
+    client: &[u8],
+    claim: Position,
     reason: &str,
 ) -> Result<(), ReadError> {
     let key = keys::presence(client)?;
@@ -98,7 +104,8 @@ pub(super) fn handle_timer(transaction: &mut LogEntryTransaction<'_>, key: &[u8]
 /// that it takes none of their positions, and the leader already knows which node each client connects to.
 pub(super) fn publish_presence(transaction: &mut LogEntryTransaction<'_>) -> Result<(), ReadError> {
     for client in std::mem::take(&mut transaction.presence_due) {
-        let (key, handover) = (keys::presence(&client)?, keys::handover(&client)?);
+        let key = keys::presence(&client)?;
+        let handover = keys::handover(&client)?;
         if transaction.exists(&handover)? {
             continue;
         }
@@ -157,5 +164,5 @@ fn publish(
 ) -> Result<(), ReadError> {
     let position = transaction.advance();
     let Some(message) = event.to_message(position) else { return Ok(()) };
-    wills::publish_at(transaction, (&event.tenant, client), position, &message)
+    wills::publish_at(transaction, &event.tenant, client, position, &message)
 }

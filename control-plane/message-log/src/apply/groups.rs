@@ -5,16 +5,19 @@
 //! already have received them with QoS 2 ([MQTT-4.8.2-5]). This runs in timer-driven steps: see
 //! [`redistribute`].
 
+use std::ops::Range;
+
 use bytes::Bytes;
 use revoq_mqtt::{Topic, TopicFilter, matches};
 use revoq_rows::{ReadError, Reader as _, decode_row, prefix};
 
+use super::publishing::Publication;
 use super::{POSITIONS_PER_STEP, QueueRejectionHandling, STEP_ROWS, compat, publishing, queues};
 use crate::keys;
 use crate::query::in_flight_qos2;
 use crate::records::{DeliveryProgressRow, MessageRow, QueueRow, SharedSubscriptionRow};
 use crate::transaction::LogEntryTransaction;
-use crate::{Effect, Outcome, Position, RemoveSharedCommand};
+use crate::{Effect, Outcome, Position, RemoveSharedCommand, SessionRef};
 
 /// The maximum number of messages redistributed in one step. Each needs a position.
 const REDISTRIBUTED_MAX: usize = 256;
@@ -25,10 +28,11 @@ type GroupMember = (u64, Position);
 /// Makes a session a member of the shared subscription `filter`.
 pub(super) fn join(
     transaction: &mut LogEntryTransaction<'_>,
-    (tenant, session): (&str, Position),
+    session: SessionRef<'_>,
     filter: &str,
     (group, number): GroupMember,
 ) -> Result<(), ReadError> {
+    let tenant = session.tenant;
     let row = transaction.row::<SharedSubscriptionRow>(&keys::group(tenant, group))?;
     let mut row = row.unwrap_or_else(|| SharedSubscriptionRow {
         filter: filter.to_owned(),
@@ -36,10 +40,10 @@ pub(super) fn join(
     });
     row.members += 1;
     transaction.group_filters.remove(tenant);
-    transaction.put(keys::member(tenant, group, number), &QueueRow::new(number, session));
-    change_progress(transaction, (tenant, session), |groups| groups.push((group, number)))?;
+    transaction.put(keys::member(tenant, group, number), &QueueRow::new(number, session.number));
+    change_progress(transaction, session, |groups| groups.push((group, number)))?;
     // The command may arrive after its process was declared lost.
-    let progress = transaction.row::<DeliveryProgressRow>(&keys::progress(tenant, session))?;
+    let progress = transaction.row::<DeliveryProgressRow>(&keys::progress(tenant, session.number))?;
     if progress.and_then(|progress| progress.tally).is_some_and(|tally| tally.is_offline) {
         store_and_announce(transaction, tenant, group, &row);
         return Ok(());
@@ -128,18 +132,19 @@ fn mark_disconnected(
 /// Removes a member. Its queued messages go to the other members, or are discarded if it was the last member.
 pub(super) fn leave(
     transaction: &mut LogEntryTransaction<'_>,
-    (tenant, session): (&str, Position),
+    session: SessionRef<'_>,
     (group, number): GroupMember,
 ) -> Result<(), ReadError> {
+    let tenant = session.tenant;
     let member = keys::member(tenant, group, number);
     let Some(queue) = transaction.queue(&member)? else { return Ok(()) };
     let Some(mut row) = transaction.row::<SharedSubscriptionRow>(&keys::group(tenant, group))? else {
         return Ok(());
     };
-    for position in in_flight_qos2(transaction, tenant, Some(session))? {
+    for position in in_flight_qos2(transaction, tenant, Some(session.number))? {
         queues::release(transaction, tenant, position, |queued| queued.filter == number)?;
     }
-    change_progress(transaction, (tenant, session), |groups| groups.retain(|(_, other)| *other != number))?;
+    change_progress(transaction, session, |groups| groups.retain(|(_, other)| *other != number))?;
     mark_disconnected(transaction, tenant, (group, number), &mut row)?;
     row.members -= 1;
     if row.members > 0 {
@@ -179,10 +184,10 @@ fn store_and_announce(
 
 fn change_progress(
     transaction: &mut LogEntryTransaction<'_>,
-    (tenant, session): (&str, Position),
+    session: SessionRef<'_>,
     change: impl FnOnce(&mut Vec<GroupMember>),
 ) -> Result<(), ReadError> {
-    let key = keys::progress(tenant, session);
+    let key = keys::progress(session.tenant, session.number);
     if let Some(mut progress) = transaction.row::<DeliveryProgressRow>(&key)? {
         change(&mut progress.groups);
         transaction.put(key, &progress);
@@ -228,7 +233,8 @@ fn group_filters(
     transaction: &LogEntryTransaction<'_>,
     tenant: &str,
 ) -> Result<Vec<(u64, TopicFilter)>, ReadError> {
-    let ((mut from, to), mut filters) = (prefix(keys::groups(tenant)), Vec::new());
+    let (mut from, to) = prefix(keys::groups(tenant));
+    let mut filters = Vec::new();
     loop {
         let rows = transaction.scan(&from, &to, STEP_ROWS)?;
         for (key, row) in &rows {
@@ -263,8 +269,8 @@ pub(super) fn next_member(
     let row = transaction.row::<SharedSubscriptionRow>(&keys::group(tenant, group))?;
     let Some(row) = row.filter(|row| row.members > 0) else { return Ok(None) };
     let after = row.last.0 + 1;
-    for range in [(after, u64::MAX), (0, after)] {
-        if let Some(queue) = first_member(transaction, (tenant, group), row.present, range)? {
+    for range in [after..u64::MAX, 0..after] {
+        if let Some(queue) = first_member(transaction, tenant, group, row.present, range)? {
             return Ok(Some((row, queue)));
         }
     }
@@ -275,16 +281,17 @@ pub(super) fn next_member(
 /// any. Former members keep their rows until a connected member has taken their messages.
 fn first_member(
     transaction: &mut LogEntryTransaction<'_>,
-    (tenant, group): (&str, u64),
+    tenant: &str,
+    group: u64,
     present: u32,
-    (mut from, to): (u64, u64),
+    Range { start: mut from, end: to }: Range<u64>,
 ) -> Result<Option<QueueRow>, ReadError> {
     let key = |number| keys::member(tenant, group, Position(number));
     let most = if present > 0 { 1 } else { STEP_ROWS };
     loop {
         let (connected, all): (Option<Position>, Vec<Position>);
         let numbers = if present > 0 {
-            let first = transaction.first_connected_member((tenant, group), Position(from), present)?;
+            let first = transaction.first_connected_member(tenant, group, Position(from), present)?;
             connected = first.filter(|number| number.0 < to);
             connected.as_slice()
         } else {
@@ -318,14 +325,16 @@ fn schedule_redistribution(
 
 /// Runs one step of redistributing messages from offline and former members to connected members.
 pub(super) fn redistribute(transaction: &mut LogEntryTransaction<'_>, key: &[u8]) -> Result<(), ReadError> {
-    let (tenant, group) = (keys::tenant(key)?, keys::last_number(key)?.0);
+    let tenant = keys::tenant(key)?;
+    let group = keys::last_number(key)?.0;
     let row = transaction.row::<SharedSubscriptionRow>(key)?;
     let Some(SharedSubscriptionRow { members, present, redistribute_after: Some(mut done), .. }) = row else {
         return Ok(());
     };
     let places =
         usize::try_from(transaction.positions_left().saturating_sub(POSITIONS_PER_STEP)).unwrap_or(0);
-    let (mut room, mut is_over) = (REDISTRIBUTED_MAX.min(places), true);
+    let mut room = REDISTRIBUTED_MAX.min(places);
+    let mut is_over = true;
     if present > 0 || members == 0 {
         let from = keys::member(tenant, group, Position(done.0 + 1));
         let rows = transaction.scan(&from, &keys::member(tenant, group, Position(u64::MAX)), STEP_ROWS)?;
@@ -404,14 +413,9 @@ fn move_message(
     queues::release(transaction, tenant, position, |queued| queued.filter == from)?;
     if let Some(member) = choose(transaction, tenant, group)? {
         let position = transaction.advance();
-        publishing::enqueue_message(
-            transaction,
-            tenant,
-            (position, publisher),
-            vec![member],
-            (&message, expires),
-            QueueRejectionHandling::Moved,
-        )?;
+        let publication = Publication { tenant, publisher, message: &message };
+        let admission = QueueRejectionHandling::Moved;
+        publishing::enqueue_message(transaction, publication, position, expires, vec![member], admission)?;
     }
     Ok(())
 }

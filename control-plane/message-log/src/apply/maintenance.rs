@@ -105,7 +105,8 @@ fn tick(transaction: &mut LogEntryTransaction<'_>) -> Result<Outcome, ReadError>
     let (from, to) = keys::timers_before(transaction.time.saturating_add(1));
     let due = transaction.scan(&from, &to, STEP_ROWS)?;
     for (key, _) in &due {
-        let (target, at) = (keys::timer_target(key), keys::timer_time(key));
+        let target = keys::timer_target(key);
+        let at = keys::timer_time(key);
         transaction.delete(key.clone());
         match keys::table(target) {
             Some(b'S') => sessions::handle_timer(transaction, target, at)?,
@@ -132,7 +133,7 @@ fn handle_process_lost(
         transaction.delete(index.clone());
         let session = transaction.row::<SessionRow>(key)?;
         if let Some(mut session) = session.filter(|session| session.holder.as_ref() == Some(process)) {
-            disconnects::record(transaction, (key, &mut session), "node_lost", None)?;
+            disconnects::record(transaction, key, &mut session, "node_lost", None)?;
             sessions::go_offline(transaction, key, session)?;
         }
     }
@@ -153,7 +154,7 @@ fn purge(
         transaction.delete(index.clone());
         if let Some(mut session) = transaction.row::<SessionRow>(key)? {
             if session.holder.is_some() {
-                disconnects::record(transaction, (key, &mut session), "denied", None)?;
+                disconnects::record(transaction, key, &mut session, "denied", None)?;
             }
             if !purge.publishes_wills {
                 session.will = None;

@@ -102,7 +102,9 @@ fn apply_node_batch(
         return Ok(());
     };
     let mut decoder = Decoder::new(batch.commands);
-    let (mut number, mut rejected, mut verified) = (batch.first, Vec::new(), None);
+    let mut number = batch.first;
+    let mut rejected = Vec::new();
+    let mut verified = None;
     let rejected_before = (number <= node.last).then(|| rejections::of(transaction, to)).transpose()?;
     let was_rejected = |number| rejected_before.as_ref().is_some_and(|before| before.may_contain(number));
     while decoder.position() < batch.commands.len() {

@@ -71,8 +71,9 @@ impl WantedRows {
                 self.keys.extend(decisions.iter().map(|one| keys::pending_will(one.will)));
             }
             LogCommand::Subscribe(subscribe) => {
-                let (tenant, number, filter) =
-                    (subscribe.session.tenant, subscribe.session.number, subscribe.filter);
+                let tenant = subscribe.session.tenant;
+                let number = subscribe.session.number;
+                let filter = subscribe.filter;
                 self.keys.extend([keys::subscription(tenant, number, filter), keys::filter(tenant, filter)]);
                 self.keys.push(keys::progress(tenant, number));
             }
@@ -102,7 +103,8 @@ impl WantedRows {
     fn add_row(&mut self, key: &[u8], row: &[u8]) -> Option<()> {
         match keys::table(key).filter(|_| row.len() <= ROW_BYTES_MAX)? {
             b'S' => {
-                let (tenant, session) = (keys::tenant(key).ok()?, decode::<SessionRow>(row).ok()?);
+                let tenant = keys::tenant(key).ok()?;
+                let session = decode::<SessionRow>(row).ok()?;
                 self.keys.push(keys::progress(tenant, session.number));
                 self.add_message(tenant, &publishing::parse(&session.will?.message.into())?);
             }
@@ -116,7 +118,8 @@ impl WantedRows {
                 self.keys.extend([keys::handover(&author).ok()?, keys::presence(&author).ok()?]);
             }
             b'X' => {
-                let (tenant, shapes) = (keys::tenant(key).ok()?, decode::<FilterShapesRow>(row).ok()?.shapes);
+                let tenant = keys::tenant(key).ok()?;
+                let shapes = decode::<FilterShapesRow>(row).ok()?.shapes;
                 for levels in self.topics.get(tenant)?.iter().map(TopicLevels::of) {
                     for (shape, _) in shapes.iter().filter(|(shape, _)| levels.fit(shape)).take(FILTERS_MAX) {
                         let mut filter = keys::filters(tenant);

@@ -10,7 +10,7 @@ use crate::command::{InFlightMessage, Session};
 use crate::keys;
 use crate::records::{ConsumerActivity, DeliveryProgressRow, QueueMembership, SessionTally};
 use crate::transaction::LogEntryTransaction;
-use crate::{Outcome, Position};
+use crate::{Outcome, Position, SessionRef};
 
 /// Whether the session is persistent and this claim is still current.
 pub(super) fn is_current(
@@ -49,13 +49,13 @@ pub(super) fn claim(
 /// Deletes the progress of a session that has ended.
 pub(super) fn delete(
     transaction: &mut LogEntryTransaction<'_>,
-    (tenant, session): (&str, Position),
+    session: SessionRef<'_>,
 ) -> Result<(), ReadError> {
-    let key = keys::progress(tenant, session);
+    let key = keys::progress(session.tenant, session.number);
     if let Some(mut row) = transaction.row::<DeliveryProgressRow>(&key)? {
-        offline_counts::set_offline(transaction, tenant, &mut row, false)?;
+        offline_counts::set_offline(transaction, session.tenant, &mut row, false)?;
         row.exchanges.clear();
-        copies::release(transaction, (tenant, session), &mut row)?;
+        copies::release(transaction, session, &mut row)?;
     }
     transaction.delete(key);
     Ok(())
@@ -64,16 +64,16 @@ pub(super) fn delete(
 /// Records that a session's client has connected or gone offline. Returns the session's shared subscriptions.
 pub(super) fn set_connected(
     transaction: &mut LogEntryTransaction<'_>,
-    (tenant, session): (&str, Position),
+    session: SessionRef<'_>,
     is_connected: bool,
 ) -> Result<Vec<(u64, Position)>, ReadError> {
-    let key = keys::progress(tenant, session);
+    let key = keys::progress(session.tenant, session.number);
     let Some(mut row) = transaction.row::<DeliveryProgressRow>(&key)? else { return Ok(Vec::new()) };
     if let Some(now) = transaction.activity() {
         row.activity = Some(if is_connected { now } else { ConsumerActivity::Offline });
     }
     if transaction.has_quotas() || row.tally.is_some() {
-        offline_counts::set_offline(transaction, tenant, &mut row, !is_connected)?;
+        offline_counts::set_offline(transaction, session.tenant, &mut row, !is_connected)?;
         transaction.put(key, &row);
     }
     Ok(row.groups)
@@ -95,7 +95,7 @@ fn change(
         return Ok(Outcome::TakenOver);
     }
     change(transaction, &mut row)?;
-    copies::release(transaction, (session.tenant, session.number), &mut row)?;
+    copies::release(transaction, session.to_ref(), &mut row)?;
     transaction.put(key, &row);
     Ok(Outcome::Done)
 }
@@ -126,7 +126,8 @@ pub(super) fn sent(
         let resent = possibly_resent(transaction, session, row)?;
         let resent: BTreeSet<u16> = resent.iter().map(|known| known.packet_id).collect();
         let known: BTreeMap<_, _> = row.exchanges.iter().map(|known| (known.packet_id, *known)).collect();
-        let (mut added, mut accepted) = (exchanges.to_vec(), BTreeMap::new());
+        let mut added = exchanges.to_vec();
+        let mut accepted = BTreeMap::new();
         for new in &mut added {
             if resent.contains(&new.packet_id) {
                 new.packet_id = InFlightMessage::UNNUMBERED;
@@ -184,7 +185,8 @@ pub(super) fn received(
     packet_ids: &[u16],
 ) -> Result<Outcome, ReadError> {
     change(transaction, session, false, |transaction, row| {
-        let (packet_ids, mut messages) = (packet_ids.iter().collect::<BTreeSet<_>>(), Vec::new());
+        let packet_ids = packet_ids.iter().collect::<BTreeSet<_>>();
+        let mut messages = Vec::new();
         for exchange in row.exchanges.iter_mut().filter(|known| packet_ids.contains(&known.packet_id)) {
             messages.extend(exchange.message.take());
         }

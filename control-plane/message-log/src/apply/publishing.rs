@@ -25,6 +25,15 @@ const GROUP_COPIES_MAX: usize = STEP_ROWS;
 /// members. Beyond it, or beyond 1,000 copies, the message is refused as for a quota.
 const GROUP_COPY_BYTES_MAX: usize = 128 * 1024 * 1024; // limit: storage
 
+/// An encoded message and its origin.
+#[derive(Clone, Copy)]
+pub(super) struct Publication<'a> {
+    pub(super) tenant: &'a str,
+    /// The persistent session that published it, or [`Position::START`].
+    pub(super) publisher: Position,
+    pub(super) message: &'a Bytes,
+}
+
 /// `verified` is a session whose claim is known to be current. A publish changes no claim, so consecutive
 /// publishes of one session need only one check.
 pub(super) fn publish<'b>(
@@ -45,7 +54,7 @@ pub(super) fn publish<'b>(
         return Ok(Outcome::TakenOver);
     }
     let Some(session) = session else {
-        return store_and_share(transaction, publish, (position, Position::START), &message);
+        return store_and_share(transaction, publish, position, Position::START, &message);
     };
     if *verified == Some(*session) || progress::is_current(transaction, session)? {
         *verified = Some(*session);
@@ -61,7 +70,7 @@ pub(super) fn publish<'b>(
             if *packet_id > 0 && received.is_none_or(|received| received.contains(packet_id)) {
                 return Ok(Outcome::TakenOver);
             }
-            return store_and_share(transaction, publish, (position, session.number), &message);
+            return store_and_share(transaction, publish, position, session.number, &message);
         }
     }
     let received = (*packet_id > 0).then(|| keys::received(tenant, session.number, *packet_id));
@@ -70,7 +79,7 @@ pub(super) fn publish<'b>(
     {
         return Ok(Outcome::Published(true));
     }
-    let outcome = store_and_share(transaction, publish, (position, session.number), &message)?;
+    let outcome = store_and_share(transaction, publish, position, session.number, &message)?;
     // Record the identifier in the same entry as the message, so that it is published only once, even after a
     // crash. A rejected message ends its exchange.
     if let (Some(received), Outcome::Published(_)) = (received, outcome) {
@@ -97,7 +106,8 @@ fn select_groups<'a>(
     transaction: &mut LogEntryTransaction<'_>,
     tenant: &str,
     message: &Bytes,
-    (listed, routed): (&'a [u64], Option<&[u64]>),
+    listed: &'a [u64],
+    routed: Option<&[u64]>,
 ) -> Result<Option<Cow<'a, [u64]>>, ReadError> {
     if (listed.len() <= GROUPS_MAX && routed.is_none()) || compat::truncates_groups(transaction)? {
         return Ok(Some(Cow::Borrowed(&listed[..listed.len().min(GROUPS_MAX)])));
@@ -116,11 +126,11 @@ fn select_groups<'a>(
 fn store_and_share(
     transaction: &mut LogEntryTransaction<'_>,
     PublishCommand { tenant, groups, routed_groups, must_retain, .. }: &PublishCommand<'_>,
-    (position, publisher): (Position, Position),
+    position: Position,
+    publisher: Position,
     message: &Bytes,
 ) -> Result<Outcome, ReadError> {
-    let selected =
-        select_groups(transaction, tenant, message, (groups.as_slice(), routed_groups.as_deref()))?;
+    let selected = select_groups(transaction, tenant, message, groups.as_slice(), routed_groups.as_deref())?;
     let Some(groups) = selected.as_deref() else { return Ok(Outcome::Full) };
     if member_rejects(transaction, tenant, groups, message.len())? {
         return Ok(Outcome::Full);
@@ -129,11 +139,10 @@ fn store_and_share(
     if *must_retain == Some(true) && exceeds_retained_quota(transaction, tenant, &parsed, message.len())? {
         return Ok(Outcome::Full);
     }
-    let message = (message, &parsed);
-    match store(transaction, tenant, (position, publisher), message, QueueRejectionHandling::AllOrNone)? {
+    let publication = Publication { tenant, publisher, message };
+    match store(transaction, publication, position, &parsed, QueueRejectionHandling::AllOrNone)? {
         Outcome::Published(is_wanted) if !groups.is_empty() => {
-            let shared =
-                share(transaction, tenant, publisher, message, groups, QueueRejectionHandling::AllOrNone)?;
+            let shared = share(transaction, publication, &parsed, groups, QueueRejectionHandling::AllOrNone)?;
             Ok(if is_wanted { Outcome::Published(true) } else { shared })
         }
         outcome => Ok(outcome),
@@ -178,41 +187,35 @@ pub(super) fn publish_shared(
     entry: &Bytes,
     SharedPublishCommand { tenant, message, groups, routed_groups }: &SharedPublishCommand<'_>,
 ) -> Result<Outcome, ReadError> {
-    let (message, admission) = (entry.slice_ref(message), QueueRejectionHandling::BestEffort);
+    let message = entry.slice_ref(message);
+    let admission = QueueRejectionHandling::BestEffort;
     let Some(parsed) = parse(&message).filter(|_| keys::is_tenant(tenant)) else {
         return Ok(Outcome::Unknown);
     };
-    let selected =
-        select_groups(transaction, tenant, &message, (groups.as_slice(), routed_groups.as_deref()))?;
+    let selected = select_groups(transaction, tenant, &message, groups.as_slice(), routed_groups.as_deref())?;
     let Some(groups) = selected.as_deref() else { return Ok(Outcome::Full) };
-    share(transaction, tenant, Position::START, (&message, &parsed), groups, admission)
+    let publication = Publication { tenant, publisher: Position::START, message: &message };
+    share(transaction, publication, &parsed, groups, admission)
 }
 
 /// Stores a message once for each of these shared subscriptions, for one of its members.
 fn share(
     transaction: &mut LogEntryTransaction<'_>,
-    tenant: &str,
-    publisher: Position,
-    (message, parsed): (&Bytes, &Message),
+    publication: Publication<'_>,
+    parsed: &Message,
     groups: &[u64],
     admission: QueueRejectionHandling,
 ) -> Result<Outcome, ReadError> {
     if parsed.qos() == QoS::AtMostOnce {
         return Ok(Outcome::Unknown);
     }
-    let (mut outcome, expires) = (Outcome::Published(false), expires(transaction, parsed));
+    let mut outcome = Outcome::Published(false);
+    let expires = expires(transaction, parsed);
     for group in groups {
-        let Some(member) = groups::choose(transaction, tenant, *group)? else { continue };
+        let Some(member) = groups::choose(transaction, publication.tenant, *group)? else { continue };
         let position = transaction.advance();
-        transaction.count_copy(message.len());
-        outcome = enqueue_message(
-            transaction,
-            tenant,
-            (position, publisher),
-            vec![member],
-            (message, expires),
-            admission,
-        )?;
+        transaction.count_copy(publication.message.len());
+        outcome = enqueue_message(transaction, publication, position, expires, vec![member], admission)?;
     }
     Ok(outcome)
 }
@@ -230,11 +233,12 @@ fn expires(transaction: &LogEntryTransaction<'_>, message: &Message) -> Option<u
 /// Queues a message for matching persistent sessions, and retains it if RETAIN is set.
 pub(super) fn store(
     transaction: &mut LogEntryTransaction<'_>,
-    tenant: &str,
-    (position, publisher): (Position, Position),
-    (message, parsed): (&Bytes, &Message),
+    publication: Publication<'_>,
+    position: Position,
+    parsed: &Message,
     admission: QueueRejectionHandling,
 ) -> Result<Outcome, ReadError> {
+    let Publication { tenant, message, .. } = publication;
     let mut wanted = match parsed.qos() {
         // Matching rewrites the tenant's usage, which earlier releases do not do for QoS 0.
         QoS::AtMostOnce if !transaction.exists(&keys::webhooks_confirmed())? => Vec::new(),
@@ -255,22 +259,21 @@ pub(super) fn store(
     }
     let expires = expires(transaction, parsed);
     let admission = if is_best_effort { QueueRejectionHandling::BestEffort } else { admission };
-    let outcome =
-        enqueue_message(transaction, tenant, (position, publisher), wanted, (message, expires), admission)?;
+    let outcome = enqueue_message(transaction, publication, position, expires, wanted, admission)?;
     Ok(if is_best_effort { Outcome::Published(true) } else { outcome })
 }
 
 /// Stores a message and adds it to `queues`.
 pub(super) fn enqueue_message(
     transaction: &mut LogEntryTransaction<'_>,
-    tenant: &str,
-    (position, publisher): (Position, Position),
+    Publication { tenant, publisher, message }: Publication<'_>,
+    position: Position,
+    expires: Option<u64>,
     queues: Vec<(Vec<u8>, QueueRow)>,
-    (message, expires): (&Bytes, Option<u64>),
     admission: QueueRejectionHandling,
 ) -> Result<Outcome, ReadError> {
     let filters = if transaction.has_quotas() {
-        quotas::enqueue(transaction, (tenant, position), queues, cost(message.len()), admission)?
+        quotas::enqueue(transaction, tenant, position, queues, cost(message.len()), admission)?
     } else {
         compat::limits::enqueue(transaction, tenant, position, queues, message.len())?
     };
@@ -309,11 +312,14 @@ fn put(
 pub(super) fn fetch(
     transaction: &mut LogEntryTransaction<'_>,
     session: &Session<'_>,
-    (queue, number, filter): (Position, Position, &str),
+    queue: Position,
+    number: Position,
+    filter: &str,
     topic: &str,
     read: Position,
 ) -> Result<(), ReadError> {
-    let (tenant, has_quotas) = (session.tenant, transaction.has_quotas());
+    let tenant = session.tenant;
+    let has_quotas = transaction.has_quotas();
     let key = keys::retained(tenant, topic.as_bytes());
     let Some(bytes) = transaction.get(&key)? else { return Ok(()) };
     let RetainedRow { position, message, expires } = decode_row(&key, &bytes)?;
@@ -328,7 +334,8 @@ pub(super) fn fetch(
         let cost = cost(message.len());
         quotas::enqueue(
             transaction,
-            (tenant, position),
+            tenant,
+            position,
             vec![(key, row)],
             cost,
             QueueRejectionHandling::BestEffort,
@@ -351,11 +358,13 @@ pub(super) fn matching(
     tenant: &str,
     message: &Message,
 ) -> Result<Vec<(Vec<u8>, QueueRow)>, ReadError> {
-    let (shapes, mut matching) = (transaction.shapes(tenant)?.len(), Vec::<(Vec<u8>, _)>::new());
+    let shapes = transaction.shapes(tenant)?.len();
+    let mut matching = Vec::<(Vec<u8>, _)>::new();
     if shapes == 0 {
         return Ok(matching);
     }
-    let (topic, qos) = (message.topic(), message.qos());
+    let topic = message.topic();
+    let qos = message.qos();
     let levels = TopicLevels::of(topic);
     for index in 0..shapes {
         let (shape, _) = &transaction.shapes(tenant)?[index];
@@ -452,7 +461,8 @@ fn retain(
         return Ok(());
     }
     transaction.charge_disk(cost(message.len()));
-    let (usage, bytes) = (transaction.usage(tenant)?, message.len() as u64);
+    let usage = transaction.usage(tenant)?;
+    let bytes = message.len() as u64;
     (usage.retained, usage.retained_bytes) = (usage.retained + 1, usage.retained_bytes + bytes);
     let expires = expires(transaction, parsed);
     if let Some(expires) = expires {

@@ -120,16 +120,16 @@ pub(super) fn sweep(
     let abandoned = keys::abandoned(tenant, filter);
     // The last subscriber may have left since this was proposed.
     let until = if transaction.exists(&abandoned)? { u64::MAX } else { until.0.saturating_add(1) };
-    let (from, to) =
-        (keys::queued(tenant, filter, Position::START), keys::queued(tenant, filter, Position(until)));
+    let from = keys::queued(tenant, filter, Position::START);
+    let to = keys::queued(tenant, filter, Position(until));
     let rows = transaction.scan(&from, &to, room)?;
     for (key, _) in &rows {
         release(transaction, tenant, keys::last_number(key)?, |queued| queued.filter == filter)?;
     }
     if rows.len() < room {
         transaction.delete(abandoned);
-        let (candidate, end) =
-            (keys::sweep_candidate(tenant, filter), keys::queued(tenant, filter, Position(u64::MAX)));
+        let candidate = keys::sweep_candidate(tenant, filter);
+        let end = keys::queued(tenant, filter, Position(u64::MAX));
         if transaction.exists(&candidate)? && transaction.scan(&to, &end, 1)?.is_empty() {
             transaction.delete(candidate);
         }

@@ -71,7 +71,8 @@ pub(super) fn rejects(
 /// Adds a message to those of `queues` that accept it, and returns them.
 pub(super) fn enqueue(
     transaction: &mut LogEntryTransaction<'_>,
-    (tenant, position): (&str, Position),
+    tenant: &str,
+    position: Position,
     queues: Vec<(Vec<u8>, QueueRow)>,
     cost: u64,
     admission: QueueRejectionHandling,
@@ -114,7 +115,7 @@ fn verdict(
     // The row's own figures are upper bounds, and usually show that the message fits.
     let is_measured = row.counters.is_some() && !row.count.is_multiple_of(MEASURE_EVERY);
     if is_measured
-        && matches!(compare(transaction, (tenant, &quota), row, Some(0), cost)?, QueueQuotaVerdict::Fits)
+        && matches!(compare(transaction, tenant, &quota, row, Some(0), cost)?, QueueQuotaVerdict::Fits)
     {
         return Ok(QueueQuotaVerdict::Fits);
     }
@@ -122,21 +123,23 @@ fn verdict(
     if oldest.is_none() {
         row.first = row.first.max(Position::new(transaction.last().index(), 0));
     }
-    compare(transaction, (tenant, &quota), row, oldest, cost)
+    compare(transaction, tenant, &quota, row, oldest, cost)
 }
 
 /// Compares a queue with the limits. `oldest` is when its oldest message was enqueued.
 fn compare(
     transaction: &mut LogEntryTransaction<'_>,
-    (tenant, quota): (&str, &TenantQuota),
+    tenant: &str,
+    quota: &TenantQuota,
     row: &QueueRow,
     oldest: Option<u64>,
     cost: u64,
 ) -> Result<QueueQuotaVerdict, ReadError> {
     let usage = transaction.usage(tenant)?.queue_usage();
-    let (is_over_quota, is_disk_low) = (usage + cost > quota.threshold(), !transaction.fits_on_disk(cost, 0));
+    let is_over_quota = usage + cost > quota.threshold();
+    let is_disk_low = !transaction.fits_on_disk(cost, 0);
     let is_consumed = (is_over_quota || is_disk_low)
-        && backlog::consumers(transaction, (tenant, row), (oldest, transaction.time), SUBSCRIBERS_CHECKED)?
+        && backlog::consumers(transaction, tenant, row, oldest, transaction.time, SUBSCRIBERS_CHECKED)?
             .contains(&ConsumerState::Consuming);
     let size = row.bytes();
     let is_transient =

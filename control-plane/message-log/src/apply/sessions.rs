@@ -5,7 +5,7 @@ use revoq_rows::{ReadError, Reader as _};
 use super::{compat, disconnects, groups, progress, session_space, subscriptions, wills};
 use crate::records::{ExpiredSession, SessionRow};
 use crate::transaction::LogEntryTransaction;
-use crate::{Client, Fingerprint, keys, query};
+use crate::{Client, Fingerprint, SessionRef, keys, query};
 
 /// The queued messages of an expired session that are counted. The result is stored, so this must not change.
 const EXPIRED_COUNTED_MAX: usize = 32;
@@ -26,8 +26,9 @@ pub(super) fn go_offline(
     if let Some(will) = session.will.take_if(|will| will.delay_s == 0) {
         wills::fire(transaction, key, &session.fingerprints, &will.message)?;
     }
-    let (tenant, number) = (keys::tenant(key)?, session.number);
-    let groups = progress::set_connected(transaction, (tenant, number), false)?;
+    let tenant = keys::tenant(key)?;
+    let number = session.number;
+    let groups = progress::set_connected(transaction, SessionRef { tenant, number }, false)?;
     groups::go_offline(transaction, tenant, &groups)?;
     let after = |seconds: u32| transaction.time.saturating_add(u64::from(seconds) * 1000);
     session.offline_since = Some(transaction.time);
@@ -79,7 +80,8 @@ pub(super) fn end(
     key: &[u8],
     session: &SessionRow,
 ) -> Result<(), ReadError> {
-    let (tenant, number) = (keys::tenant(key)?, session.number);
+    let tenant = keys::tenant(key)?;
+    let number = session.number;
     record_expiry(transaction, key, session)?;
     remove_from_indexes(transaction, key, session);
     index_credentials(transaction, key, &session.fingerprints, &[])?;
@@ -93,7 +95,7 @@ pub(super) fn end(
         transaction.delete(row);
     }
     disconnects::store_for_device(transaction, key, session)?;
-    progress::delete(transaction, (tenant, number))?;
+    progress::delete(transaction, SessionRef { tenant, number })?;
     transaction.delete(key.to_vec());
     transaction.usage(tenant)?.sessions -= 1;
     session_space::release(transaction, tenant, session.charge)
@@ -110,9 +112,11 @@ fn record_expiry(
     if device.is_empty() || compat::forgets_expired_sessions(transaction)? {
         return Ok(());
     }
-    let (queued, has_more) = query::positions(&*transaction, (tenant, session.number), EXPIRED_COUNTED_MAX)?;
+    let of = SessionRef { tenant, number: session.number };
+    let (queued, has_more) = query::positions(&*transaction, of, EXPIRED_COUNTED_MAX)?;
     if !queued.is_empty() {
-        let (client_id, messages) = (id.to_owned(), queued.len() as u64);
+        let client_id = id.to_owned();
+        let messages = queued.len() as u64;
         let expired = ExpiredSession { client_id, time, expiry_s: session.expiry_s, messages, has_more };
         transaction.put(keys::expired_session(tenant, device), &expired);
     }

@@ -12,7 +12,7 @@ use crate::query::{DropCounts, retained};
 use crate::records::{QueueRow, SubscriptionRow};
 use crate::topics::{SHAPES_MAX, shape};
 use crate::transaction::LogEntryTransaction;
-use crate::{Effect, Outcome, Position, RetainedCursor};
+use crate::{Effect, Outcome, Position, RetainedCursor, SessionRef};
 
 pub(super) fn subscribe(
     transaction: &mut LogEntryTransaction<'_>,
@@ -43,7 +43,7 @@ pub(super) fn subscribe(
         Some(before) if is_queued && before.filter.is_some() => Some(before),
         before => {
             if let Some(before) = before {
-                leave(transaction, (session.tenant, session.number), filter, &before)?;
+                leave(transaction, session.to_ref(), filter, &before)?;
             }
             create(transaction, position, subscribe, is_queued)?
         }
@@ -96,8 +96,7 @@ pub(super) fn create(
     }
     row.filter = match group {
         Some(group) => {
-            let of = (session.tenant, session.number);
-            groups::join(transaction, of, filter, (*group, position))?;
+            groups::join(transaction, session.to_ref(), filter, (*group, position))?;
             Some(position)
         }
         None => join(transaction, position, session, filter)?.map(|queue| {
@@ -147,7 +146,8 @@ fn join(
     let row = match transaction.queue(&key)? {
         Some(row) => QueueRow { subscribers: row.subscribers + 1, only: None, ..row },
         None => {
-            let (shape, shapes) = (shape(filter), transaction.shapes(session.tenant)?);
+            let shape = shape(filter);
+            let shapes = transaction.shapes(session.tenant)?;
             if shapes.len() >= SHAPES_MAX && !shapes.iter().any(|(known, _)| *known == shape) {
                 return Ok(None);
             }
@@ -206,7 +206,7 @@ pub(super) fn remove(
     let filter = key.get(keys::subscriptions(tenant, session).len()..).unwrap_or_default();
     let filter = String::from_utf8_lossy(filter).into_owned();
     if let Some(row) = transaction.row::<SubscriptionRow>(&key)? {
-        leave(transaction, (tenant, session), &filter, &row)?;
+        leave(transaction, SessionRef { tenant, number: session }, &filter, &row)?;
     }
     transaction.delete(key);
     Ok(())
@@ -215,22 +215,23 @@ pub(super) fn remove(
 /// Removes a subscriber. If it was the last subscriber, the filter is deleted and its queue is emptied later.
 fn leave(
     transaction: &mut LogEntryTransaction<'_>,
-    (tenant, session): (&str, Position),
+    session: SessionRef<'_>,
     filter: &str,
     subscription: &SubscriptionRow,
 ) -> Result<(), ReadError> {
+    let tenant = session.tenant;
     session_space::release(transaction, tenant, subscription.charge)?;
     if let Some(fetched) = subscription.fetched {
         transaction.mark(keys::abandoned(tenant, fetched));
         if transaction.has_quotas() {
-            transaction.delete(keys::fetched(tenant, session, filter));
+            transaction.delete(keys::fetched(tenant, session.number, filter));
         }
     }
     let Some(number) = subscription.filter else { return Ok(()) };
     if let Some(group) = subscription.group {
-        return groups::leave(transaction, (tenant, session), (group, number));
+        return groups::leave(transaction, session, (group, number));
     }
-    transaction.delete(keys::subscriber(tenant, number, session));
+    transaction.delete(keys::subscriber(tenant, number, session.number));
     let key = keys::filter(tenant, filter);
     let Some(row) = transaction.queue(&key)? else { return Ok(()) };
     if row.subscribers > 1 {
@@ -257,7 +258,8 @@ fn leave(
 }
 
 fn announce(transaction: &mut LogEntryTransaction<'_>, tenant: &str, filter: &str, is_wanted: bool) {
-    let (tenant, filter) = (tenant.to_owned(), filter.to_owned());
+    let tenant = tenant.to_owned();
+    let filter = filter.to_owned();
     transaction.effects.push(Effect::Interest { tenant, filter, is_wanted });
 }
 
@@ -300,7 +302,7 @@ pub(super) fn fetch(
     if let Some(number) = row.filter {
         for RetainedRef { position: read, topic } in messages.iter().take(FETCHED_MAX) {
             let queue = *row.fetched.get_or_insert(position);
-            publishing::fetch(transaction, session, (queue, number, filter), topic, *read)?;
+            publishing::fetch(transaction, session, queue, number, filter, topic, *read)?;
         }
     }
     row.reads_after = next.map(str::to_owned);

@@ -9,7 +9,7 @@ use super::{STEP_ROWS, bridges, progress, queues, set_aside, subscriptions};
 use crate::records::DeliveryProgressRow;
 use crate::transaction::LogEntryTransaction;
 use crate::webhook::{WebhookCommand, WebhookId, WebhookProgress, WebhookSubscription};
-use crate::{Outcome, Position, Session, SubscribeCommand, keys};
+use crate::{Outcome, Position, Session, SessionRef, SubscribeCommand, keys};
 
 pub(super) fn perform(
     transaction: &mut LogEntryTransaction<'_>,
@@ -18,7 +18,7 @@ pub(super) fn perform(
     match command {
         WebhookCommand::Subscribe(id, filter) => return subscribe(transaction, id, filter),
         WebhookCommand::SubscribeBridge(id, mark, rules) => {
-            return bridges::subscribe(transaction, (id, *mark), rules);
+            return bridges::subscribe(transaction, id, *mark, rules);
         }
         WebhookCommand::Report(reports) => return report(transaction, reports),
         WebhookCommand::SetAside(id, refusals) => set_aside::store(transaction, id, refusals)?,
@@ -37,7 +37,8 @@ fn subscribe(
     id: &WebhookId,
     filter: &str,
 ) -> Result<Outcome, ReadError> {
-    let (tenant, number) = (id.tenant.as_str(), transaction.last());
+    let tenant = id.tenant.as_str();
+    let number = transaction.last();
     if !keys::is_tenant(tenant) || !filter.parse::<TopicFilter>().is_ok_and(|filter| !filter.is_shared()) {
         return Ok(Outcome::Unknown);
     }
@@ -52,9 +53,10 @@ pub(super) fn open_queue(
     id: &WebhookId,
     filter: &str,
 ) -> Result<Option<WebhookSubscription>, ReadError> {
-    let (tenant, number) = (id.tenant.as_str(), transaction.last());
+    let tenant = id.tenant.as_str();
+    let number = transaction.last();
     let stored = transaction.row(&keys::webhook(id))?;
-    if stored.is_some() || !add_filter(transaction, (tenant, number), number, filter)? {
+    if stored.is_some() || !add_filter(transaction, SessionRef { tenant, number }, number, filter)? {
         return Ok(stored);
     }
     let activity = transaction.activity();
@@ -74,7 +76,7 @@ pub(super) fn open_queue(
 /// Adds a shared filter to the subscription `owner`. Returns `false` if there is no room.
 pub(super) fn add_filter(
     transaction: &mut LogEntryTransaction<'_>,
-    (tenant, owner): (&str, Position),
+    SessionRef { tenant, number: owner }: SessionRef<'_>,
     number: Position,
     filter: &str,
 ) -> Result<bool, ReadError> {
@@ -140,9 +142,9 @@ fn release(
 fn unsubscribe(transaction: &mut LogEntryTransaction<'_>, key: Vec<u8>) -> Result<(), ReadError> {
     let Some(row) = transaction.row::<WebhookSubscription>(&key)? else { return Ok(()) };
     transaction.delete(key);
-    set_aside::remove_all(transaction, (&row.id.tenant, row.queue))?;
+    set_aside::remove_all(transaction, row.queue_ref())?;
     retain_filters(transaction, &row, &BTreeSet::new())?;
-    progress::delete(transaction, (&row.id.tenant, row.queue))
+    progress::delete(transaction, SessionRef { tenant: &row.id.tenant, number: row.queue })
 }
 
 pub(super) fn remove_all_of_tenant(

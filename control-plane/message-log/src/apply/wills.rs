@@ -7,6 +7,7 @@ use bytes::{Bytes, BytesMut};
 use revoq_message::{ClockEpoch, Message, MonotonicMillis, PublisherStamp};
 use revoq_rows::{ReadError, decode_row};
 
+use super::publishing::Publication;
 use super::{QueueRejectionHandling, compat, handovers, publishing};
 use crate::records::{PendingWillRow, UnconfirmedWillRow, WillAuthor};
 use crate::transaction::LogEntryTransaction;
@@ -86,7 +87,7 @@ pub(super) fn decide(
                 message = stamped;
             }
             let position = transaction.advance();
-            publish_at(transaction, (&row.tenant, client.as_deref()), position, &message)?;
+            publish_at(transaction, &row.tenant, client.as_deref(), position, &message)?;
         }
         client.iter().try_for_each(|client| handovers::end_step(transaction, client, *will))?;
     }
@@ -114,13 +115,14 @@ pub(super) fn publish(
 ) -> Result<(), ReadError> {
     let Some(will) = decode(will) else { return Ok(()) };
     let position = transaction.advance();
-    publish_at(transaction, (tenant, client), position, &will)
+    publish_at(transaction, tenant, client, position, &will)
 }
 
 /// Like [`publish`], for a will or an event whose position is allocated.
 pub(super) fn publish_at(
     transaction: &mut LogEntryTransaction<'_>,
-    (tenant, client): (&str, Option<&[u8]>),
+    tenant: &str,
+    client: Option<&[u8]>,
     position: Position,
     will: &Message,
 ) -> Result<(), ReadError> {
@@ -129,12 +131,14 @@ pub(super) fn publish_at(
     let message = message.freeze();
     if let Some(parsed) = publishing::parse(&message) {
         let admission = QueueRejectionHandling::BestEffort;
-        publishing::store(transaction, tenant, (position, Position::START), (&message, &parsed), admission)?;
+        let publication = Publication { tenant, publisher: Position::START, message: &message };
+        publishing::store(transaction, publication, position, &parsed, admission)?;
     }
     client.into_iter().try_for_each(|client| handovers::begin_step(transaction, client, position))?;
-    let (author, is_ordered) =
-        (client.map(|client| ClientKey(client.to_vec())), !compat::lacks_handovers(transaction)?);
-    let (since, stored_author) = (transaction.time, author.clone().filter(|_| is_ordered));
+    let author = client.map(|client| ClientKey(client.to_vec()));
+    let is_ordered = !compat::lacks_handovers(transaction)?;
+    let since = transaction.time;
+    let stored_author = author.clone().filter(|_| is_ordered);
     let row = UnconfirmedWillRow { tenant, message: &message, since, author: stored_author };
     transaction.put(keys::unconfirmed_will(position), &row);
     transaction.effects.push(Effect::Will { tenant: tenant.to_owned(), author, position, message });

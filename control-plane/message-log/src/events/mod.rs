@@ -169,7 +169,8 @@ pub struct EventBatch {
 impl TenantEvent {
     /// Returns the message that is published at `position`, or `None` if its topic is invalid.
     pub(crate) fn to_message(&self, position: Position) -> Option<Message> {
-        let (body, time) = (&self.body, Millis(self.time).to_string());
+        let body = &self.body;
+        let time = Millis(self.time).to_string();
         let payload = EventPayload { body, tenant: &self.tenant, time, sequence: position.0 };
         let publish = Publish {
             dup: false,

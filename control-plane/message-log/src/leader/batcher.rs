@@ -118,7 +118,8 @@ impl EntryBatcher {
     fn step(&mut self, commands: Bytes) {
         self.last_own += 1;
         self.own.insert(self.last_own, commands.clone());
-        let (first, deadline) = (self.last_own, MonotonicTime::ZERO);
+        let first = self.last_own;
+        let deadline = MonotonicTime::ZERO;
         self.add(QueuedBatch { from: None, first, count: 1, awaited: 1, deadline, commands });
     }
 
@@ -208,7 +209,10 @@ impl EntryBatcher {
         if !self.is_due(now) {
             return None;
         }
-        let (mut packed, mut commands, mut bytes, mut steps) = (Vec::new(), 0, 0, 0);
+        let mut packed = Vec::new();
+        let mut commands = 0;
+        let mut bytes = 0;
+        let mut steps = 0;
         while let Some(next) = self.waiting.front() {
             let fits = commands + next.count <= COMMANDS_MAX && bytes + next.commands.len() <= ENTRY_BYTES;
             // One step of a leader command may fire a thousand wills.

@@ -138,7 +138,8 @@ impl CommandBudget {
 
     /// Moves each share to its target. Together, the shares grow by at most `free`.
     fn divide(&mut self, mut free: u64) {
-        let (total, nodes) = (self.total(), self.nodes.len() as u64);
+        let total = self.total();
+        let nodes = self.nodes.len() as u64;
         let waiting = self.nodes.values().filter(|node| node.is_waiting()).count() as u64;
         let idle = SHARE_MIN.max(total / nodes.max(1) / if waiting > 0 { IDLE_DIVISOR } else { 1 });
         let busy = (total - idle * (nodes - waiting)) / waiting.max(1);
@@ -171,7 +172,8 @@ mod tests {
     /// Completes entries that take 10 ms plus `cost` per command, while the first nodes wait. Returns the shares.
     fn run(budget: &mut CommandBudget, waiting: u64, cost: Duration) -> Vec<u64> {
         for entry in 0..100 {
-            let (now, before) = (budget.completed_at, budget.total());
+            let now = budget.completed_at;
+            let before = budget.total();
             let commands = if entry == 0 { 0 } else { u32::try_from(before / 2).expect("a small budget") };
             (0..waiting).for_each(|node| budget.request(node, true));
             budget.entry_submitted(now, commands.into());
@@ -185,7 +187,8 @@ mod tests {
 
     #[test]
     fn the_budget_follows_the_log_and_goes_to_the_nodes_that_wait() {
-        let (mut budget, micros) = (CommandBudget::default(), Duration::from_micros);
+        let mut budget = CommandBudget::default();
+        let micros = Duration::from_micros;
         (0..4).for_each(|node| budget.request(node, false));
         assert_eq!(run(&mut budget, 0, micros(1)), [16; 4]);
         assert_eq!(run(&mut budget, 1, micros(1_000)), [171, 13, 13, 13]);

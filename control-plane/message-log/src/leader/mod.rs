@@ -391,7 +391,8 @@ impl LogLeader {
     /// Sends each grant after everything that was committed when leadership was confirmed. A process whose
     /// stream has since ended must request a lease again.
     fn grant(&mut self) {
-        let (applied, streams) = (self.applied, &self.streams);
+        let applied = self.applied;
+        let streams = &self.streams;
         let has_stream = |renewal: &LeaseRenewal| {
             let stream = streams.get(&renewal.node);
             stream.is_some_and(|stream| stream.process.incarnation == renewal.incarnation.0)
@@ -594,7 +595,8 @@ impl LogLeader {
     }
 
     fn respond(&mut self, response: CommandResponse) {
-        let (taken_over, handover) = (self.taken_over.take(), self.handover.take());
+        let taken_over = self.taken_over.take();
+        let handover = self.handover.take();
         if let (Some((from, claim)), Some(client)) = (taken_over, handover.clone()) {
             // A process that has stopped, or has long been without a stream, is not waited for.
             let since = self.silent.get(&from).copied().filter(|since| *since + REPLACED_AFTER <= self.now);

@@ -21,7 +21,8 @@ pub fn has_events(reader: &dyn Reader, tenant: &str) -> Result<bool, ReadError> 
 
 /// Returns the values that [`crate::LogCommand::SetEvents`] has set.
 pub fn event_settings(reader: &dyn Reader) -> Result<BTreeMap<String, bool>, ReadError> {
-    let (below, mut all) = (keys::event_setting(""), BTreeMap::new());
+    let below = keys::event_setting("");
+    let mut all = BTreeMap::new();
     let skip = below.len();
     each_with_prefix(reader, below, |key, bytes| {
         all.insert(String::from_utf8_lossy(&key[skip..]).into_owned(), decode_row(key, bytes)?);

@@ -70,7 +70,8 @@ pub fn displaced_findings(reader: &dyn Reader, findings: &[StoredFinding]) -> Re
 }
 
 fn tenants_with_rows(reader: &dyn Reader) -> Result<Vec<String>, ReadError> {
-    let (mut tenants, mut from) = (Vec::new(), prefix(keys::tenant_prefix("")).1);
+    let mut tenants = Vec::new();
+    let mut from = prefix(keys::tenant_prefix("")).1;
     while let Some((key, _)) = reader.scan(&from, keys::END, 1)?.pop() {
         let tenant = keys::tenant(&key)?;
         from = prefix(keys::tenant_prefix(tenant)).1;

@@ -3,9 +3,9 @@
 use revoq_rows::{ReadError, Reader, decode_row};
 
 use super::pages::queue;
-use super::{QueuedMessage, compat, each_with_prefix, message, row};
+use super::{MessageLimits, QueuedMessage, compat, each_with_prefix, message, row};
 use crate::records::{DeliveryProgressRow, QueueRow, SharedSubscriptionRow};
-use crate::{Position, keys};
+use crate::{Position, QueueRef, keys};
 
 /// Returns the first messages that may move to a member without a persistent session, within
 /// `messages_max` and about `bytes_max`. There are none while a persistent member is connected, because the
@@ -15,10 +15,12 @@ use crate::{Position, keys};
 /// Fails if a row cannot be read.
 pub fn offline_member_messages(
     reader: &dyn Reader,
-    (tenant, group): (&str, u64),
-    (messages_max, bytes_max): (usize, usize),
+    tenant: &str,
+    group: u64,
+    MessageLimits { messages_max, bytes_max }: MessageLimits,
 ) -> Result<Vec<QueuedMessage>, ReadError> {
-    let (mut messages, mut bytes) = (Vec::new(), 0);
+    let mut messages = Vec::new();
+    let mut bytes = 0;
     let shared = row::<SharedSubscriptionRow>(reader, &keys::group(tenant, group))?;
     if shared.is_none_or(|shared| shared.present > 0) || !compat::reassigns_shared_messages(reader)? {
         return Ok(messages);
@@ -29,7 +31,8 @@ pub fn offline_member_messages(
             return Ok(true);
         }
         let sent = in_flight_qos2(reader, tenant, member.member())?;
-        let positions = queue(reader, (tenant, member.number), Position::START, messages_max + sent.len())?;
+        let source = QueueRef { tenant, number: member.number };
+        let positions = queue(reader, source, Position::START, messages_max + sent.len())?;
         for position in positions.into_iter().filter(|position| !sent.contains(position)) {
             let Some(queued) = message(reader, tenant, position)? else { continue };
             bytes += queued.message.len();

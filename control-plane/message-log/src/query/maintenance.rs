@@ -64,7 +64,9 @@ pub fn unconfirmed_wills(reader: &dyn Reader, limit: usize) -> Result<Vec<Unconf
 /// Fails if a row cannot be read.
 pub fn overdue_wills(reader: &dyn Reader, before: u64) -> Result<Vec<UnconfirmedWill>, ReadError> {
     const BYTES_MAX: usize = 8 * 1024 * 1024;
-    let (mut wills, mut after, mut bytes) = (Vec::new(), Some(Position::START), 0);
+    let mut wills = Vec::new();
+    let mut after = Some(Position::START);
+    let mut bytes = 0;
     while let Some(position) = after.filter(|_| bytes < BYTES_MAX) {
         let page = unconfirmed_wills_after(reader, position, WILLS_MAX)?;
         after = page.last().filter(|will| will.since < before).map(|will| will.position);
@@ -80,10 +82,12 @@ fn unconfirmed_wills_after(
     after: Position,
     limit: usize,
 ) -> Result<Vec<UnconfirmedWill>, ReadError> {
-    let (from, to) = (keys::unconfirmed_will(Position(after.0 + 1)), prefix(keys::all_unconfirmed_wills()).1);
+    let from = keys::unconfirmed_will(Position(after.0 + 1));
+    let to = prefix(keys::all_unconfirmed_wills()).1;
     let decode_will = |(key, row): &(Vec<u8>, Vec<u8>)| {
         let UnconfirmedWillRow { tenant, message, since, .. } = revoq_rows::decode_row(key, row)?;
-        let (tenant, message) = (tenant.to_owned(), message.to_vec());
+        let tenant = tenant.to_owned();
+        let message = message.to_vec();
         Ok(UnconfirmedWill { tenant, position: keys::last_number(key)?, message, since })
     };
     scan_page(reader, &from, &to, limit)?.iter().map(decode_will).collect()

@@ -38,7 +38,7 @@ pub use maintenance::{
     overdue_wills, processes, purge_cursor, unconfirmed_wills,
 };
 pub use offline::{are_sessions_counted, offline};
-pub use pages::{MessagePage, QueuedMessage, message, page};
+pub use pages::{MessageLimits, MessagePage, QueuedMessage, message, page};
 pub(crate) use persistent::positions;
 pub use persistent::{
     OfflinePage, PersistentSession, SessionBacklog, SubscriptionInfo, backlog, devices_with_client_id,

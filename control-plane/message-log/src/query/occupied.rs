@@ -45,7 +45,8 @@ pub(super) fn each_filter(
 fn few_occupied_queues(reader: &dyn Reader, tenant: &str) -> Result<Option<BTreeSet<Position>>, ReadError> {
     let FilterShapesRow { shapes } = row(reader, &keys::shapes(tenant))?.unwrap_or_default();
     let filters: u64 = shapes.iter().map(|(_, count)| count).sum();
-    let ((mut from, to), mut queues) = (prefix(keys::all_queued(tenant)), BTreeSet::new());
+    let (mut from, to) = prefix(keys::all_queued(tenant));
+    let mut queues = BTreeSet::new();
     for _ in 0..=filters.div_ceil(SPARSE_DIVISOR) {
         let Some((key, _)) = reader.scan(&from, &to, 1)?.pop() else { return Ok(Some(queues)) };
         let queue = keys::queue_of_entry(&key)?;

@@ -5,14 +5,23 @@ use std::collections::BTreeMap;
 use revoq_rows::{ReadError, Reader, Rows, decode_row};
 
 use super::{each_with_prefix, row};
-use crate::Position;
 use crate::keys;
 use crate::records::{DeliveryProgressRow, MessageRow, SubscriptionRow};
+use crate::{Position, QueueRef, SessionRef};
 
 /// The size in bytes at which [`scan_page`] stops.
 const SCAN_BYTES: usize = 1024 * 1024;
 /// The number of rows to read at a time, if they may be large.
 pub(super) const ROWS_PER_SCAN: usize = 8;
+
+/// A limit on the number and total size of messages.
+#[derive(Debug, Clone, Copy)]
+pub struct MessageLimits {
+    /// The number of messages.
+    pub messages_max: usize,
+    /// Their total size, in bytes.
+    pub bytes_max: usize,
+}
 
 /// A page of queued messages for a session.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -45,23 +54,25 @@ pub struct QueuedMessage {
 /// Fails if a row cannot be read.
 pub fn page(
     reader: &dyn Reader,
-    (tenant, session): (&str, Position),
+    session: SessionRef<'_>,
     after: Position,
     applied: u64,
-    (messages_max, bytes_max): (usize, usize),
+    MessageLimits { messages_max, bytes_max }: MessageLimits,
 ) -> Result<MessagePage, ReadError> {
-    let Some(progress) = row::<DeliveryProgressRow>(reader, &keys::progress(tenant, session))? else {
+    let Some(progress) = row::<DeliveryProgressRow>(reader, &keys::progress(session.tenant, session.number))?
+    else {
         return Ok(MessagePage { messages: Vec::new(), until: Position::end_of(applied) });
     };
     let after = after.max(progress.floor);
     let messages_max = messages_max.max(1);
-    let (found, mut until) = merged(reader, (tenant, session), after, applied, messages_max)?;
-    let (mut messages, mut bytes) = (Vec::new(), 0);
+    let (found, mut until) = merged(reader, session, after, applied, messages_max)?;
+    let mut messages = Vec::new();
+    let mut bytes = 0;
     for (position, filters) in found {
         if progress.finished.binary_search(&position).is_ok() {
             continue;
         }
-        let key = keys::message(tenant, position);
+        let key = keys::message(session.tenant, position);
         // A message is deleted together with its queue entries.
         let Some(row) = reader.get(&key)? else { continue };
         let MessageRow { publisher, message, retained_for, .. } = decode_row(&key, &row)?;
@@ -70,7 +81,8 @@ pub fn page(
             until = Position(position.0 - 1);
             break;
         }
-        let (message, is_retained) = (message.to_vec(), retained_for.is_some());
+        let message = message.to_vec();
+        let is_retained = retained_for.is_some();
         messages.push(QueuedMessage { position, publisher, filters, message, is_retained });
     }
     Ok(MessagePage { messages, until })
@@ -93,19 +105,20 @@ pub fn message(
         Some(filter) => vec![filter],
         None => filters.iter().map(|queued| queued.filter).collect(),
     };
-    let (message, is_retained) = (message.to_vec(), retained_for.is_some());
+    let message = message.to_vec();
+    let is_retained = retained_for.is_some();
     Ok(Some(QueuedMessage { position, publisher, filters, message, is_retained }))
 }
 
 /// Returns up to `limit` positions from a filter's queue, starting after `after`.
 pub(super) fn queue(
     reader: &dyn Reader,
-    (tenant, filter): (&str, Position),
+    QueueRef { tenant, number }: QueueRef<'_>,
     after: Position,
     limit: usize,
 ) -> Result<Vec<Position>, ReadError> {
-    let from = keys::queued(tenant, filter, Position(after.0.saturating_add(1)));
-    let rows = reader.scan(&from, &keys::queued(tenant, filter, Position(u64::MAX)), limit)?;
+    let from = keys::queued(tenant, number, Position(after.0.saturating_add(1)));
+    let rows = reader.scan(&from, &keys::queued(tenant, number, Position(u64::MAX)), limit)?;
     rows.iter().map(|(key, _)| keys::last_number(key)).collect()
 }
 
@@ -117,7 +130,9 @@ pub(super) fn scan_page(
     to: &[u8],
     limit: usize,
 ) -> Result<Rows, ReadError> {
-    let (mut from, mut rows, mut bytes) = (from.to_vec(), Rows::new(), 0);
+    let mut from = from.to_vec();
+    let mut rows = Rows::new();
+    let mut bytes = 0;
     loop {
         let found = reader.scan(&from, to, ROWS_PER_SCAN)?;
         let is_last = found.len() < ROWS_PER_SCAN;
@@ -140,18 +155,20 @@ type MergedQueues = BTreeMap<Position, Vec<Position>>;
 /// Merges the queues of a session's filters, up to the position at which the result is still complete.
 fn merged(
     reader: &dyn Reader,
-    (tenant, session): (&str, Position),
+    session: SessionRef<'_>,
     after: Position,
     applied: u64,
     messages_max: usize,
 ) -> Result<(MergedQueues, Position), ReadError> {
-    let (mut merged, mut until) = (MergedQueues::new(), Position::end_of(applied));
-    each_with_prefix(reader, keys::subscriptions(tenant, session), |key, bytes| {
+    let mut merged = MergedQueues::new();
+    let mut until = Position::end_of(applied);
+    each_with_prefix(reader, keys::subscriptions(session.tenant, session.number), |key, bytes| {
         let SubscriptionRow { filter: Some(filter), since, fetched, .. } = decode_row(key, bytes)? else {
             return Ok(true);
         };
         for number in [filter].into_iter().chain(fetched) {
-            let positions = queue(reader, (tenant, number), after.max(since), messages_max)?;
+            let positions =
+                queue(reader, QueueRef { tenant: session.tenant, number }, after.max(since), messages_max)?;
             if positions.len() == messages_max {
                 until = until.min(positions[messages_max - 1]);
             }

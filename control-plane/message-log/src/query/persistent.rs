@@ -10,7 +10,7 @@ use super::{each_with_prefix, row};
 use crate::command::{Client, Fingerprint};
 use crate::keys;
 use crate::records::{DeliveryProgressRow, MessageRow, SessionRow, SubscriptionRow};
-use crate::{Position, Process};
+use crate::{Position, Process, QueueRef, SessionRef};
 
 /// The number of sessions that a search reads at a time.
 const PAGE: usize = 1000;
@@ -77,7 +77,8 @@ pub fn devices_with_client_id(
     tenant: &str,
     id: &str,
     after: Option<&str>,
-    (limit, scan_budget): (usize, &mut usize),
+    limit: usize,
+    scan_budget: &mut usize,
 ) -> Result<(Vec<String>, Option<String>), ReadError> {
     let below = keys::sessions(tenant);
     let key_after = |device: &str| [&below[..], device.as_bytes(), &[1]].concat();
@@ -130,7 +131,8 @@ pub fn subscription_infos(
     session: Position,
 ) -> Result<Vec<SubscriptionInfo>, ReadError> {
     let below = keys::subscriptions(tenant, session);
-    let (skip, mut subscribed) = (below.len(), Vec::new());
+    let skip = below.len();
+    let mut subscribed = Vec::new();
     each_with_prefix(reader, below, |key, bytes| {
         let filter = String::from_utf8_lossy(&key[skip..]).into_owned();
         subscribed.push(SubscriptionInfo::new(filter, decode_row(key, bytes)?));
@@ -215,24 +217,25 @@ pub fn offline_page(
 
 /// Returns the number of messages queued for a persistent session.
 pub fn queued_count(reader: &dyn Reader, tenant: &str, session: Position) -> Result<u64, ReadError> {
-    Ok(positions(reader, (tenant, session), usize::MAX)?.0.len() as u64)
+    Ok(positions(reader, SessionRef { tenant, number: session }, usize::MAX)?.0.len() as u64)
 }
 
 /// Summarizes the messages queued for a persistent session. Counting stops at, or slightly beyond,
 /// `messages_max` or `bytes_max`.
 pub fn backlog(
     reader: &dyn Reader,
-    (tenant, session): (&str, Position),
-    (messages_max, bytes_max): (usize, u64),
+    session: SessionRef<'_>,
+    messages_max: usize,
+    bytes_max: u64,
 ) -> Result<SessionBacklog, ReadError> {
-    let (queued, has_more) = positions(reader, (tenant, session), messages_max)?;
+    let (queued, has_more) = positions(reader, session, messages_max)?;
     let mut backlog = SessionBacklog { has_more, ..SessionBacklog::default() };
     for position in queued {
         if backlog.bytes >= bytes_max {
             backlog.has_more = true;
             break;
         }
-        let key = keys::message(tenant, position);
+        let key = keys::message(session.tenant, position);
         // A message is deleted together with its queue entries.
         let Some(row) = reader.get(&key)? else { continue };
         let MessageRow { message, .. } = decode_row(&key, &row)?;
@@ -247,18 +250,21 @@ pub fn backlog(
 /// always included.
 pub(crate) fn positions(
     reader: &dyn Reader,
-    (tenant, session): (&str, Position),
+    session: SessionRef<'_>,
     limit: usize,
 ) -> Result<(Vec<Position>, bool), ReadError> {
-    let Some(progress) = row::<DeliveryProgressRow>(reader, &keys::progress(tenant, session))? else {
+    let Some(progress) = row::<DeliveryProgressRow>(reader, &keys::progress(session.tenant, session.number))?
+    else {
         return Ok((Vec::new(), false));
     };
-    let (mut positions, mut has_more) = (Vec::new(), false);
-    each_with_prefix(reader, keys::subscriptions(tenant, session), |key, bytes| {
+    let mut positions = Vec::new();
+    let mut has_more = false;
+    each_with_prefix(reader, keys::subscriptions(session.tenant, session.number), |key, bytes| {
         let SubscriptionRow { filter, since, fetched, .. } = decode_row(key, bytes)?;
         for number in filter.into_iter().chain(fetched) {
             let most = limit.saturating_sub(positions.len()).max(1);
-            let found = queue(reader, (tenant, number), progress.floor.max(since), most)?;
+            let source = QueueRef { tenant: session.tenant, number };
+            let found = queue(reader, source, progress.floor.max(since), most)?;
             has_more |= found.len() == most;
             positions.extend(found);
         }

@@ -58,7 +58,7 @@ impl MeasuredQueue {
         // A whole fleet may share the queue, and the first offline subscriber decides.
         let mut limit = 64;
         loop {
-            let states = backlog::consumers(reader, (tenant, &self.row), (self.oldest, time), limit)?;
+            let states = backlog::consumers(reader, tenant, &self.row, self.oldest, time, limit)?;
             let worst = states.iter().copied().max().unwrap_or(ConsumerState::Offline);
             if worst == ConsumerState::Offline || states.len() < limit {
                 return Ok(worst);
@@ -95,7 +95,8 @@ pub fn quota(reader: &dyn Reader, tenant: &str) -> Result<Option<TenantQuota>, R
 /// Returns the committed settings of each tenant that overrides the cluster's settings.
 pub fn quota_settings(reader: &dyn Reader) -> Result<BTreeMap<String, QuotaSettings>, ReadError> {
     let below = keys::quota_settings("");
-    let (skip, mut all) = (below.len(), BTreeMap::new());
+    let skip = below.len();
+    let mut all = BTreeMap::new();
     each_with_prefix(reader, below, |key, bytes| {
         all.insert(String::from_utf8_lossy(&key[skip..]).into_owned(), decode_row(key, bytes)?);
         Ok(true)
@@ -160,7 +161,8 @@ fn levels(reader: &dyn Reader, tenant: &str, time: u64) -> Result<Option<[Option
     let (Some(quota), true) = (quota(reader, tenant)?, needs_eviction(reader, tenant)?) else {
         return Ok(None);
     };
-    let (mut idle, mut consumed) = (Vec::new(), Vec::new());
+    let mut idle = Vec::new();
+    let mut consumed = Vec::new();
     each_queue(reader, tenant, EmptyQueues::MaySkip, |queue| {
         if queue.oldest.is_some() {
             match queue.consumer(reader, tenant, time)? {
@@ -170,7 +172,8 @@ fn levels(reader: &dyn Reader, tenant: &str, time: u64) -> Result<Option<[Option
         }
         Ok(())
     })?;
-    let (idle_bytes, consumed_bytes): (u64, u64) = (idle.iter().sum(), consumed.iter().sum());
+    let idle_bytes: u64 = idle.iter().sum();
+    let consumed_bytes: u64 = consumed.iter().sum();
     // A message in several queues counts toward each of them, but only once toward the usage.
     let usage = tenant_usage(reader, tenant)?.queue_usage();
     let budget =
@@ -295,7 +298,8 @@ fn filter_of(reader: &dyn Reader, tenant: &str, key: &[u8]) -> Result<(String, b
 /// evicted.
 pub fn drops(reader: &dyn Reader, tenant: &str, session: Position) -> Result<DropCounts, ReadError> {
     let below = keys::subscriptions(tenant, session);
-    let (skip, mut sum) = (below.len(), DropCounts::default());
+    let skip = below.len();
+    let mut sum = DropCounts::default();
     each_with_prefix(reader, below, |key, bytes| {
         let subscription: SubscriptionRow = decode_row(key, bytes)?;
         let Some(number) = subscription.filter else { return Ok(true) };

@@ -7,7 +7,7 @@ use revoq_rows::{ReadError, Reader, decode_row, prefix};
 use super::pages::{ROWS_PER_SCAN, queue};
 use super::{SessionResumeState, Subscription, each_with_prefix, row};
 use crate::records::{DeliveryProgressRow, SubscriptionRow};
-use crate::{InFlightMessage, Position, keys};
+use crate::{InFlightMessage, Position, QueueRef, SessionRef, keys};
 
 /// Returns the whole state of a session.
 ///
@@ -18,7 +18,7 @@ pub fn resume_state(
     tenant: &str,
     session: Position,
 ) -> Result<SessionResumeState, ReadError> {
-    let (subscriptions, _) = subscriptions(reader, (tenant, session), "", usize::MAX)?;
+    let (subscriptions, _) = subscriptions(reader, SessionRef { tenant, number: session }, "", usize::MAX)?;
     Ok(SessionResumeState { subscriptions, ..in_flight(reader, tenant, session)? })
 }
 
@@ -64,10 +64,10 @@ fn assign_identifiers(exchanges: &mut Vec<InFlightMessage>) {
 /// Fails if a row cannot be read.
 pub fn in_flight_copy(
     reader: &dyn Reader,
-    (tenant, session): (&str, Position),
+    session: SessionRef<'_>,
     message: Position,
 ) -> Result<Option<Vec<u8>>, ReadError> {
-    reader.get(&keys::in_flight_copy(tenant, session, message))
+    reader.get(&keys::in_flight_copy(session.tenant, session.number, message))
 }
 
 /// Returns a session's subscriptions after the filter `after`, stopping once their total size reaches
@@ -77,12 +77,13 @@ pub fn in_flight_copy(
 /// Fails if a row cannot be read.
 pub fn subscriptions(
     reader: &dyn Reader,
-    (tenant, session): (&str, Position),
+    session: SessionRef<'_>,
     after: &str,
     bytes_max: usize,
 ) -> Result<(Vec<Subscription>, bool), ReadError> {
-    let (below, to) = prefix(keys::subscriptions(tenant, session));
-    let (mut found, mut bytes) = (Vec::<Subscription>::new(), 0);
+    let (below, to) = prefix(keys::subscriptions(session.tenant, session.number));
+    let mut found = Vec::<Subscription>::new();
+    let mut bytes = 0;
     loop {
         let after = found.last().map_or(after, |last| last.filter.as_str());
         let from = [&below[..], after.as_bytes(), &[0]].concat();
@@ -123,7 +124,7 @@ pub fn are_drained(
     queues: &[Position],
     floor: Position,
 ) -> Result<bool, ReadError> {
-    queues
-        .iter()
-        .try_fold(true, |so_far, number| Ok(so_far && queue(reader, (tenant, *number), floor, 1)?.is_empty()))
+    queues.iter().try_fold(true, |so_far, &number| {
+        Ok(so_far && queue(reader, QueueRef { tenant, number }, floor, 1)?.is_empty())
+    })
 }

@@ -51,7 +51,8 @@ impl StoredRetainedMessage {
     pub fn content(&self) -> Result<MessageContent, ReadError> {
         let message = Message::decode(&mut Bytes::copy_from_slice(&self.message), ClockEpoch(0));
         let message = message.map_err(|error| ReadError(format!("invalid retained message: {error}")))?;
-        let (payload, publisher) = (message.payload().clone(), Publisher::of(&message));
+        let payload = message.payload().clone();
+        let publisher = Publisher::of(&message);
         Ok(MessageContent { received: received(&self.message), qos: message.qos() as u8, payload, publisher })
     }
 }
@@ -99,9 +100,12 @@ pub fn retained_matching(
     if let Some(after) = after {
         from = from.max([&keys::retained(tenant, after.as_bytes())[..], &[0]].concat());
     }
-    let (mut found, mut bytes, mut last) = (Vec::new(), 0, None);
+    let mut found = Vec::new();
+    let mut bytes = 0;
+    let mut last = None;
     // At first one row at a time, because each may hold megabytes, and the next match may be far away.
-    let (mut rows, mut rows_per_scan) = (Vec::new().into_iter(), 1);
+    let mut rows = Vec::new().into_iter();
+    let mut rows_per_scan = 1;
     for _ in 0..limit.saturating_mul(SCAN_FACTOR) {
         let mut row = rows.find(|(key, _)| *key >= from);
         if row.is_none() && from < to {

@@ -38,7 +38,9 @@ pub fn offline_subscribers(
     let mut matching = MatchingSubscriptions::default();
     matching.add_unshared(reader, tenant, topic)?;
     matching.add_shared(reader, tenant, topic)?;
-    let (mut found, mut is_cut, mut scanned) = (Vec::new(), !matching.has_budget(), 0);
+    let mut found = Vec::new();
+    let mut is_cut = !matching.has_budget();
+    let mut scanned = 0;
     // No index leads from a session's number to its client.
     each_with_prefix(reader, keys::sessions(tenant), |key, bytes| {
         let SessionRow { number, holder, .. } = decode_row(key, bytes)?;

@@ -29,7 +29,7 @@ pub struct SweepableQueue {
 impl SweepableQueue {
     /// Creates the value from an item of [`sweepable_queues`].
     #[must_use]
-    pub fn new(tenant: &str, (filter, until): (Position, Position)) -> SweepableQueue {
+    pub fn new(tenant: &str, filter: Position, until: Position) -> SweepableQueue {
         SweepableQueue { tenant: tenant.to_owned(), filter, until }
     }
 
@@ -71,11 +71,13 @@ impl SweepFinder {
     pub fn find(&mut self, reader: &dyn Reader) -> Result<Vec<SweepableQueue>, ReadError> {
         let is_unindexed = !compat::has_incremental_maintenance(reader)?;
         let scans_all = std::mem::replace(&mut self.was_unindexed, is_unindexed) || is_unindexed;
-        let (tenants, mut found) = (tenants(reader)?, self.candidates(reader)?);
+        let tenants = tenants(reader)?;
+        let mut found = self.candidates(reader)?;
         for tenant in &tenants {
             let queues =
                 if scans_all { sweepable_queues(reader, tenant)? } else { abandoned(reader, tenant)? };
-            found.extend(queues.into_iter().map(|queue| SweepableQueue::new(tenant, queue)));
+            found
+                .extend(queues.into_iter().map(|(filter, until)| SweepableQueue::new(tenant, filter, until)));
         }
         found.extend(self.continue_round(reader, &tenants)?);
         found.sort_unstable();
@@ -84,14 +86,17 @@ impl SweepFinder {
     }
 
     fn candidates(&mut self, reader: &dyn Reader) -> Result<Vec<SweepableQueue>, ReadError> {
-        let (below, blockers) = (keys::all_sweep_candidates(), std::mem::take(&mut self.blockers));
-        let (skip, mut found) = (below.len(), Vec::new());
+        let below = keys::all_sweep_candidates();
+        let blockers = std::mem::take(&mut self.blockers);
+        let skip = below.len();
+        let mut found = Vec::new();
         each_with_prefix(reader, below, |key, _| {
-            let (tenant, filter) = (keys::tenant(&key[skip..])?, keys::last_number(key)?);
-            match examine(reader, tenant, (filter, Position::START), blockers.get(&filter).copied())? {
+            let tenant = keys::tenant(&key[skip..])?;
+            let filter = keys::last_number(key)?;
+            match examine(reader, tenant, filter, Position::START, blockers.get(&filter).copied())? {
                 // This sweep only removes the queue from the index.
-                SweepVerdict::Empty => found.push(SweepableQueue::new(tenant, (filter, Position::START))),
-                SweepVerdict::Until(until) => found.push(SweepableQueue::new(tenant, (filter, until))),
+                SweepVerdict::Empty => found.push(SweepableQueue::new(tenant, filter, Position::START)),
+                SweepVerdict::Until(until) => found.push(SweepableQueue::new(tenant, filter, until)),
                 SweepVerdict::NeededBy(session) => _ = self.blockers.insert(filter, session),
                 SweepVerdict::NoSubscribers => {}
             }
@@ -105,7 +110,8 @@ impl SweepFinder {
         reader: &dyn Reader,
         tenants: &[String],
     ) -> Result<Vec<SweepableQueue>, ReadError> {
-        let (mut room, mut found) = (FILTERS_PER_SEARCH, Vec::new());
+        let mut room = FILTERS_PER_SEARCH;
+        let mut found = Vec::new();
         for tenant in tenants {
             let (from, to) = prefix(keys::filters(tenant));
             if self.next_filter < from {
@@ -120,7 +126,7 @@ impl SweepFinder {
                     if !self.blockers.contains_key(&queue.number) {
                         found.extend(
                             sweepable(reader, tenant, &queue)?
-                                .map(|queue| SweepableQueue::new(tenant, queue)),
+                                .map(|(filter, until)| SweepableQueue::new(tenant, filter, until)),
                         );
                     }
                 }
@@ -165,7 +171,7 @@ fn sweepable(
     queue: &QueueRow,
 ) -> Result<Option<(Position, Position)>, ReadError> {
     if queue.messages() > 0
-        && let SweepVerdict::Until(until) = examine(reader, tenant, (queue.number, queue.first), None)?
+        && let SweepVerdict::Until(until) = examine(reader, tenant, queue.number, queue.first, None)?
     {
         return Ok(Some((queue.number, until)));
     }
@@ -176,7 +182,8 @@ fn sweepable(
 fn examine(
     reader: &dyn Reader,
     tenant: &str,
-    (filter, first): (Position, Position),
+    filter: Position,
+    first: Position,
     suspect: Option<Position>,
 ) -> Result<SweepVerdict, ReadError> {
     let [from, to] = [first, Position(u64::MAX)].map(|position| keys::queued(tenant, filter, position));

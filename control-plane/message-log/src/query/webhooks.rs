@@ -10,13 +10,13 @@ use revoq_rows::{ReadError, Reader, decode_row};
 
 use super::pages::queue;
 use super::retained::{received, retained};
-use super::{each_with_prefix, is_enabled, message, row};
+use super::{MessageLimits, each_with_prefix, is_enabled, message, row};
 use crate::bridge::QUEUE_FILTER;
 use crate::records::{FilterShapesRow, QueueRow, RetainedRow};
 use crate::set_aside::{SetAsideRow, SetAsideTotals};
 use crate::topics::{SHAPES_MAX, shape};
 use crate::webhook::{WebhookId, WebhookSubscription, bridge_filters};
-use crate::{Position, UpgradeRule, backlog, keys};
+use crate::{Position, QueueRef, UpgradeRule, backlog, keys};
 
 /// A message that is queued for a webhook.
 #[derive(Debug)]
@@ -86,18 +86,19 @@ pub fn is_confirmed(reader: &dyn Reader, subscription: &WebhookSubscription) -> 
 /// Returns the first messages of a queue after a position. The limits always allow one message.
 pub fn messages(
     reader: &dyn Reader,
-    (tenant, number): (&str, Position),
+    source: QueueRef<'_>,
     after: Position,
-    (messages_max, bytes_max): (usize, usize),
+    MessageLimits { messages_max, bytes_max }: MessageLimits,
 ) -> Result<Vec<WebhookMessage>, ReadError> {
-    let (mut messages, mut bytes) = (Vec::new(), 0);
-    for position in queue(reader, (tenant, number), after, messages_max.max(1))? {
-        let Some(queued) = message(reader, tenant, position)? else { continue };
+    let mut messages = Vec::new();
+    let mut bytes = 0;
+    for position in queue(reader, source, after, messages_max.max(1))? {
+        let Some(queued) = message(reader, source.tenant, position)? else { continue };
         bytes += queued.message.len();
         if bytes > bytes_max && !messages.is_empty() {
             break;
         }
-        messages.push(decode(tenant, position, queued.message)?);
+        messages.push(decode(source.tenant, position, queued.message)?);
     }
     Ok(messages)
 }
@@ -105,12 +106,14 @@ pub fn messages(
 /// Like [`retained`], without the messages that a queue holds after the position `until`.
 pub fn unqueued_retained(
     reader: &dyn Reader,
-    (tenant, number): (&str, Position),
+    QueueRef { tenant, number }: QueueRef<'_>,
     until: Position,
-    (filter, after): (&TopicFilter, Option<&Topic>),
+    filter: &TopicFilter,
+    after: Option<&Topic>,
     limit: usize,
 ) -> Result<(Vec<WebhookMessage>, Option<Topic>), ReadError> {
-    let ((found, next), mut messages) = (retained(reader, tenant, filter, after, limit)?, Vec::new());
+    let (found, next) = retained(reader, tenant, filter, after, limit)?;
+    let mut messages = Vec::new();
     for stored in found {
         if stored.position <= until || reader.get(&keys::queued(tenant, number, stored.position))?.is_none() {
             messages.push(decode(tenant, stored.position, stored.message)?);
@@ -138,7 +141,7 @@ pub fn may_set_aside(reader: &dyn Reader) -> Result<bool, ReadError> {
 /// Returns the totals of the messages that a queue has set aside.
 pub fn set_aside_totals(
     reader: &dyn Reader,
-    (tenant, number): (&str, Position),
+    QueueRef { tenant, number }: QueueRef<'_>,
 ) -> Result<SetAsideTotals, ReadError> {
     Ok(row(reader, &keys::set_aside_totals(tenant, number))?.unwrap_or_default())
 }
@@ -146,7 +149,7 @@ pub fn set_aside_totals(
 /// Returns the first message at or after a position that a queue has set aside, and the reason.
 pub fn next_set_aside(
     reader: &dyn Reader,
-    (tenant, number): (&str, Position),
+    QueueRef { tenant, number }: QueueRef<'_>,
     first: Position,
 ) -> Result<Option<(WebhookMessage, String)>, ReadError> {
     let [from, to] = [first, Position(u64::MAX)].map(|position| keys::set_aside(tenant, number, position));
@@ -200,7 +203,7 @@ pub fn measure(reader: &dyn Reader, subscription: &WebhookSubscription) -> Resul
         // The queue's own count omits expired messages, and includes those that were evicted in flight.
         dropped: (queue.before + unqueued).saturating_sub(progress.delivered + progress.skipped),
         rejected: queue.drops().rejected,
-        set_aside: set_aside_totals(reader, (&id.tenant, subscription.queue))?,
+        set_aside: set_aside_totals(reader, QueueRef { tenant: &id.tenant, number: subscription.queue })?,
     })
 }
 

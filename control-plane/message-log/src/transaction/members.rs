@@ -26,7 +26,8 @@ impl ConnectedMemberCache {
     pub(crate) fn first(
         &mut self,
         rows: &RowOverlay<'_>,
-        (tenant, group): (&str, u64),
+        tenant: &str,
+        group: u64,
         from: Position,
         present: u32,
     ) -> Result<Option<Position>, ReadError> {

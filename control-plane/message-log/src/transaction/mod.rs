@@ -172,11 +172,12 @@ impl<'a> LogEntryTransaction<'a> {
     /// See [`ConnectedMemberCache::first`].
     pub(crate) fn first_connected_member(
         &mut self,
-        group: (&str, u64),
+        tenant: &str,
+        group: u64,
         from: Position,
         present: u32,
     ) -> Result<Option<Position>, ReadError> {
-        self.members.first(&self.pending, group, from, present)
+        self.members.first(&self.pending, tenant, group, from, present)
     }
 
     pub(crate) fn is_enabled(&self, rule: UpgradeRule) -> Result<bool, ReadError> {

@@ -170,7 +170,7 @@ impl Reader for RowOverlay<'_> {
             self.rows(*index).range(SortKey::new(start.into(), prefix.len())..)
         });
         let changes = changes.map(|(key, change)| (&*key.bytes, change.value()));
-        scan_with_changes(self.store, (from, to), limit, changes.take_while(|(key, _)| *key < to))
+        scan_with_changes(self.store, from..to, limit, changes.take_while(|(key, _)| *key < to))
     }
 }
 
@@ -237,7 +237,8 @@ mod tests {
             let row = |number| QueueRow::new(Position(number), Position::START);
             let mut store = MemoryStore::new();
             stored.into_iter().for_each(|key| store.commit(&[Write::Put(key, encode(&row(0)))]));
-            let (mut overlay, mut expected) = (RowOverlay::new(&store), WriteBuffer::default());
+            let mut overlay = RowOverlay::new(&store);
+            let mut expected = WriteBuffer::default();
             for (number, (kind, key, from, to, limit)) in (1..).zip(steps) {
                 match kind {
                     0 => overlay.delete(key.clone()),

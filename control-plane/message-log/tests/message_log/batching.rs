@@ -157,13 +157,16 @@ fn progress_reports_alone_are_coalesced_for_a_bounded_time() {
 #[test]
 fn entries_grow_with_the_load_whatever_the_number_of_nodes() {
     for (rate, nodes) in [(1_000, 1), (1_000, 16), (5_000, 1), (5_000, 4), (5_000, 16)] {
-        let (mut pipeline, period) = (Pipeline::new(nodes), STEPS_PER_SECOND / rate);
+        let mut pipeline = Pipeline::new(nodes);
+        let period = STEPS_PER_SECOND / rate;
         pipeline.run(|pipeline, step| {
             if step % period == 0 {
                 pipeline.submit(step / period % nodes, false);
             }
         });
-        let (entries, frames, slowest) = (pipeline.entries, pipeline.frames, pipeline.percentile(100));
+        let entries = pipeline.entries;
+        let frames = pipeline.frames;
+        let slowest = pipeline.percentile(100);
         let case = format!("{rate}/s on {nodes} nodes: {entries} entries, {frames} frames, {slowest:?}");
         // At the lower rate, batching starts with the first probe.
         assert!(entries <= if rate == 1_000 { 500 } else { 210 }, "{case}");

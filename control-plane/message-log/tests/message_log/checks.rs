@@ -154,7 +154,8 @@ impl TenantChecker<'_> {
         let queued = self.rows::<MessageRow<'_>>(b'M').map(|(_, row)| row.message.len() as u64);
         let queued = queued.chain(self.table(b'K').map(|(_, copy)| copy.len() as u64));
         let retained = self.rows::<RetainedRow<'_>>(b'R').map(|(_, row)| row.message.len() as u64);
-        let (queued, retained): (Vec<_>, Vec<_>) = (queued.collect(), retained.collect());
+        let queued: Vec<_> = queued.collect();
+        let retained: Vec<_> = retained.collect();
         assert_eq!(usage.sessions, self.table(b'S').count() as u64, "sessions");
         assert_eq!(
             (usage.queued, usage.queued_bytes),
@@ -248,7 +249,8 @@ impl TenantChecker<'_> {
         let held: BTreeSet<_> = held.map(|(_, row)| row.number).collect();
         let is_held = |session: &Option<Position>| session.is_some_and(|session| held.contains(&session));
         let connected = members.iter().filter(|(_, session)| is_held(session)).map(|(member, _)| *member);
-        let (connected, members) = (connected.collect(), members.keys().copied().collect::<BTreeSet<_>>());
+        let connected = connected.collect();
+        let members = members.keys().copied().collect::<BTreeSet<_>>();
         assert_eq!(present, connected, "connected members");
         let mut groups = BTreeSet::new();
         for (key, row) in self.rows::<SharedSubscriptionRow>(b'C') {

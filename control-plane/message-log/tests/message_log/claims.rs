@@ -74,7 +74,8 @@ fn commands_from_a_previous_holder_change_nothing() {
     log.publish("a", "one");
     let after = log.claim(B, claim("c"));
     let one = log.queued(&after)[0].position;
-    let (will_bytes, terms) = (message("a", QoS::AtLeastOnce, true, "late"), terms(QoS::AtLeastOnce));
+    let will_bytes = message("a", QoS::AtLeastOnce, true, "late");
+    let terms = terms(QoS::AtLeastOnce);
     let publish = |packet_id| {
         LogCommand::Publish(revoq_message_log::PublishCommand {
             session: Some(before),
@@ -270,7 +271,8 @@ fn a_claim_past_its_deadline_takes_over_no_connection() {
 #[test]
 fn a_process_that_was_marked_lost_reattaches_its_clients() {
     let mut log = TestLog::new();
-    let (one, two) = (log.claim(A, claim("1")), log.claim(A, claim("2")));
+    let one = log.claim(A, claim("1"));
+    let two = log.claim(A, claim("2"));
     let brief = log.claim(A, ClaimCommand { expiry_s: 0, ..claim("brief") });
     assert_eq!(log.apply_as_leader(LogCommand::ProcessLost(A)), Outcome::Done);
     log.claim(B, claim("2"));

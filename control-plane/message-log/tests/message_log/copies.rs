@@ -28,7 +28,8 @@ fn large(topic: &str, retain: bool) -> Vec<u8> {
 }
 
 fn join(log: &mut TestLog, id: &'static str) -> Session<'static> {
-    let (session, terms) = (log.claim(A, claim(id)), terms(QoS::AtLeastOnce));
+    let session = log.claim(A, claim(id));
+    let terms = terms(QoS::AtLeastOnce);
     let subscribe = SubscribeCommand { session, filter: "$share/g/a", terms: &terms, group: Some(GROUP) };
     log.request(A, LogCommand::Subscribe(subscribe));
     session
@@ -45,7 +46,8 @@ fn share(message: &[u8]) -> LogCommand<'_> {
 
 #[test]
 fn redistribution_continues_in_a_later_entry() {
-    let (mut log, message) = (log_with_quotas(), large("a", false));
+    let mut log = log_with_quotas();
+    let message = large("a", false);
     let offline = join(&mut log, "offline");
     for _ in 0..10 {
         log.request(A, share(&message));
@@ -62,7 +64,8 @@ fn redistribution_continues_in_a_later_entry() {
 
 #[test]
 fn shared_messages_beyond_the_budget_are_resent() {
-    let (mut log, message) = (log_with_quotas(), large("a", false));
+    let mut log = log_with_quotas();
+    let message = large("a", false);
     join(&mut log, "member");
     let commands = vec![share(&message); 10];
     assert_eq!(log.send_as(B, 1, &commands).len(), 8);

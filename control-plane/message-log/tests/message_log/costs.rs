@@ -15,8 +15,10 @@ fn log() -> RecordingLog {
 /// Publishes two messages per publisher in one entry, and acknowledges them in the next. There is one
 /// subscriber for each of `filters`.
 fn exchange(publishers: usize, filters: &[String], group: Option<u64>, payload_len: usize) -> RowAccesses {
-    let (mut log, topics) = (log(), names("p", publishers));
-    let (senders, subscribers) = (log.connect(&topics), log.connect(&names("s", filters.len())));
+    let mut log = log();
+    let topics = names("p", publishers);
+    let senders = log.connect(&topics);
+    let subscribers = log.connect(&names("s", filters.len()));
     let queues = log.subscribe(&subscribers, filters, group);
     let payload = "x".repeat(payload_len);
     let messages: Vec<_> =
@@ -31,7 +33,8 @@ fn exchange(publishers: usize, filters: &[String], group: Option<u64>, payload_l
     log.send(&reports);
     assert_eq!(log.log.usage().queued, 0);
 
-    let (accesses, count) = (log.accesses.take(), outcomes.len());
+    let accesses = log.accesses.take();
+    let count = outcomes.len();
     // Each subscriber has a queue row and a progress row. The rest is per entry.
     let shared = 2 * filters.len() + 10;
     assert!(accesses.reads <= count + publishers + shared, "{accesses:?}");
@@ -78,7 +81,8 @@ fn reporting_the_same_window_again_reads_no_message() {
 #[test]
 fn losing_and_resuming_sessions_takes_linear_work_in_bounded_entries() {
     const SESSIONS: usize = 50_000;
-    let (mut log, ids) = (log(), names("c", SESSIONS));
+    let mut log = log();
+    let ids = names("c", SESSIONS);
     let sessions = log.connect(&ids);
     let queues = log.subscribe(&sessions, &ids, None);
     let backend = log.connect(&names("backend", 1));
@@ -114,7 +118,8 @@ fn losing_and_resuming_sessions_takes_linear_work_in_bounded_entries() {
 
 #[test]
 fn eviction_reads_only_the_queues_that_hold_messages() {
-    let (mut log, ids) = (log(), names("c", 10_000));
+    let mut log = log();
+    let ids = names("c", 10_000);
     let sessions = log.connect(&ids);
     log.subscribe(&sessions, &ids, None);
     log.subscribe(&sessions, &["all".to_owned()], None);
@@ -138,7 +143,8 @@ fn eviction_reads_only_the_queues_that_hold_messages() {
 
 #[test]
 fn a_claim_reads_only_its_session_progress_and_handover() {
-    let (mut log, ids) = (log(), names("c", 1000));
+    let mut log = log();
+    let ids = names("c", 1000);
     let claims: Vec<_> = ids.iter().map(|id| LogCommand::Claim(claim(id))).collect();
     // A new session has no progress to read.
     for rows in [2, 3] {

@@ -1,7 +1,9 @@
 //! Administrative queries and deletion of sessions and retained messages.
 
 use revoq_message_log::query::{SessionBacklog, SubscriptionInfo};
-use revoq_message_log::{ClaimCommand, Client, DiscardTarget, Effect, LogCommand, Outcome, Position, query};
+use revoq_message_log::{
+    ClaimCommand, Client, DiscardTarget, Effect, LogCommand, Outcome, Position, SessionRef, query,
+};
 use revoq_mqtt::QoS;
 
 use crate::harness::*;
@@ -10,8 +12,9 @@ fn discard(id: &str, number: Position, disconnects: bool) -> LogCommand<'_> {
     LogCommand::Discard(DiscardTarget::Session { client: client(id), number, disconnects })
 }
 
-fn backlog(log: &TestLog, session: Position, most: (usize, u64)) -> SessionBacklog {
-    query::backlog(&log.store, ("t", session), most).expect("the read succeeds")
+fn backlog(log: &TestLog, session: Position, messages_max: usize, bytes_max: u64) -> SessionBacklog {
+    let session = SessionRef { tenant: "t", number: session };
+    query::backlog(&log.store, session, messages_max, bytes_max).expect("the read succeeds")
 }
 
 #[test]
@@ -20,23 +23,23 @@ fn queries_report_the_subscriptions_and_backlog_of_a_session() {
     let session = log.subscriber("c", "a/#", QoS::AtLeastOnce);
     log.subscribe(session, "+/b", QoS::ExactlyOnce);
     log.subscribe(session, "never", QoS::AtMostOnce);
-    assert_eq!(backlog(&log, session.number, (9, 999)), SessionBacklog::default());
+    assert_eq!(backlog(&log, session.number, 9, 999), SessionBacklog::default());
     let subscribed = query::subscription_infos(&log.store, "t", session.number).expect("the read succeeds");
     let of = |filter: &str, qos| SubscriptionInfo { filter: filter.to_owned(), qos, is_mapped: false };
     assert_eq!(subscribed, [of("+/b", 2), of("a/#", 1), of("never", 0)]);
 
-    let messages = [5, 7, 9].map(|at| received(at, "a/b", (QoS::AtLeastOnce, false), "12345", None));
+    let messages = [5, 7, 9].map(|at| received(at, "a/b", QoS::AtLeastOnce, false, "12345", None));
     messages.iter().for_each(|message| _ = log.publish_as(message));
     let bytes = messages[0].len() as u64;
     let all = SessionBacklog { messages: 3, bytes: 3 * bytes, oldest: Some(5), has_more: false };
-    assert_eq!(backlog(&log, session.number, (99, 999)), all, "each message counts once");
+    assert_eq!(backlog(&log, session.number, 99, 999), all, "each message counts once");
     let first = SessionBacklog { messages: 1, bytes, has_more: true, ..all };
-    assert_eq!(backlog(&log, session.number, (99, 1)), first);
-    assert_eq!(backlog(&log, session.number, (1, 999)), first);
+    assert_eq!(backlog(&log, session.number, 99, 1), first);
+    assert_eq!(backlog(&log, session.number, 1, 999), first);
     let second = log.queued(&session)[1].position;
     log.finish(session, Position::START, &[second]);
     assert_eq!(
-        backlog(&log, session.number, (99, 999)),
+        backlog(&log, session.number, 99, 999),
         SessionBacklog { messages: 2, bytes: 2 * bytes, ..all }
     );
 }
@@ -84,15 +87,12 @@ fn sessions_are_found_by_their_client_id_alone() {
         expected.extend(has_one.then(|| device.clone()));
     }
     for (limit, scan_budget) in [(1, 10_000), (4, 10_000), (99, 1), (99, 10_000)] {
-        let (mut found, mut after) = (Vec::new(), None::<String>);
+        let mut found = Vec::new();
+        let mut after = None::<String>;
         loop {
-            let part = query::devices_with_client_id(
-                &log.store,
-                "t",
-                "c",
-                after.as_deref(),
-                (limit, &mut { scan_budget }),
-            );
+            let part = query::devices_with_client_id(&log.store, "t", "c", after.as_deref(), limit, &mut {
+                scan_budget
+            });
             let (devices, next) = part.expect("the read succeeds");
             assert!(devices.len() <= limit);
             found.extend(devices);
@@ -145,7 +145,7 @@ fn deleting_a_connected_session_ends_its_connection() {
 fn deleting_retained_messages_spares_those_published_later() {
     let mut log = TestLog::new();
     for topic in ["a/1", "a/2", "a/3", "b"] {
-        log.publish_as(&received(7, topic, (QoS::ExactlyOnce, true), topic, None));
+        log.publish_as(&received(7, topic, QoS::ExactlyOnce, true, topic, None));
     }
     let until = Position::end_of(log.index);
     log.publish_as(&message("a/2", QoS::AtMostOnce, true, "new"));

@@ -39,7 +39,8 @@ fn a_disconnect_outlasts_its_session_but_not_its_tenant() {
         let mut log = enabled_log();
         let detail = format!("x{}", "ü".repeat(100));
         connect_and_end(&mut log, client("c"), expiry_s, "protocol_error", Some(&detail));
-        let (reason, detail) = ("protocol_error".to_owned(), detail[..119].to_owned());
+        let reason = "protocol_error".to_owned();
+        let detail = detail[..119].to_owned();
         let expected = query::LastDisconnect { time: log.time, reason, detail };
         assert_eq!(last(&log), expected);
         assert!(!presence(&log).is_connected);
@@ -54,7 +55,8 @@ fn a_disconnect_outlasts_its_session_but_not_its_tenant() {
 #[test]
 fn the_log_records_the_disconnects_that_no_node_reports() {
     for expiry_s in [0, 100] {
-        let (mut log, fingerprint) = (enabled_log(), Fingerprint([7; 32]));
+        let mut log = enabled_log();
+        let fingerprint = Fingerprint([7; 32]);
         let connect = || ClaimCommand { expiry_s, fingerprints: vec![fingerprint], ..claim("c") };
         log.claim(A, connect());
         log.claim(B, connect());
@@ -162,7 +164,8 @@ fn a_decoder_without_the_detail_skips_it() {
 #[test]
 fn a_reconnect_accesses_no_further_row() {
     let [before, after] = [LogCommand::Tick, ENABLE].map(|command| {
-        let (mut log, ids) = (RecordingLog::new(QueueOverflowPolicy::DropOldest, 1 << 30), names("c", 150));
+        let mut log = RecordingLog::new(QueueOverflowPolicy::DropOldest, 1 << 30);
+        let ids = names("c", 150);
         log.log.apply_as_leader(command);
         let sessions = log.connect(&ids);
         let ends = ids.iter().zip(&sessions).map(|(id, of)| LogCommand::Detach(detach(client(id), of)));

@@ -19,8 +19,8 @@ fn publish(message: &[u8]) -> LogCommand<'_> {
 fn a_command_is_applied_once() {
     let mut log = TestLog::new();
     let session = log.claim(A, claim("c"));
-    let (terms, messages) =
-        (terms(QoS::AtLeastOnce), ["1", "2"].map(|one| message("a", QoS::AtLeastOnce, true, one)));
+    let terms = terms(QoS::AtLeastOnce);
+    let messages = ["1", "2"].map(|one| message("a", QoS::AtLeastOnce, true, one));
     let commands = [
         LogCommand::Subscribe(SubscribeCommand { session, filter: "a", terms: &terms, group: None }),
         publish(&messages[0]),
@@ -80,7 +80,8 @@ fn commands_that_do_not_fit_in_the_entry_must_be_resent() {
     assert_eq!(log.effects, [Effect::Gap { to: A, expected: taken as u64 + 1 }]);
     assert_eq!(log.send_as(A, taken as u64 + 1, &commands[taken..]).len(), 5000 - taken);
     // The leader must also retry.
-    let (own, full) = (encoded(&[LogCommand::Tick, LogCommand::ProcessLost(A)]), encoded(&commands));
+    let own = encoded(&[LogCommand::Tick, LogCommand::ProcessLost(A)]);
+    let full = encoded(&commands);
     let entry = log.entry(&[(Some(A), 5001, &full), (None, 8, &own)]);
     let effects = log.apply(&entry);
     let own = effects.iter().filter_map(|effect| match effect {
@@ -120,7 +121,8 @@ fn commands_from_the_wrong_kind_of_sender_are_rejected() {
 fn invalid_commands_change_nothing() {
     let mut log = TestLog::new();
     let session = log.subscriber("c", "a", QoS::AtLeastOnce);
-    let (terms, good) = (terms(QoS::AtLeastOnce), message("a", QoS::AtLeastOnce, true, "x"));
+    let terms = terms(QoS::AtLeastOnce);
+    let good = message("a", QoS::AtLeastOnce, true, "x");
     let named = |tenant, device, id| {
         LogCommand::Claim(ClaimCommand { client: Client { tenant, device, id }, ..claim("") })
     };

@@ -165,7 +165,8 @@ fn a_tenant_without_events_has_no_extra_rows_and_no_wait() {
 
 #[test]
 fn events_that_do_not_fit_in_their_entry_follow_with_a_tick() {
-    let (mut log, ids) = (log_with_events("t"), (0..2100).map(|n| n.to_string()).collect::<Vec<_>>());
+    let mut log = log_with_events("t");
+    let ids = (0..2100).map(|n| n.to_string()).collect::<Vec<_>>();
     let claims = ids.iter().map(|id| LogCommand::Claim(ClaimCommand { expiry_s: 0, ..claim(id) }));
     assert_eq!(log.send(A, &claims.collect::<Vec<_>>()).len(), ids.len());
     assert_eq!(log.wills().len(), 4096 - ids.len());
@@ -175,12 +176,15 @@ fn events_that_do_not_fit_in_their_entry_follow_with_a_tick() {
 
 #[test]
 fn findings_reach_the_subscribers_and_webhooks_of_tenants_with_events() {
-    let (mut log, topic) = (log_with_events("t"), "$revoq/events/finding/flapping");
+    let mut log = log_with_events("t");
+    let topic = "$revoq/events/finding/flapping";
     let session = log.subscriber("c", topic, QoS::AtLeastOnce);
     let id = WebhookId { tenant: "t".to_owned(), revision: 1 };
     log.apply_as_leader(LogCommand::Webhook(WebhookCommand::Subscribe(id.clone(), topic.to_owned())));
     let finding = |tenant: &str| {
-        let (kind, device, evidence) = ("flapping".to_owned(), Some("d".to_owned()), "e".to_owned());
+        let kind = "flapping".to_owned();
+        let device = Some("d".to_owned());
+        let evidence = "e".to_owned();
         let body = EventBody::Finding(RaisedFinding { kind, device, client_id: None, evidence });
         TenantEvent { tenant: tenant.to_owned(), time: 0, body }
     };
@@ -198,7 +202,9 @@ fn findings_reach_the_subscribers_and_webhooks_of_tenants_with_events() {
 
 /// Runs steps of one client's life. Returns its events, and its claim if it is connected at the end.
 fn run(steps: &[(u8, usize)]) -> (Vec<Value>, Option<u64>) {
-    let (mut log, mut open, mut events) = (log_with_events("t"), BTreeMap::new(), Vec::new());
+    let mut log = log_with_events("t");
+    let mut open = BTreeMap::new();
+    let mut events = Vec::new();
     let settle = [(4, 0), (5, 0), (7, 0), (7, 0), (7, 0)];
     for &(step, slot) in steps.iter().chain(&settle) {
         let node = [A, B][slot % 2];

@@ -27,7 +27,8 @@ fn send(leader: &mut LogLeader, from: Process, item: &NodeToLeader<'_>) -> Vec<u
         }
     }
     let frame = leader.take_frame(A.node).unwrap_or_default();
-    let (mut items, mut answered) = (FrameDecoder::new(&frame), Vec::new());
+    let mut items = FrameDecoder::new(&frame);
+    let mut answered = Vec::new();
     while let Some(item) = items.take::<LeaderToNode<'_>>().expect("the frame is valid") {
         if let LeaderToNode::Response { number, .. } = item {
             answered.push(number);

@@ -19,8 +19,8 @@ fn stored(log: &TestLog, tenant: Option<&str>) -> Vec<StoredFinding> {
 #[test]
 fn a_finding_lasts_for_a_day_after_its_latest_evidence() {
     let mut log = TestLog::new();
-    let (first, latest) =
-        (finding("t", "clone", "d", log.time), finding("t", "clone", "d", log.time + 5_000));
+    let first = finding("t", "clone", "d", log.time);
+    let latest = finding("t", "clone", "d", log.time + 5_000);
     assert_eq!(log.apply_as_leader(LogCommand::StoreFindings(vec![first.clone()])), Outcome::Unknown);
     log.apply_as_leader(ENABLE);
     log.apply_as_leader(LogCommand::StoreFindings(vec![first.clone(), latest.clone(), first]));

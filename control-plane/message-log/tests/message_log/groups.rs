@@ -73,13 +73,15 @@ fn messages_are_distributed_round_robin() {
 #[test]
 fn messages_of_an_offline_member_are_redistributed_unless_sent_with_qos_2() {
     let mut log = TestLog::new();
-    let (one, two) = (log.claim(A, claim("1")), log.claim(A, claim("2")));
+    let one = log.claim(A, claim("1"));
+    let two = log.claim(A, claim("2"));
     join(&mut log, one);
     join(&mut log, two);
     for payload in ["1", "2", "3", "4", "5", "6"] {
         publish(&mut log, payload);
     }
-    let (of_one, of_two) = (log.read(&one), log.read(&two));
+    let of_one = log.read(&one);
+    let of_two = log.read(&two);
     let sent = InFlightMessage {
         packet_id: 1,
         message: Some(log.queued(&one)[0].position),
@@ -108,7 +110,8 @@ fn messages_of_an_offline_member_are_redistributed_unless_sent_with_qos_2() {
 #[test]
 fn messages_queued_while_all_are_offline_go_to_the_first_member_to_reconnect() {
     let mut log = TestLog::new();
-    let (one, two) = (log.claim(A, claim("1")), log.claim(A, claim("2")));
+    let one = log.claim(A, claim("1"));
+    let two = log.claim(A, claim("2"));
     join(&mut log, one);
     join(&mut log, two);
     disconnect(&mut log, "1", &one);
@@ -169,14 +172,16 @@ fn the_queue_of_a_former_member_is_discarded_with_the_last_member() {
 #[test]
 fn no_message_is_lost_or_duplicated() {
     for seed in 0..40 {
-        let (mut log, mut random) = (TestLog::new(), SeededRng(seed));
+        let mut log = TestLog::new();
+        let mut random = SeededRng(seed);
         let ids = ["1", "2", "3", "4", "5"];
         let mut sessions = ids.map(|_| None::<Session<'_>>);
         // One session never leaves, so that there is always a member.
         let permanent = log.claim(A, claim("faithful"));
         join(&mut log, permanent);
         disconnect(&mut log, "faithful", &permanent);
-        let (mut sent, mut got) = (BTreeSet::new(), BTreeSet::new());
+        let mut sent = BTreeSet::new();
+        let mut got = BTreeSet::new();
         let read = |log: &mut TestLog, session: Session<'_>, got: &mut BTreeSet<String>| {
             let waiting: Vec<_> = log.queued(&session);
             for one in &waiting {
@@ -224,7 +229,8 @@ fn no_message_is_lost_or_duplicated() {
 
 #[test]
 fn an_offline_member_is_found_after_any_number_of_former_members() {
-    let (mut log, terms) = (TestLog::new(), terms(QoS::AtLeastOnce));
+    let mut log = TestLog::new();
+    let terms = terms(QoS::AtLeastOnce);
     let ids: Vec<String> = (0..=1000).map(|number| number.to_string()).collect();
     let claims: Vec<_> = ids.iter().map(|id| LogCommand::Claim(claim(id))).collect();
     let subscribe = |outcome| {
@@ -263,7 +269,8 @@ fn a_message_is_removed_from_an_offline_member_once_and_unless_it_was_sent_with_
         vec![InFlightMessage { packet_id: 1, message: Some(queued[0].position), is_at_least_once: false }];
     log.request(A, LogCommand::Sent { session, exchanges });
     let remove = |index: usize| {
-        let (queue, message) = (queued[index].filters[0], queued[index].position);
+        let queue = queued[index].filters[0];
+        let message = queued[index].position;
         LogCommand::RemoveShared(RemoveSharedCommand { tenant: "t", group: GROUP, queue, message })
     };
     assert_eq!(log.request(B, remove(1)), Outcome::Unknown, "the member is connected");

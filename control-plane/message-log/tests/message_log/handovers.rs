@@ -171,8 +171,8 @@ fn a_handover_does_not_wait_for_a_node_that_has_stopped() {
 
 #[test]
 fn a_claim_is_answered_after_the_will_of_a_silent_node_has_reached_every_node() {
-    let (mut leader, will_bytes) =
-        (TestLeader::with_ordering(), message("w", QoS::AtLeastOnce, true, "gone"));
+    let mut leader = TestLeader::with_ordering();
+    let will_bytes = message("w", QoS::AtLeastOnce, true, "gone");
     let first = ClaimCommand { will: will(&will_bytes, 0), expiry_s: 0, ..claim("c") };
     leader.apply_node_command(A, 1, LogCommand::Claim(first));
     leader.apply_node_command(B, 1, LogCommand::Claim(claim("c")));
@@ -211,7 +211,9 @@ fn a_final_report_ends_a_qos_2_exchange_unless_the_handover_has_timed_out() {
         leader.log.request(A, LogCommand::Sent { session, exchanges: vec![exchange] });
         leader.apply_node_command(B, 1, LogCommand::Claim(claim("c")));
         leader.run_until(delay_ms);
-        let (floor, finished, completed) = (Position::START, vec![position], vec![1]);
+        let floor = Position::START;
+        let finished = vec![position];
+        let completed = vec![1];
         leader.log.request(A, LogCommand::Progress { session, floor, finished, completed });
         let resumed = leader.log.resume_state(&session);
         assert_eq!(resumed.exchanges.is_empty(), remaining.is_empty());
@@ -232,12 +234,14 @@ fn a_late_claim_yields_to_a_newer_connection() {
 
 #[test]
 fn a_retained_message_is_accepted_until_its_connection_has_ended() {
-    let (mut log, message) = (ordered_log(), message("state", QoS::AtLeastOnce, true, "late"));
+    let mut log = ordered_log();
+    let message = message("state", QoS::AtLeastOnce, true, "late");
     let clean = || ClaimCommand { expiry_s: 0, ..claim("c") };
     let end = |session| LogCommand::Detach(DetachCommand { expiry_s: 0, ..detach(client("c"), session) });
     let first = log.claim(A, clean());
     let publish = || {
-        let (groups, claimant) = (Vec::new(), Some((client("c"), first.claim)));
+        let groups = Vec::new();
+        let claimant = Some((client("c"), first.claim));
         LogCommand::Publish(PublishCommand { groups, claimant, ..plain_publish(&message) })
     };
     let second = log.claim(B, clean());
@@ -278,11 +282,13 @@ fn a_claim_that_waits_for_a_will_is_answered_when_it_is_taken_over() {
 #[test]
 fn a_retransmission_is_not_stored_again_while_a_clean_start_takes_over() {
     let mut log = ordered_log();
-    let (subscriber, session) = (log.claim(A, claim("subscriber")), log.claim(A, claim("c")));
+    let subscriber = log.claim(A, claim("subscriber"));
+    let session = log.claim(A, claim("c"));
     log.subscribe(subscriber, "a", QoS::ExactlyOnce);
     let messages = ["first", "second"].map(|payload| message("a", QoS::ExactlyOnce, false, payload));
     let publish = |packet_id: u16| {
-        let (session, message) = (Some(session), &messages[usize::from(packet_id) - 1]);
+        let session = Some(session);
+        let message = &messages[usize::from(packet_id) - 1];
         LogCommand::Publish(PublishCommand { session, packet_id, ..plain_publish(message) })
     };
     log.request(A, publish(1));
@@ -293,7 +299,8 @@ fn a_retransmission_is_not_stored_again_while_a_clean_start_takes_over() {
 
 #[test]
 fn more_takeovers_than_fit_in_one_command_all_time_out() {
-    let (mut leader, count) = (TestLeader::with_ordering(), 2 * TAKEOVERS_MAX as u64 + 1);
+    let mut leader = TestLeader::with_ordering();
+    let count = 2 * TAKEOVERS_MAX as u64 + 1;
     let will_bytes = will_message();
     for node in [A, B] {
         for number in 1..=count {

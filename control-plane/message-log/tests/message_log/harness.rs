@@ -169,11 +169,13 @@ impl TestLog {
 
     /// Returns a session's queued messages, read in pages of two.
     pub(crate) fn queued(&self, session: &Session<'_>) -> Vec<query::QueuedMessage> {
-        let (mut queued, mut after) = (Vec::new(), Position::START);
+        let mut queued = Vec::new();
+        let mut after = Position::START;
         let end = Position::end_of(self.index);
         while after < end {
-            let of = (session.tenant, session.number);
-            let page = query::page(&self.store, of, after, self.index, (2, 1000)).expect("the read succeeds");
+            let limits = query::MessageLimits { messages_max: 2, bytes_max: 1000 };
+            let page = query::page(&self.store, session.to_ref(), after, self.index, limits)
+                .expect("the read succeeds");
             assert!(page.until > after, "each page makes progress");
             assert!(
                 page.messages
@@ -320,18 +322,20 @@ pub(crate) fn plain_publish(message: &[u8]) -> PublishCommand<'_> {
 
 /// Encodes a message that was received at the test log's start time.
 pub(crate) fn expiring(topic: &str, qos: QoS, retain: bool, payload: &str, expiry_s: Option<u32>) -> Vec<u8> {
-    received(1_000_000, topic, (qos, retain), payload, expiry_s)
+    received(1_000_000, topic, qos, retain, payload, expiry_s)
 }
 
 pub(crate) fn received(
     at: u64,
     topic: &str,
-    (qos, retain): (QoS, bool),
+    qos: QoS,
+    retain: bool,
     payload: &str,
     expiry_s: Option<u32>,
 ) -> Vec<u8> {
     let properties = PublishProperties { expiry_s, ..PublishProperties::default() };
-    let (topic, payload) = (topic.parse().expect("a topic"), Bytes::copy_from_slice(payload.as_bytes()));
+    let topic = topic.parse().expect("a topic");
+    let payload = Bytes::copy_from_slice(payload.as_bytes());
     let packet = Packet { dup: false, qos, retain, topic, packet_id: None, properties, payload };
     let mut bytes = Vec::new();
     Message::new(packet, MonotonicMillis(at)).encode(ClockEpoch(0), &mut bytes);

@@ -26,7 +26,7 @@ fn copy(session: Session<'_>, position: Position) -> LogCommand<'_> {
 }
 
 fn stored_copy(log: &TestLog, session: &Session<'_>, position: Position) -> Option<Vec<u8>> {
-    query::in_flight_copy(&log.store, ("t", session.number), position).expect("the read succeeds")
+    query::in_flight_copy(&log.store, session.to_ref(), position).expect("the read succeeds")
 }
 
 #[test]

@@ -53,7 +53,8 @@ fn responses(leader: &mut LogLeader, to: Process) -> usize {
 
 /// Applies a subscription of a persistent session on node A, and lets that node acknowledge it.
 fn subscribe(leader: &mut LogLeader) {
-    let (index, filter) = (PROOF.commit + 1, Position::end_of(PROOF.commit));
+    let index = PROOF.commit + 1;
+    let filter = Position::end_of(PROOF.commit);
     let outcome = Outcome::Subscribed { filter: Some(filter), is_new: true, since: filter };
     let effects = [interest("a", true), Effect::Answer { to: Some(A), number: 1, position: filter, outcome }];
     leader.handle_applied(NOW, index, &effects);
@@ -125,7 +126,8 @@ fn a_subscription_waits_for_a_leased_node_until_its_row_shows_that_it_has_stoppe
 
 #[test]
 fn a_subscription_does_not_wait_for_the_earlier_process_of_a_node() {
-    let (mut leader, successor) = (elected([row(A), row(B)]), Process { incarnation: [0xff; 16], ..B });
+    let mut leader = elected([row(A), row(B)]);
+    let successor = Process { incarnation: [0xff; 16], ..B };
     [A, B].into_iter().for_each(|process| leader.open(NOW, process));
     send(&mut leader, B, &NodeToLeader::Renew(1));
     assert_eq!(grants(&mut leader, B), 1);

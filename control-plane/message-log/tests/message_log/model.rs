@@ -84,10 +84,12 @@ impl ModelTest {
 
     fn message(&mut self, qos: &[QoS]) -> Vec<u8> {
         self.payloads += 1;
-        let (topic, qos, retain) = (self.random.pick(&TOPICS), self.random.pick(qos), self.random.one_in(4));
+        let topic = self.random.pick(&TOPICS);
+        let qos = self.random.pick(qos);
+        let retain = self.random.one_in(4);
         let payload = if self.random.one_in(8) { String::new() } else { self.payloads.to_string() };
         let expiry_s = self.random.one_in(4).then_some([0, 5, 60][self.random.below(3)]);
-        received(self.log.time, topic, (qos, retain), &payload, expiry_s)
+        received(self.log.time, topic, qos, retain, &payload, expiry_s)
     }
 
     fn claim(&mut self) -> SentCommand {
@@ -123,7 +125,8 @@ impl ModelTest {
         }
         let ModelConnection { client, session } =
             self.connections[self.connections.len() - 1 - self.random.below(recent)];
-        let (terms, filter) = (terms(self.random.pick(&QOS)), self.random.pick(&FILTERS));
+        let terms = terms(self.random.pick(&QOS));
+        let filter = self.random.pick(&FILTERS);
         let packet_id = u16::from(self.random.one_in(2)) + 1;
         let kind = self.random.below(16);
         let qos = if kind < 9 { &QOS[..2] } else { &QOS[2..] };
@@ -370,8 +373,8 @@ impl ModelTest {
 
     fn compare_tenants(&mut self) {
         for tenant in TENANTS {
-            let (filter, limit) =
-                (self.random.pick(&FILTERS[..11]).parse().expect("a filter"), self.random.below(4) + 1);
+            let filter = self.random.pick(&FILTERS[..11]).parse().expect("a filter");
+            let limit = self.random.below(4) + 1;
             let mut retained = retained_messages(&self.log, tenant, &filter, limit);
             retained.sort();
             let of_tenant = self

@@ -16,11 +16,14 @@ fn offline_counts_follow_every_change_of_a_session() {
     let clients = [("t", "a"), ("t", "b"), ("u", "a")].map(|(tenant, id)| Client { tenant, ..client(id) });
     let connect = |client, clean_start| ClaimCommand { client, clean_start, ..claim("") };
     for seed in 0..50 {
-        let (mut log, mut random) = (TestLog::new(), SeededRng(seed));
+        let mut log = TestLog::new();
+        let mut random = SeededRng(seed);
         let mut sessions = clients.map(|client| log.claim(A, connect(client, false)));
         for step in 0..150 {
-            let (at, terms) = (random.below(3), terms(random.pick(&[QoS::AtMostOnce, QoS::AtLeastOnce])));
-            let (client, session) = (clients[at], sessions[at]);
+            let at = random.below(3);
+            let terms = terms(random.pick(&[QoS::AtMostOnce, QoS::AtLeastOnce]));
+            let client = clients[at];
+            let session = sessions[at];
             // Until it is counted, an offline session joins a group as a connected member.
             let shared = ("$share/g/c", (step > 45).then_some(1));
             let (filter, group) = random.pick(&[("a", None), ("b/#", None), shared]);
@@ -48,7 +51,8 @@ fn offline_counts_follow_every_change_of_a_session() {
 
 #[test]
 fn offline_counts_read_the_fleet_once_in_bounded_steps() {
-    let (mut log, ids) = (RecordingLog::new(QueueOverflowPolicy::DropOldest, 1 << 30), names("c", 5000));
+    let mut log = RecordingLog::new(QueueOverflowPolicy::DropOldest, 1 << 30);
+    let ids = names("c", 5000);
     let sessions = log.connect(&ids);
     log.subscribe(&sessions, &ids, None);
     log.complete(&LogCommand::ProcessLost(A));

@@ -236,7 +236,8 @@ impl ReferenceModel {
             LogCommand::Sent { .. } | LogCommand::Received { .. } | LogCommand::Progress { .. }
         );
         state.before.take_if(|_| reports_progress && state.claim == session.claim);
-        let (is_late, known) = (state.before.is_some(), state.exchanges.clone());
+        let is_late = state.before.is_some();
+        let known = state.exchanges.clone();
         let may_be_sent_again =
             |one: &&InFlightMessage| is_late && !one.is_at_least_once && one.message.is_some();
         let again: Vec<InFlightMessage> = known.into_values().filter(|one| may_be_sent_again(&one)).collect();
@@ -467,7 +468,8 @@ impl ReferenceModel {
     }
 
     fn announce(&mut self, tenant: &str, filter: &str, is_wanted: bool) {
-        let (tenant, filter) = (tenant.to_owned(), filter.to_owned());
+        let tenant = tenant.to_owned();
+        let filter = filter.to_owned();
         self.effects.push(Effect::Interest { tenant, filter, is_wanted });
     }
 
@@ -484,7 +486,8 @@ impl ReferenceModel {
     }
 
     fn store(&mut self, tenant: &str, position: Position, publisher: Position, bytes: &[u8]) -> bool {
-        let (message, tenant) = (decoded(bytes), tenant.to_owned());
+        let message = decoded(bytes);
+        let tenant = tenant.to_owned();
         let expires = message.properties().expiry_s.map(|expiry_s| self.time + u64::from(expiry_s) * 1000);
         if message.retain() {
             let key = (tenant.clone(), message.topic().clone());
@@ -500,7 +503,8 @@ impl ReferenceModel {
         if message.qos() == QoS::AtMostOnce || filters.is_empty() {
             return false;
         }
-        let (filters, bytes) = (filters.into_iter().collect(), Bytes::copy_from_slice(bytes));
+        let filters = filters.into_iter().collect();
+        let bytes = Bytes::copy_from_slice(bytes);
         self.effects.push(Effect::Stored { position, publisher, filters, message: bytes });
         self.messages.push(ModelMessage { tenant, position, message, expires });
         true

@@ -48,8 +48,10 @@ fn send_predicted<'a>(log: &mut RecordingLog, commands: impl Iterator<Item = Log
 
 #[test]
 fn the_rows_of_a_reconnect_are_predicted() {
-    let (mut log, ids) = (RecordingLog::new(QueueOverflowPolicy::DropOldest, 1 << 30), names("c", 100));
-    let (sessions, backend) = (log.connect(&ids), log.connect(&names("backend", 1)));
+    let mut log = RecordingLog::new(QueueOverflowPolicy::DropOldest, 1 << 30);
+    let ids = names("c", 100);
+    let sessions = log.connect(&ids);
+    let backend = log.connect(&names("backend", 1));
     log.subscribe(&sessions, &names("command", 100), None);
     log.subscribe(&backend, &["wills".to_owned()], None);
     let statuses = Vec::from_iter(ids.iter().map(|id| message(id, QoS::AtLeastOnce, true, "online")));

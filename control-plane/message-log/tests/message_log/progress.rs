@@ -1,6 +1,6 @@
 //! Session progress, and the resulting removal of queued messages.
 
-use revoq_message_log::{LogCommand, Position, query};
+use revoq_message_log::{LogCommand, Position, SessionRef, query};
 use revoq_mqtt::QoS;
 
 use crate::harness::*;
@@ -30,7 +30,8 @@ fn messages_are_deleted_when_the_sole_subscriber_finishes_them() {
 #[test]
 fn a_queue_is_swept_up_to_the_floor_of_its_slowest_subscriber() {
     let mut log = TestLog::new();
-    let (one, two) = (log.claim(A, claim("one")), log.claim(A, claim("two")));
+    let one = log.claim(A, claim("one"));
+    let two = log.claim(A, claim("two"));
     for session in [one, two] {
         log.subscribe(session, "a", QoS::AtLeastOnce);
     }
@@ -83,19 +84,27 @@ fn pages_respect_their_limits() {
     }
     let size = message("a", QoS::AtLeastOnce, false, "1").len();
     let index = log.index;
+    let large = query::MessageLimits { messages_max: 9, bytes_max: 9999 };
     let page = |after, limits| {
-        let page = query::page(&log.store, ("t", session.number), after, index, limits);
+        let page = query::page(&log.store, session.to_ref(), after, index, limits);
         page.expect("the read succeeds")
     };
-    for (limits, expected) in
-        [((9, 9999), 4), ((3, 9999), 3), ((9, 2 * size), 2), ((9, 0), 1), ((0, 9999), 1)]
+    for (messages_max, bytes_max, expected) in
+        [(9, 9999, 4), (3, 9999, 3), (9, 2 * size, 2), (9, 0, 1), (0, 9999, 1)]
     {
+        let limits = query::MessageLimits { messages_max, bytes_max };
         let first = page(Position::START, limits);
         assert_eq!(first.messages.len(), expected, "{limits:?}");
-        let rest = page(first.until, (9, 9999));
+        let rest = page(first.until, large);
         assert_eq!((rest.messages.len(), rest.until), (4 - expected, Position::end_of(index)), "{limits:?}");
     }
-    assert_eq!(page(Position(u64::MAX), (9, 9999)).messages, []);
-    let nobody = query::page(&log.store, ("t", Position(1)), Position::START, index, (9, 9999));
+    assert_eq!(page(Position(u64::MAX), large).messages, []);
+    let nobody = query::page(
+        &log.store,
+        SessionRef { tenant: "t", number: Position(1) },
+        Position::START,
+        index,
+        large,
+    );
     assert_eq!(nobody.expect("the read succeeds").messages, []);
 }

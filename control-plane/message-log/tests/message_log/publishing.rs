@@ -8,7 +8,8 @@ use crate::harness::*;
 #[test]
 fn a_message_is_stored_once_and_read_once() {
     let mut log = TestLog::new();
-    let (one, two) = (log.claim(A, claim("one")), log.claim(A, claim("two")));
+    let one = log.claim(A, claim("one"));
+    let two = log.claim(A, claim("two"));
     let filters = ["a/b", "a/+", "#"].map(|filter| log.subscribe(one, filter, QoS::AtLeastOnce));
     log.subscribe(two, "a/#", QoS::AtLeastOnce);
     log.subscribe(two, "b", QoS::AtLeastOnce);
@@ -54,7 +55,8 @@ fn a_message_that_matches_no_queue_is_not_stored() {
 fn a_full_queue_drops_its_oldest_messages() {
     let mut log = TestLog::new();
     log.limits.queue_messages = 16;
-    let (one, two) = (log.claim(A, claim("one")), log.claim(A, claim("two")));
+    let one = log.claim(A, claim("one"));
+    let two = log.claim(A, claim("two"));
     log.subscribe(one, "a", QoS::AtLeastOnce);
     log.subscribe(two, "#", QoS::AtLeastOnce);
     log.subscribe(two, "b", QoS::AtLeastOnce);

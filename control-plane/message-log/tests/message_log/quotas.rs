@@ -87,7 +87,8 @@ impl TestLog {
 #[test]
 fn the_largest_offline_queue_loses_its_oldest_messages() {
     let mut log = TestLog::with_quota(QueueOverflowPolicy::DropOldest, 64);
-    let (large, small) = (log.offline("large", "a"), log.offline("small", "b"));
+    let large = log.offline("large", "a");
+    let small = log.offline("small", "b");
     assert_eq!((log.fill("b", 5), log.fill("a", 59)), (5, 59));
     log.evict();
     assert_eq!(log.usage().dropped, 0, "the quota is reached, but not exceeded");
@@ -111,7 +112,8 @@ fn the_largest_offline_queue_loses_its_oldest_messages() {
 #[test]
 fn a_larger_queue_that_is_being_consumed_is_spared_until_it_stalls() {
     let mut log = TestLog::with_quota(QueueOverflowPolicy::DropOldest, 64);
-    let (busy, offline) = (log.online("busy", "a"), log.offline("offline", "b"));
+    let busy = log.online("busy", "a");
+    let offline = log.offline("offline", "b");
     log.fill("a", 45);
     log.fill("b", 20);
     log.evict();
@@ -136,7 +138,8 @@ fn a_message_just_above_the_quota_is_rejected_and_evicts_nothing() {
 #[test]
 fn a_slow_consumer_cannot_displace_small_offline_queues() {
     let mut log = TestLog::with_quota(QueueOverflowPolicy::DropOldest, 64);
-    let (slow, offline) = (log.online("slow", "a"), log.offline("offline", "b"));
+    let slow = log.online("slow", "a");
+    let offline = log.offline("offline", "b");
     log.fill("b", 3);
     log.fill("a", 65);
     log.evict();
@@ -146,7 +149,8 @@ fn a_slow_consumer_cannot_displace_small_offline_queues() {
 #[test]
 fn apply_bounds_the_overshoot_while_the_leader_does_not_evict() {
     let mut log = TestLog::with_quota(QueueOverflowPolicy::DropOldest, 64);
-    let (offline, online) = (log.offline("offline", "a"), log.online("online", "b"));
+    let offline = log.offline("offline", "a");
+    let online = log.online("online", "b");
     assert_eq!(log.fill("a", 200), 200);
     assert!(log.usage().queued <= 72 && log.read(&offline).ends_with(" 198 199"), "{}", log.read(&offline));
     assert_eq!(log.drops(&offline).0 + log.usage().queued, 200);
@@ -158,8 +162,9 @@ fn reject_refuses_only_publishes_that_match_a_full_queue() {
     let mut log = TestLog::with_quota(QueueOverflowPolicy::DropOldest, 64);
     let settings = QuotaSettings { overflow: Some(QueueOverflowPolicy::Reject), ..Default::default() };
     log.apply_as_leader(LogCommand::SetTenantQuota { tenant: "t", settings });
-    let (full, small, online) =
-        (log.offline("full", "a"), log.offline("small", "b"), log.online("online", "c"));
+    let full = log.offline("full", "a");
+    let small = log.offline("small", "b");
+    let online = log.online("online", "c");
     assert_eq!((log.fill("a", 70), log.fill("b", 2), log.fill("c", 10)), (64, 2, 10));
     assert_eq!(log.publish_as(&message("a", QoS::AtLeastOnce, true, "new")), Outcome::Full);
     assert_eq!(log.usage().retained, 0, "a rejected message has no effect");
@@ -174,8 +179,10 @@ fn offline_sessions_never_cause_drops_for_an_active_consumer() {
     for (seed, overflow) in
         (0..6).zip([QueueOverflowPolicy::DropOldest, QueueOverflowPolicy::Reject].into_iter().cycle())
     {
-        let (mut log, mut random) = (TestLog::with_quota(overflow, 64), SeededRng(seed));
-        let (offline, online) = (OFFLINE.map(|name| log.offline(name, name)), log.online("online", "z"));
+        let mut log = TestLog::with_quota(overflow, 64);
+        let mut random = SeededRng(seed);
+        let offline = OFFLINE.map(|name| log.offline(name, name));
+        let online = log.online("online", "z");
         let mut accepted = 0;
         for _ in 0..30 {
             accepted += log.fill(random.pick(&OFFLINE), random.below(20));
@@ -225,7 +232,8 @@ fn the_length_of_a_queue_can_be_limited() {
     for (overflow, kept) in
         [(QueueOverflowPolicy::DropOldest, "002 003 004"), (QueueOverflowPolicy::Reject, "000 001 002")]
     {
-        let (mut log, mut limits) = (TestLog::new(), quotas(overflow, GB));
+        let mut log = TestLog::new();
+        let mut limits = quotas(overflow, GB);
         limits.defaults.queue_messages = 3;
         log.set_quotas(limits);
         let session = log.offline("c", "a");
@@ -240,7 +248,8 @@ fn shared_subscriptions_are_subject_to_the_quota() {
         [(QueueOverflowPolicy::DropOldest, 17, (2, 0)), (QueueOverflowPolicy::Reject, 16, (0, 1))]
     {
         let mut log = TestLog::with_quota(overflow, 16);
-        let (session, terms) = (log.claim(A, claim("member")), terms(QoS::AtLeastOnce));
+        let session = log.claim(A, claim("member"));
+        let terms = terms(QoS::AtLeastOnce);
         log.request(
             A,
             LogCommand::Subscribe(SubscribeCommand {
@@ -269,7 +278,8 @@ fn a_will_skips_only_the_full_queue() {
     let mut log = TestLog::with_quota(QueueOverflowPolicy::Reject, 16);
     let full = log.offline("full", "a");
     log.fill("a", 16);
-    let (online, last) = (log.online("online", "+"), message("a", QoS::AtLeastOnce, false, "end"));
+    let online = log.online("online", "+");
+    let last = message("a", QoS::AtLeastOnce, false, "end");
     let mortal = log.claim(A, ClaimCommand { will: will(&last, 0), ..claim("mortal") });
     log.request(A, LogCommand::Detach(detach(client("mortal"), &mortal)));
     assert_eq!((log.read(&online).as_str(), log.drops(&full)), ("end", (0, 1)));
@@ -318,7 +328,8 @@ fn a_lowered_retained_quota_still_allows_replacement() {
 #[test]
 fn low_disk_space_stops_growth_but_not_consumers() {
     let mut log = TestLog::with_quota(QueueOverflowPolicy::DropOldest, 1000);
-    let (_, online) = (log.offline("offline", "a"), log.online("online", "b"));
+    let _ = log.offline("offline", "a");
+    let online = log.online("online", "b");
     let disk_room = i64::try_from(10 * unit()).expect("the size is small");
     log.set_quotas(ClusterQuotas { disk_room, ..quotas(QueueOverflowPolicy::DropOldest, GB) });
     assert_eq!((log.fill("a", 12), log.fill("b", 5), log.consume(online)), (10, 5, 5));
@@ -332,7 +343,8 @@ fn low_disk_space_stops_growth_but_not_consumers() {
 #[test]
 fn queues_from_before_the_rule_are_estimated_and_evicted() {
     let mut log = TestLog::new();
-    let (many, large) = (log.offline("many", "a"), log.offline("large", "b"));
+    let many = log.offline("many", "a");
+    let large = log.offline("large", "b");
     log.fill("a", 20);
     for _ in 0..10 {
         log.publish("b", &"x".repeat(5_000));
@@ -369,7 +381,8 @@ fn defaults_follow_the_smallest_disk() {
 
 #[test]
 fn an_upgrade_evicts_nothing_from_a_backlog_above_the_default() {
-    let (none, disk) = (QuotaSettings::default(), [DiskSpace { spare: GB, used: 5 * GB }]);
+    let none = QuotaSettings::default();
+    let disk = [DiskSpace { spare: GB, used: 5 * GB }];
     let limit = |quotas: &ClusterQuotas, bytes| quotas.for_tenant(&none, &using(bytes)).queue_bytes;
     let upgraded = ClusterQuotas::derive(None, &none, &disk, &[using(4 * GB)]);
     assert_eq!(limit(&upgraded, 4 * GB), 5 * GB);
@@ -394,7 +407,8 @@ fn the_total_limit_restricts_only_tenants_above_their_fair_share() {
 fn copies_of_in_flight_messages_count_against_the_quota() {
     let mut log = TestLog::with_quota(QueueOverflowPolicy::Reject, 10);
     log.apply_as_leader(LogCommand::Enable(UpgradeRule::Ordering));
-    let (session, position) = (log.claim(A, claim("c")), Position(u64::MAX));
+    let session = log.claim(A, claim("c"));
+    let position = Position(u64::MAX);
     let exchanges = vec![InFlightMessage { packet_id: 1, message: Some(position), is_at_least_once: true }];
     log.request(A, LogCommand::Sent { session, exchanges });
     for (units, outcome, stored) in [(20, Outcome::Full, 0), (5, Outcome::Done, 1)] {

@@ -153,7 +153,8 @@ impl RecordingLog {
 
 impl Reader for RecordingLog {
     fn get(&self, key: &[u8]) -> Result<Option<Vec<u8>>, ReadError> {
-        let (value, mut accesses) = (self.log.store.get(key)?, self.accesses.borrow_mut());
+        let value = self.log.store.get(key)?;
+        let mut accesses = self.accesses.borrow_mut();
         accesses.reads += 1;
         accesses.copied_bytes += value.as_ref().map_or(0, Vec::len);
         Ok(value)
@@ -165,7 +166,8 @@ impl Reader for RecordingLog {
     }
 
     fn scan(&self, from: &[u8], to: &[u8], limit: usize) -> Result<Rows, ReadError> {
-        let (rows, mut accesses) = (self.log.store.scan(from, to, limit)?, self.accesses.borrow_mut());
+        let rows = self.log.store.scan(from, to, limit)?;
+        let mut accesses = self.accesses.borrow_mut();
         accesses.scans += 1;
         accesses.scanned_rows += rows.len();
         accesses.copied_bytes += rows.iter().map(|(_, value)| value.len()).sum::<usize>();
@@ -179,6 +181,7 @@ pub(crate) fn names(prefix: &str, count: usize) -> Vec<String> {
 }
 
 pub(crate) fn publish<'b>(session: Session<'b>, message: &'b [u8], group: Option<u64>) -> LogCommand<'b> {
-    let (session, groups) = (Some(session), Vec::from_iter(group));
+    let session = Some(session);
+    let groups = Vec::from_iter(group);
     LogCommand::Publish(PublishCommand { session, groups, ..plain_publish(message) })
 }

@@ -23,8 +23,9 @@ struct LeaderAndNode {
 impl LeaderAndNode {
     /// The node has received a full announcement as of entry 1.
     fn new() -> LeaderAndNode {
-        let (leader, history, node) =
-            (LogLeader::new(NOW, 1, 0, LEASE, []), ChangeHistory::default(), StreamResumption::default());
+        let leader = LogLeader::new(NOW, 1, 0, LEASE, []);
+        let history = ChangeHistory::default();
+        let node = StreamResumption::default();
         let mut pair = LeaderAndNode { leader, history, applied: 0, node };
         pair.apply(&[interest("old", true)]);
         assert!(!pair.elect());
@@ -79,7 +80,8 @@ impl LeaderAndNode {
 }
 
 fn stored(queue: u64, len: usize) -> Effect {
-    let (filters, message) = (vec![Position(queue)], vec![0; len].into());
+    let filters = vec![Position(queue)];
+    let message = vec![0; len].into();
     Effect::Stored { position: Position(100), publisher: Position::START, filters, message }
 }
 
@@ -149,7 +151,8 @@ fn a_restored_or_replaced_log_is_not_resumed() {
 
 #[test]
 fn the_history_is_limited_in_bytes() {
-    let (mut pair, effects) = (LeaderAndNode::new(), [interest(&"a".repeat(HISTORY_BYTES_MAX / 128), true)]);
+    let mut pair = LeaderAndNode::new();
+    let effects = [interest(&"a".repeat(HISTORY_BYTES_MAX / 128), true)];
     (0..127).for_each(|_| pair.apply(&effects));
     assert!(pair.elect());
     pair.apply(&effects);

@@ -16,7 +16,8 @@ pub(crate) fn retained_messages(
     filter: &TopicFilter,
     limit: usize,
 ) -> Vec<(Topic, String)> {
-    let (mut found, mut after) = (Vec::new(), None);
+    let mut found = Vec::new();
+    let mut after = None;
     for _ in 0..1000 {
         let page = query::retained(&log.store, tenant, filter, after.as_ref(), limit);
         let (page, next) = page.expect("the read succeeds");

@@ -14,18 +14,23 @@ const SHARED: &str = "$share/g/c/+";
 const GROUP: Option<u64> = Some(1);
 
 fn run(seed: u64, clients: usize, overflow: QueueOverflowPolicy, queue_bytes: u64) -> u64 {
-    let (mut log, mut random) = (RecordingLog::new(overflow, queue_bytes), SeededRng(seed));
-    let (ids, terms) = (names("c", clients), terms(QoS::AtLeastOnce));
+    let mut log = RecordingLog::new(overflow, queue_bytes);
+    let mut random = SeededRng(seed);
+    let ids = names("c", clients);
+    let terms = terms(QoS::AtLeastOnce);
     let mut sessions = log.connect(&ids);
     let queues =
         [log.subscribe(&sessions, &ids, None), log.subscribe(&sessions, &[SHARED.to_owned()], GROUP)];
     let messages: Vec<_> =
         ids.iter().map(|topic| message(topic, QoS::AtLeastOnce, random.one_in(3), "x")).collect();
     for _ in 0..40 {
-        let (mut commands, mut senders, mut at) = (Vec::new(), Vec::new(), 0);
+        let mut commands = Vec::new();
+        let mut senders = Vec::new();
+        let mut at = 0;
         for _ in 0..random.below(80) {
             at = if random.one_in(3) { random.below(clients) } else { at };
-            let (session, id) = (sessions[at], &ids[at]);
+            let session = sessions[at];
+            let id = &ids[at];
             let subscribe = |filter, group| {
                 LogCommand::Subscribe(SubscribeCommand { session, filter, terms: &terms, group })
             };

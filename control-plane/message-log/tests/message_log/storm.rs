@@ -82,7 +82,8 @@ impl Storm {
     }
 
     fn open(&mut self, index: usize) {
-        let (node, Node { queue, paced, .. }) = (index as u64, &mut self.nodes[index]);
+        let node = index as u64;
+        let Node { queue, paced, .. } = &mut self.nodes[index];
         self.leader.open(self.now, Process { node, incarnation: [9; 16] });
         assert_eq!(self.leader.poll(), Some(LeaderAction::Announce(node)));
         self.leader.announce(node, self.log.index, [], true);
@@ -92,7 +93,8 @@ impl Storm {
     }
 
     fn connect(&mut self, device: usize, node: usize) {
-        let (id, message) = (device.to_string(), will_message());
+        let id = device.to_string();
+        let message = will_message();
         let command = LogCommand::Claim(ClaimCommand { will: will(&message, 0), ..claim(&id) });
         self.nodes[node].paced.push(Pacing::Claim, (encoded(&[command]), Some(device)));
     }
@@ -193,7 +195,8 @@ impl Storm {
     }
 
     fn receive(&mut self, index: usize, frame: &[u8]) {
-        let (node, mut items) = (&mut self.nodes[index], FrameDecoder::new(frame));
+        let node = &mut self.nodes[index];
+        let mut items = FrameDecoder::new(frame);
         while let Some(item) = items.take::<LeaderToNode<'_>>().expect("an item") {
             match item {
                 LeaderToNode::Response { number, outcome, .. } => {
@@ -249,7 +252,8 @@ fn no_more_commands_than_the_budget_are_ahead_of_a_publish() {
         let mut storm = Storm::new(Duration::from_micros(cost_us), has_shares);
         let since = storm.now;
         storm.begin();
-        let (time, ahead) = (storm.finish() - since, storm.ahead_max);
+        let time = storm.finish() - since;
+        let ahead = storm.ahead_max;
         println!("{cost_us} µs per command: at most {ahead} commands ahead, {time:?}");
         assert!((budget / 2..=budget).contains(&ahead), "{ahead} commands with a budget of {budget}");
         assert_eq!((storm.wills, storm.undecided_wills), (DEVICES, 0));

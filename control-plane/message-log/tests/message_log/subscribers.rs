@@ -23,7 +23,8 @@ fn list(log: &RecordingLog, topic: &str, limit: usize) -> (String, bool) {
 
 #[test]
 fn only_the_matching_subscriptions_of_offline_sessions_are_listed() {
-    let (mut log, ids) = (log(), names("c", 4));
+    let mut log = log();
+    let ids = names("c", 4);
     let sessions = log.connect(&ids);
     log.subscribe(&sessions, &["a/+", "other", "#", "a/+"].map(str::to_owned), None);
     log.subscribe(&sessions[1..], &["$share/g/a/b".to_owned()], Some(1));
@@ -38,7 +39,8 @@ fn only_the_matching_subscriptions_of_offline_sessions_are_listed() {
 
 #[test]
 fn a_search_of_a_large_fleet_is_complete_and_reads_each_session_once() {
-    let (mut log, ids) = (log(), names("c", 60_000));
+    let mut log = log();
+    let ids = names("c", 60_000);
     let sessions = log.connect(&ids);
     log.subscribe(&sessions, &ids, None);
     log.complete(&LogCommand::ProcessLost(A));

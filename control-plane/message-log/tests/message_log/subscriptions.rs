@@ -8,7 +8,8 @@ use crate::harness::*;
 #[test]
 fn interest_changes_with_the_first_and_last_subscriber() {
     let mut log = TestLog::new();
-    let (one, two) = (log.claim(A, claim("one")), log.claim(A, claim("two")));
+    let one = log.claim(A, claim("one"));
+    let two = log.claim(A, claim("two"));
     let number = log.subscribe(one, "a/+", QoS::AtLeastOnce);
     assert_eq!(log.effects, [interest("a/+", true)]);
     assert_eq!(log.subscribe(two, "a/+", QoS::ExactlyOnce), number);
@@ -25,7 +26,8 @@ fn interest_changes_with_the_first_and_last_subscriber() {
 #[test]
 fn a_subscription_receives_only_later_messages() {
     let mut log = TestLog::new();
-    let (one, two) = (log.claim(A, claim("one")), log.claim(A, claim("two")));
+    let one = log.claim(A, claim("one"));
+    let two = log.claim(A, claim("two"));
     log.subscribe(one, "a", QoS::AtLeastOnce);
     log.publish("a", "1");
     log.subscribe(two, "a", QoS::AtLeastOnce);

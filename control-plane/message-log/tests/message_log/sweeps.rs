@@ -16,7 +16,8 @@ const DEVICES: usize = 10_000;
 
 /// Each device has its own filter. All subscribe to a last one, whose queue holds one message.
 fn fleet() -> (RecordingLog, Vec<Session<'static>>) {
-    let (mut log, ids) = (RecordingLog::new(QueueOverflowPolicy::DropOldest, 1 << 30), names("c", DEVICES));
+    let mut log = RecordingLog::new(QueueOverflowPolicy::DropOldest, 1 << 30);
+    let ids = names("c", DEVICES);
     let sessions = log.connect(&ids);
     log.subscribe(&sessions, &ids, None);
     log.subscribe(&sessions, &["z".to_owned()], None);
@@ -42,7 +43,8 @@ fn sweep(log: &mut RecordingLog, finder: &mut SweepFinder) -> usize {
 
 #[test]
 fn a_search_reads_neither_all_filters_nor_all_subscribers_again() {
-    let ((mut log, sessions), mut finder) = (fleet(), SweepFinder::default());
+    let (mut log, sessions) = fleet();
+    let mut finder = SweepFinder::default();
     log.complete(&ENABLE);
     assert!(sweep(&mut log, &mut finder) < 1100);
     finish(&mut log, &sessions[..DEVICES - 1]);
@@ -67,7 +69,8 @@ fn a_queue_is_swept_when_its_slowest_subscriber_leaves() {
 
 #[test]
 fn messages_that_were_finished_before_the_index_existed_are_swept() {
-    let ((mut log, sessions), mut earlier) = (fleet(), SweepFinder::default());
+    let (mut log, sessions) = fleet();
+    let mut earlier = SweepFinder::default();
     assert_eq!(earlier.find(&log), Ok(Vec::new()));
     finish(&mut log, &sessions);
     log.complete(&ENABLE);
@@ -79,7 +82,8 @@ fn messages_that_were_finished_before_the_index_existed_are_swept() {
 
 #[test]
 fn a_batch_of_purges_shares_its_steps() {
-    let (mut log, ids) = (TestLog::new(), names("c", 1500));
+    let mut log = TestLog::new();
+    let ids = names("c", 1500);
     let with =
         |id, key| LogCommand::Claim(ClaimCommand { fingerprints: vec![Fingerprint([key; 32])], ..claim(id) });
     log.send(

@@ -1,17 +1,22 @@
 //! The subscriptions of webhooks.
 
 use revoq_credentials::settings::quota::QueueOverflowPolicy;
+use revoq_message_log::query::MessageLimits;
 use revoq_message_log::query::webhooks::{self, WebhookBacklog};
 use revoq_message_log::set_aside::{
     Refusal, RefusalSource, SET_ASIDE_BATCH_MAX, SET_ASIDE_BYTES_MAX, SET_ASIDE_MESSAGES_MAX,
     SetAsideRemoval, SetAsideTotals,
 };
 use revoq_message_log::webhook::{WebhookCommand, WebhookId, WebhookProgress, WebhookSubscription};
-use revoq_message_log::{DiscardTarget, LogCommand, Outcome, Position, UpgradeRule};
+use revoq_message_log::{DiscardTarget, LogCommand, Outcome, Position, QueueRef, UpgradeRule};
 use revoq_mqtt::QoS;
 
 use crate::harness::*;
 use crate::quotas::quotas;
+
+fn at_most(messages_max: usize) -> MessageLimits {
+    MessageLimits { messages_max, bytes_max: usize::MAX }
+}
 
 fn id(revision: u64) -> WebhookId {
     WebhookId { tenant: "t".to_owned(), revision }
@@ -37,9 +42,15 @@ fn backlog(log: &TestLog, webhook: u64) -> (u64, u64) {
 
 fn deliver(log: &mut TestLog, webhook: u64, count: usize) -> WebhookCommand {
     let WebhookSubscription { queue, progress, .. } = stored(log, webhook);
-    let sent =
-        webhooks::messages(&log.store, ("t", queue), progress.until, (count, usize::MAX)).expect("reads");
-    let (requests, delivered) = (progress.requests + 1, progress.delivered + count as u64);
+    let sent = webhooks::messages(
+        &log.store,
+        QueueRef { tenant: "t", number: queue },
+        progress.until,
+        at_most(count),
+    )
+    .expect("reads");
+    let requests = progress.requests + 1;
+    let delivered = progress.delivered + count as u64;
     let progress = WebhookProgress { requests, delivered, until: sent[count - 1].position, ..progress };
     let report = WebhookCommand::Report(vec![(id(webhook), progress)]);
     run(log, &report);
@@ -76,8 +87,7 @@ fn subscribers_of_one_filter_have_their_own_backlogs_and_drops() {
         log.publish("a", "x");
         deliver(&mut log, 1, 1);
     }
-    let kept =
-        webhooks::messages(&log.store, ("t", stored(&log, 2).queue), Position::START, (100, usize::MAX));
+    let kept = webhooks::messages(&log.store, stored(&log, 2).queue_ref(), Position::START, at_most(100));
     let kept = kept.expect("reads").len() as u64;
     log.finish(session, Position::end_of(log.index), &[]);
     log.sweep("t");
@@ -132,16 +142,18 @@ fn a_bridge_has_one_queue_for_all_its_filters_and_keeps_it_when_they_change() {
     for topic in ["b", "a/x", "c"] {
         log.publish_as(&message(topic, QoS::AtLeastOnce, true, "1"));
     }
-    let (queue, filter) = (("t", stored(&log, 1).queue), "a/#".parse().expect("a filter"));
-    let unqueued = webhooks::unqueued_retained(&log.store, queue, queue.1, (&filter, None), 10);
+    let queue = QueueRef { tenant: "t", number: stored(&log, 1).queue };
+    let filter = "a/#".parse().expect("a filter");
+    let unqueued = webhooks::unqueued_retained(&log.store, queue, queue.number, &filter, None, 10);
     assert_eq!(contents(&unqueued.expect("reads").0), ["a/old=0"]);
 
-    run(&mut log, &WebhookCommand::Confirm(Position::end_of(queue.1.index())));
+    run(&mut log, &WebhookCommand::Confirm(Position::end_of(queue.number.index())));
     subscribe_bridge(&mut log, 1, &["a/#", "c both"]);
     assert_eq!(webhooks::is_confirmed(&log.store, &stored(&log, 1)), Ok(false));
-    let (topics, until) = (vec!["a/absent", "b", "c"], Position(u64::MAX));
+    let topics = vec!["a/absent", "b", "c"];
+    let until = Position(u64::MAX);
     log.apply_as_leader(LogCommand::Discard(DiscardTarget::Retained { tenant: "t", topics, until }));
-    let queued = webhooks::messages(&log.store, queue, Position::START, (10, usize::MAX)).expect("reads");
+    let queued = webhooks::messages(&log.store, queue, Position::START, at_most(10)).expect("reads");
     assert_eq!(contents(&queued), ["b=1", "a/x=1", "c="]);
     assert_eq!([backlog(&log, 1), backlog(&log, 2)], [(3, 0); 2]);
 
@@ -162,12 +174,17 @@ fn a_bridge_keeps_its_rules_if_the_new_ones_have_too_many_shapes() {
 
 fn queued(log: &TestLog) -> Vec<webhooks::WebhookMessage> {
     let WebhookSubscription { queue, progress, .. } = stored(log, 1);
-    webhooks::messages(&log.store, ("t", queue), progress.until, (SET_ASIDE_BATCH_MAX, usize::MAX))
-        .expect("reads")
+    webhooks::messages(
+        &log.store,
+        QueueRef { tenant: "t", number: queue },
+        progress.until,
+        at_most(SET_ASIDE_BATCH_MAX),
+    )
+    .expect("reads")
 }
 
 fn set_aside_totals(log: &TestLog) -> SetAsideTotals {
-    webhooks::set_aside_totals(&log.store, ("t", stored(log, 1).queue)).expect("reads")
+    webhooks::set_aside_totals(&log.store, stored(log, 1).queue_ref()).expect("reads")
 }
 
 /// Sets the whole backlog aside, with every command repeated.
@@ -177,7 +194,8 @@ fn refuse_backlog(log: &mut TestLog) -> SetAsideTotals {
         reason: "denied".to_owned(),
     };
     let refusals: Vec<_> = queued(log).iter().map(refusal).collect();
-    let (count, command) = (refusals.len(), WebhookCommand::SetAside(id(1), refusals));
+    let count = refusals.len();
+    let command = WebhookCommand::SetAside(id(1), refusals);
     run(log, &command);
     deliver(log, 1, count);
     run(log, &command);

@@ -166,7 +166,8 @@ fn a_will_that_its_node_has_just_authorized_is_published_at_once() {
 
 #[test]
 fn a_will_that_was_denied_earlier_is_decided_when_it_fires() {
-    let (mut log, will_bytes) = (log_with_will_authorization(), retained_will());
+    let mut log = log_with_will_authorization();
+    let will_bytes = retained_will();
     let session = log.claim(A, ClaimCommand { denied_will: will(&will_bytes, 10), ..claim("c") });
     let will_check = Some(WillAuthorization::Deferred);
     log.request(
@@ -189,7 +190,8 @@ fn a_will_that_was_taken_over_before_the_upgrade_has_no_author() {
 
 #[test]
 fn pending_wills_beyond_the_limit_of_one_command_are_paged() {
-    let (mut log, will_bytes) = (log_with_will_authorization(), retained_will());
+    let mut log = log_with_will_authorization();
+    let will_bytes = retained_will();
     let ids: Vec<String> = (0..=WILLS_MAX).map(|number| number.to_string()).collect();
     let claims =
         ids.iter().map(|id| LogCommand::Claim(ClaimCommand { will: will(&will_bytes, 0), ..claim(id) }));

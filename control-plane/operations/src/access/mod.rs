@@ -43,7 +43,8 @@ impl AccessControl {
         "ask another administrator for a new one (`revoqctl administrator issue` or `reissue`)";
 
     pub fn new(plane: &ControlPlane, metrics: OperationMetrics, key: Arc<Keyring>) -> AccessControl {
-        let (state, cluster) = (plane.state.clone(), plane.cluster.clone());
+        let state = plane.state.clone();
+        let cluster = plane.cluster.clone();
         AccessControl {
             state,
             cluster,
@@ -107,7 +108,7 @@ impl AccessControl {
     pub fn record_refusal(&self, actor: Option<String>, action: &str, code: &'static str, detail: &str) {
         self.metrics.refusal(code);
         if let Some(actor) = actor {
-            self.refusals.record((&self.cluster, self.state.clock.tick()), actor, action, code, detail);
+            self.refusals.record(&self.cluster, self.state.clock.tick(), actor, action, code, detail);
         }
     }
 }

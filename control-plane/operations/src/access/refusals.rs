@@ -47,7 +47,8 @@ impl RejectionAuditor {
     /// Writes the entry in the background, so that the response does not wait for it.
     pub(super) fn record(
         &self,
-        (cluster, now): (&Arc<Cluster>, u64),
+        cluster: &Arc<Cluster>,
+        now: u64,
         actor: String,
         action: &str,
         code: &str,

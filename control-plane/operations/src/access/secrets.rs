@@ -68,7 +68,8 @@ impl AccessControl {
         if browser.used.is_none_or(|used| now < used.plus(USE_RESOLUTION_MS)) {
             return;
         }
-        let (cluster, cookie) = (self.cluster.clone(), browser.fingerprint);
+        let cluster = self.cluster.clone();
+        let cookie = browser.fingerprint;
         let operation = match browser.caller {
             AuthenticatedCaller::Person { .. } => Operation::Sso(SsoStep::Use(cookie)),
             _ => Operation::SignIn { step: SignInStep::Use { cookie } },

@@ -58,13 +58,14 @@ impl AdminOperations {
         caller: &AuthenticatedCaller,
         request: v1::BridgeWithOptions,
     ) -> Result<v1::ChangeResponse, Error> {
-        let (request, options) = (request.bridge.unwrap_or_default(), request.options.unwrap_or_default());
+        let options = request.options.unwrap_or_default();
+        let request = request.bridge.unwrap_or_default();
         let target = self.bridge_target(caller, AdminAction::CreateBridge, &request.tenant, &request.name)?;
         let settings = query::settings(&self.read(target.permit).await?)?;
         if settings.sessions != SessionStorageMode::Replicated {
             return Err(Error::Precondition(NEEDS_LOG.to_owned()));
         }
-        let change = self.store_bridge(&target, (&request, &options), None).await?;
+        let change = self.store_bridge(&target, &request, &options, None).await?;
         let check = || self.check_bridge_subscribed(&target, Revision(change.revision));
         if let Err(cause) = until_subscribed(settings.lease, check).await {
             self.change(target.permit, target.operation(BridgeStep::Delete)).await?;
@@ -90,12 +91,14 @@ impl AdminOperations {
         caller: &AuthenticatedCaller,
         request: v1::BridgeWithOptions,
     ) -> Result<v1::ChangeResponse, Error> {
-        let (request, options) = (request.bridge.unwrap_or_default(), request.options.unwrap_or_default());
+        let options = request.options.unwrap_or_default();
+        let request = request.bridge.unwrap_or_default();
         let target = self.bridge_target(caller, AdminAction::UpdateBridge, &request.tenant, &request.name)?;
         let reader = self.read(target.permit).await?;
-        let (stored, settings) = (target.read(&reader)?, query::settings(&reader)?);
+        let stored = target.read(&reader)?;
+        let settings = query::settings(&reader)?;
         drop(reader);
-        let change = self.store_bridge(&target, (&request, &options), Some(stored)).await?;
+        let change = self.store_bridge(&target, &request, &options, Some(stored)).await?;
         if !request.rules.is_empty() && settings.sessions == SessionStorageMode::Replicated {
             let check = || self.check_bridge_subscribed(&target, Revision(change.revision));
             until_subscribed(settings.lease, check).await.map_err(|cause| {
@@ -188,23 +191,26 @@ impl AdminOperations {
         tenant: &str,
         name: &str,
     ) -> Result<BridgeTarget<'a>, Error> {
-        let (tenant, name) = (parse("tenant", tenant)?, parse("name", name)?);
+        let tenant = parse("tenant", tenant)?;
+        let name = parse("name", name)?;
         Ok(BridgeTarget { permit: self.access.permit_in(caller, action, &tenant)?, tenant, name })
     }
 
     async fn store_bridge(
         &self,
         target: &BridgeTarget<'_>,
-        (request, options): (&v1::ConfigureBridgeRequest, &v1::BridgeOptions),
+        request: &v1::ConfigureBridgeRequest,
+        options: &v1::BridgeOptions,
         stored: Option<Bridge>,
     ) -> Result<v1::ChangeResponse, Error> {
         let device: Option<DeviceName> =
             request.device.as_deref().map(|name| parse("device", name)).transpose()?;
         let read_at = stored.as_ref().map(|stored| stored.revision);
         let mut config = Box::new(stored.map(|stored| stored.config).unwrap_or_default());
-        let (before, old_client_id) = (directions(&config), config.client_id.clone());
+        let before = directions(&config);
+        let old_client_id = config.client_id.clone();
         let old_shapes = read_at.map(|_| bridge_shapes(&config.rules)).unwrap_or_default();
-        configure(&mut config, (request, options), self.key_encryption_key.as_ref())?;
+        configure(&mut config, request, options, self.key_encryption_key.as_ref())?;
         // A repeated creation needs no shapes. An update frees shapes only after it has added the new ones.
         if read_at.is_some() || target.read(&self.state.stale_read()?).is_err() {
             let needed = bridge_shapes(&config.rules).difference(&old_shapes).count();
@@ -259,7 +265,8 @@ impl AdminOperations {
     }
 
     fn check_bridge_subscribed(&self, target: &BridgeTarget<'_>, revision: Revision) -> Result<(), Error> {
-        let (credentials, messages) = (self.state.stale_read()?, self.messages.serving()?.reader()?);
+        let credentials = self.state.stale_read()?;
+        let messages = self.messages.serving()?.reader()?;
         let bridge = target.read(&credentials)?;
         let status = BridgeStatus::read(&credentials, &messages, &bridge)?;
         // The local state may not have the change yet.

@@ -212,10 +212,13 @@ impl AdminOperations {
         &self,
         permit: AuthorizationProof<'_>,
         action: &str,
-        (subject, tenant): (String, Option<&TenantName>),
+        subject: String,
+        tenant: Option<&TenantName>,
         detail: String,
     ) -> Result<(), Error> {
-        let (action, code, target) = (action.to_owned(), "ok".to_owned(), Some(AuditTarget::tenant(tenant)));
+        let action = action.to_owned();
+        let code = "ok".to_owned();
+        let target = Some(AuditTarget::tenant(tenant));
         self.change(permit, Operation::RecordRefusal { action, subject, code, detail, target })
             .await
             .map(|_| ())

@@ -54,18 +54,21 @@ impl AdminOperations {
         caller: &AuthenticatedCaller,
         request: v1::CreateAuthorizedWebhookRequest,
     ) -> Result<v1::WebhookChange, Error> {
-        let (authorization, request) = (request.authorization, request.webhook.unwrap_or_default());
+        let authorization = request.authorization;
+        let request = request.webhook.unwrap_or_default();
         let v1::CreateWebhookRequest { tenant, name, filter, url, secret, batch_size } = request;
         let target = self.webhook_target(caller, AdminAction::CreateWebhook, &tenant, &name)?;
         check_filter(&filter)?;
         let reader = self.read(target.permit).await?;
-        let (exists, settings) = (target.read(&reader).is_ok(), query::settings(&reader)?);
+        let exists = target.read(&reader).is_ok();
+        let settings = query::settings(&reader)?;
         drop(reader);
         if settings.sessions != SessionStorageMode::Replicated {
             return Err(Error::Precondition(NEEDS_LOG.to_owned()));
         }
         self.check_free_shapes(&target.tenant, usize::from(!exists)).await?;
-        let (rotate_secret, batch_size) = (secret.is_none(), batch_size.or(Some(BATCH_SIZE_DEFAULT)));
+        let rotate_secret = secret.is_none();
+        let batch_size = batch_size.or(Some(BATCH_SIZE_DEFAULT));
         let fields =
             v1::UpdateWebhookRequest { tenant, name, url: Some(url), secret, rotate_secret, batch_size };
         let change = self
@@ -107,7 +110,8 @@ impl AdminOperations {
         caller: &AuthenticatedCaller,
         request: v1::UpdateAuthorizedWebhookRequest,
     ) -> Result<v1::WebhookChange, Error> {
-        let (authorization, request) = (request.authorization, request.webhook.unwrap_or_default());
+        let authorization = request.authorization;
+        let request = request.webhook.unwrap_or_default();
         let target =
             self.webhook_target(caller, AdminAction::UpdateWebhook, &request.tenant, &request.name)?;
         self.store_webhook(&target, request, authorization, WebhookStep::Update).await
@@ -169,7 +173,8 @@ impl AdminOperations {
         tenant: &str,
         name: &str,
     ) -> Result<WebhookTarget<'a>, Error> {
-        let (tenant, name) = (parse("tenant", tenant)?, parse("name", name)?);
+        let tenant = parse("tenant", tenant)?;
+        let name = parse("name", name)?;
         Ok(WebhookTarget { permit: self.access.permit_in(caller, action, &tenant)?, tenant, name })
     }
 
@@ -247,7 +252,8 @@ impl AdminOperations {
     }
 
     fn check_subscribed(&self, target: &WebhookTarget<'_>, id: u64) -> Result<(), Error> {
-        let (credentials, messages) = (self.state.stale_read()?, self.messages.serving()?.reader()?);
+        let credentials = self.state.stale_read()?;
+        let messages = self.messages.serving()?.reader()?;
         let webhook = target.read(&credentials)?;
         let status = WebhookStatus::read(&credentials, &messages, &webhook)?;
         // The local state may still have an earlier webhook of the same name.

@@ -29,7 +29,8 @@ impl NodeOperations {
         caller: &AuthenticatedCaller,
         request: v1::EnrolRequest,
     ) -> Result<v1::EnrolmentCertificates, Error> {
-        let (operations, permit) = (&self.operations, AuthorizationProof::node(caller));
+        let operations = &self.operations;
+        let permit = AuthorizationProof::node(caller);
         let proof = match &request.proof {
             Some(Proof::Certificate(bytes)) => {
                 RenewalProof::Certificate(values::fingerprint("certificate", bytes)?)
@@ -37,7 +38,9 @@ impl NodeOperations {
             Some(Proof::Token(text)) => RenewalProof::Token(Fingerprint::of(text.as_bytes())),
             None => return Err(Error::invalid("proof", "", "send a certificate's fingerprint or a token")),
         };
-        let (reader, nodes, node) = (operations.read(permit).await?, self.clone(), caller.clone());
+        let reader = operations.read(permit).await?;
+        let nodes = self.clone();
+        let node = caller.clone();
         let (prepared, mut outcome) =
             run_blocking(move || nodes.prepare(&reader, &node, proof, &request)).await?;
         if outcome.changed > 0 {
@@ -63,7 +66,8 @@ impl NodeOperations {
         proof: RenewalProof,
         request: &v1::EnrolRequest,
     ) -> Result<(PreparedCertificate, Outcome), Error> {
-        let (operations, now) = (&self.operations, self.operations.now());
+        let operations = &self.operations;
+        let now = self.operations.now();
         let applicant = renewals::applicant(reader, &proof, now)?;
         if !request.tenant.is_empty() && request.tenant != applicant.tenant.as_str() {
             return Err(Error::Precondition(

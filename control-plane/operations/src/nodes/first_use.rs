@@ -54,7 +54,8 @@ impl NodeOperations {
     ) -> Result<Vec<Result<v1::LookUpResponse, Error>>, Error> {
         check_count(requests.len())?;
         let state = &self.operations.state;
-        let (reader, stamp) = (state.read().await?, state.clock.stamp());
+        let reader = state.read().await?;
+        let stamp = state.clock.stamp();
         let mut batch =
             self.on_worker(reader, move |snapshot| FirstUseBatch::plan(snapshot, requests, stamp)).await?;
         // The evidence comes first, because a certificate that has a row looks like any other.
@@ -83,7 +84,8 @@ impl FirstUseBatch {
         requests: Vec<v1::FirstUseRequest>,
         stamp: Millis,
     ) -> Result<FirstUseBatch, Error> {
-        let (planner, failed) = (FirstUsePlanner::new(snapshot.reader)?, FailedRegistrations::new());
+        let planner = FirstUsePlanner::new(snapshot.reader)?;
+        let failed = FailedRegistrations::new();
         let mut batch = FirstUseBatch {
             planner,
             stamp,
@@ -136,9 +138,9 @@ impl FirstUseBatch {
             }
         };
         leaf.set_device(&matched.tenant, &matched.device);
-        let (tenant, device) = (matched.tenant.clone(), matched.device.clone());
-        let operation =
-            plan_registration(snapshot.reader, &mut self.planner, matched, (parsed?, chain.leaf))?;
+        let tenant = matched.tenant.clone();
+        let device = matched.device.clone();
+        let operation = plan_registration(snapshot.reader, &mut self.planner, matched, parsed?, chain.leaf)?;
         dry_run.add(std::slice::from_ref(&operation))?;
         if let Some(device) = query::device(dry_run, &tenant, &device)?
             && let Some(SharedDevice { cause, remedy }) =

@@ -48,7 +48,8 @@ impl ParsedJoinRequest {
     }
 
     fn operation(&self, fingerprint: Fingerprint) -> Operation {
-        let (name, address) = (self.name.clone(), self.address.clone());
+        let name = self.name.clone();
+        let address = self.address.clone();
         let node = NewNode { name, kind: self.kind, address, fingerprint };
         Operation::JoinNode { token: self.token.hash(), node }
     }
@@ -58,7 +59,9 @@ impl NodeOperations {
     #[boxed]
     pub async fn join_node(&self, request: &v1::JoinRequest) -> Result<v1::JoinResponse, Error> {
         let parsed = ParsedJoinRequest::parse(request)?;
-        let (kind, name, operations) = (parsed.kind, &parsed.name, &self.operations);
+        let kind = parsed.kind;
+        let name = &parsed.name;
+        let operations = &self.operations;
         let reader = operations.state.read().await?;
         let missing = operations.state.features.missing(&request.features);
         if !missing.is_empty() {
@@ -113,7 +116,8 @@ impl NodeOperations {
 
     /// Commits the join, unless an earlier attempt with the same certificate already did.
     async fn add_node(&self, parsed: &ParsedJoinRequest, fingerprint: Fingerprint) -> Result<NodeId, Error> {
-        let (permit, operation) = (AuthorizationProof::node(&parsed.caller), parsed.operation(fingerprint));
+        let permit = AuthorizationProof::node(&parsed.caller);
+        let operation = parsed.operation(fingerprint);
         // A dry run comes first, so that requests with a spent token cannot fill the audit log.
         let reader = self.operations.state.read().await?;
         let dry_run_result = self.operations.dry_run_operation(&reader, permit, operation.clone())?.result;

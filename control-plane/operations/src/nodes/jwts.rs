@@ -56,7 +56,9 @@ impl NodeOperations {
         requests: Vec<v1::JwtLoginRequest>,
         results: &mut [JwtEvaluation],
     ) -> Result<(), Error> {
-        let (mut planned, mut indexes, mut again) = (Vec::new(), Vec::new(), Vec::new());
+        let mut planned = Vec::new();
+        let mut indexes = Vec::new();
+        let mut again = Vec::new();
         for (index, request) in requests.into_iter().enumerate() {
             if let Ok(Ok(VerifiedJwt { is_first_use: true, tenant, device, basis, .. })) = &results[index] {
                 let operation = JwtStep::FirstUse { device: device.clone() }.on(tenant, &basis.issuer);

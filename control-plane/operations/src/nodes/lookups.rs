@@ -149,7 +149,8 @@ mod tests {
 
     #[test]
     fn fake_salts_are_stable_and_differ_by_user_tenant_and_key() -> Result<(), Error> {
-        let (one, other) = (Keyring::generate()?, Keyring::generate()?);
+        let one = Keyring::generate()?;
+        let other = Keyring::generate()?;
         let of = |key: &Keyring, tenant: &str, username: &str| -> Result<v1::Verifier, Error> {
             Ok(fake_verifier(key, &tenant.parse()?, &username.parse()?))
         };

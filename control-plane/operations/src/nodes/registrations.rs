@@ -95,7 +95,8 @@ impl NodeOperations {
 
 /// Takes the next registrations, at least one. Each tenant gets its own command, and so its own event.
 fn take_round(planned: &mut Vec<PlannedRegistration>) -> BTreeMap<TenantName, Vec<PlannedRegistration>> {
-    let (mut round, mut bytes) = (BTreeMap::<_, Vec<_>>::new(), 0);
+    let mut round = BTreeMap::<_, Vec<_>>::new();
+    let mut bytes = 0;
     let fitting = planned.iter().take(ROUND_OPERATIONS_MAX).take_while(|one| {
         bytes += revoq_rows::encode(&one.operation).len();
         bytes <= ROUND_BYTES_MAX

@@ -35,9 +35,11 @@ impl NodeOperations {
         work: impl FnOnce(&LookupSnapshot<'_>) -> Result<T, Error> + Send + 'static,
     ) -> Result<T, Error> {
         let permit = wait_for(self.workers.clone().acquire_owned()).await?;
-        let (keyring, now) = (self.operations.key_encryption_key.clone(), self.operations.now());
+        let keyring = self.operations.key_encryption_key.clone();
+        let now = self.operations.now();
         run_blocking(move || {
-            let (_permit, reader) = (permit, CachedReader::new(&state));
+            let _permit = permit;
+            let reader = CachedReader::new(&state);
             work(&LookupSnapshot { reader: &reader, revision: state.applied(), keyring: &keyring, now })
         })
         .await

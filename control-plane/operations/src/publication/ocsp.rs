@@ -41,7 +41,8 @@ impl StatusPublisher {
                 value: authority.name.to_string(),
             });
         }
-        let (publisher, request) = (Arc::clone(self), Fingerprint::of(request));
+        let publisher = Arc::clone(self);
+        let request = Fingerprint::of(request);
         run_blocking(move || publisher.respond(&reader, &authority, &query, request)).await
     }
 

@@ -82,7 +82,8 @@ impl<'a> Cursor<'a> {
             return Ok(None);
         }
         let mut fields = self.sequence(self.field)?;
-        let (oid, is_critical) = (fields.required(OID)?.contents, fields.flag(BOOLEAN)?);
+        let oid = fields.required(OID)?.contents;
+        let is_critical = fields.flag(BOOLEAN)?;
         Ok(Some(Extension { oid, is_critical, value: fields.last(OCTET_STRING)? }))
     }
 

@@ -26,8 +26,8 @@ pub struct CrlEntries {
 impl UnverifiedCrl<'_> {
     /// Reads all entries. A malformed entry is an error.
     pub fn entries(&self) -> Result<CrlEntries, CrlError> {
-        let (mut all, mut entries) =
-            (Cursor::new("revokedCertificates", self.entries), CrlEntries::default());
+        let mut all = Cursor::new("revokedCertificates", self.entries);
+        let mut entries = CrlEntries::default();
         while !all.rest.is_empty() {
             let mut fields = all.sequence("revokedCertificates")?;
             let serial = ListedSerial::from_der_contents(fields.required(INTEGER)?.contents);
@@ -47,7 +47,8 @@ impl UnverifiedCrl<'_> {
 
 /// Returns the reason in an entry's extensions, or `None` for removeFromCRL.
 fn reason(extensions: &[u8]) -> Result<Option<RevocationReason>, CrlError> {
-    let (mut extensions, mut code) = (Cursor::new("crlEntryExtensions", extensions), None);
+    let mut extensions = Cursor::new("crlEntryExtensions", extensions);
+    let mut code = None;
     while let Some(extension) = extensions.extension()? {
         match extension.oid {
             REASON_CODE if code.is_some() => return Err(extensions.malformed()),

@@ -51,7 +51,8 @@ impl<'a> UnverifiedCrl<'a> {
     /// Parses exactly one CRL.
     pub fn from_der(der: &'a [u8]) -> Result<UnverifiedCrl<'a>, CrlError> {
         let mut outer = outer_fields(der)?;
-        let (signed, algorithm) = (outer.required(SEQUENCE)?, outer.required(SEQUENCE)?.contents);
+        let signed = outer.required(SEQUENCE)?;
+        let algorithm = outer.required(SEQUENCE)?.contents;
         let [0, signature @ ..] = outer.last(BIT_STRING)? else {
             return Err(CrlError::Malformed("signatureValue"));
         };
@@ -68,7 +69,8 @@ impl<'a> UnverifiedCrl<'a> {
         let next_update = next_update.transpose()?;
         let entries = fields.optional(SEQUENCE)?.map(|entries| entries.contents).unwrap_or_default();
         let extensions = fields.optional(EXPLICIT_0)?.map(|all| CrlExtensions::read(all.contents));
-        let (signed, extensions) = (signed.der, extensions.transpose()?.unwrap_or_default());
+        let signed = signed.der;
+        let extensions = extensions.transpose()?.unwrap_or_default();
         fields.end()?;
         Ok(UnverifiedCrl {
             signed,

@@ -45,7 +45,8 @@ struct Authority {
 
 impl Authority {
     fn new(name: &str, key_usages: &[KeyUsagePurpose]) -> Authority {
-        let (mut params, key) = (CertificateParams::default(), KeyPair::generate().expect("a key"));
+        let mut params = CertificateParams::default();
+        let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).expect("a key");
         params.distinguished_name.push(DnType::CommonName, name);
         (params.is_ca, params.key_usages) =
             (IsCa::Ca(rcgen::BasicConstraints::Unconstrained), key_usages.to_vec());
@@ -74,11 +75,12 @@ impl Authority {
 #[test]
 fn seeded_entries_round_trip_and_overlong_serials_are_counted() {
     let reasons = [(1, Some(KeyCompromise)), (6, Some(CertificateHold)), (8, None), (77, Some(Unspecified))];
-    let (mut written, mut expected) = (Vec::new(), Vec::new());
+    let mut written = Vec::new();
+    let mut expected = Vec::new();
     for seed in 0..500_u32 {
         let Fingerprint([length, choice, bytes @ ..]) = Fingerprint::of(&seed.to_be_bytes());
-        let (serial, (code, meaning)) =
-            (&bytes[..usize::from(length % 24)], reasons[usize::from(choice % 4)]);
+        let serial = &bytes[..usize::from(length % 24)];
+        let (code, meaning) = reasons[usize::from(choice % 4)];
         written.push(entry(serial, &[reason(code)]));
         expected.extend(ListedSerial::from_der_contents(serial).map(|serial| (serial, meaning)));
     }
@@ -106,7 +108,8 @@ fn every_truncation_and_every_changed_bit_is_rejected() {
 #[test]
 fn unusable_files_are_rejected_with_their_cause() {
     let authority = Authority::new("Factory", &[]);
-    let (valid, unknown) = (authority.crl(&[], &[]), CrlError::CriticalExtension("2.5.29.99".to_owned()));
+    let valid = authority.crl(&[], &[]);
+    let unknown = CrlError::CriticalExtension("2.5.29.99".to_owned());
     let with = |extension| authority.crl(&[], &[extension]);
     let with_entry = |extensions: &[Vec<u8>]| authority.crl(&[entry(&[1], extensions)], &[]);
     for (file, expected) in [
@@ -140,8 +143,10 @@ fn pem_is_read_as_windows_saves_it() {
 #[test]
 fn the_signer_needs_the_name_the_key_and_the_key_usage() {
     let [signer, namesake, other] = ["Factory", "Factory", "Other"].map(|name| Authority::new(name, &[]));
-    let (der, name) = (signer.crl(&[], &[]), || "CN=Factory".to_owned());
-    let (crl, all) = (UnverifiedCrl::from_der(&der).expect("valid"), [other.der, namesake.der, signer.der]);
+    let der = signer.crl(&[], &[]);
+    let name = || "CN=Factory".to_owned();
+    let crl = UnverifiedCrl::from_der(&der).expect("valid");
+    let all = [other.der, namesake.der, signer.der];
     let verify = |count: usize, now| crl.verify_with_any(&all[..count], now).map(|crl| crl.issuer);
     assert_eq!(verify(1, NOW), Err(CrlError::UnknownIssuer(name())));
     assert_eq!(verify(2, NOW), Err(CrlError::Signature(name())));

@@ -35,7 +35,8 @@ impl UnverifiedCrl<'_> {
             return Err(CrlError::Future(this_update));
         }
         let CrlExtensions { number, base, scope, .. } = self.extensions;
-        let (digest, signer) = (Fingerprint::of(self.signed), Fingerprint::of(issuer));
+        let digest = Fingerprint::of(self.signed);
+        let signer = Fingerprint::of(issuer);
         let header = CrlHeader { digest, signer, scope, number, base, this_update, next_update };
         let CrlEntries { listed, skipped } = self.entries()?;
         let delta_url = self.extensions.delta_url.clone();

@@ -24,7 +24,8 @@ fn published(entries: &[Value]) -> Result<KeySet, KeyError> {
 
 /// One key in every format and text encoding.
 fn files(pair: &KeyPair) -> Result<Vec<Vec<u8>>, rcgen::Error> {
-    let (certificate, jwk) = (CertificateParams::default().self_signed(pair)?, ec_jwk(pair.public_key_raw()));
+    let certificate = CertificateParams::default().self_signed(pair)?;
+    let jwk = ec_jwk(pair.public_key_raw());
     let mut files = vec![pair.subject_public_key_info(), certificate.der().to_vec()];
     for text in
         [pair.public_key_pem(), certificate.pem(), format!("{jwk:#}"), json!({"keys": [jwk]}).to_string()]
@@ -41,7 +42,8 @@ fn files(pair: &KeyPair) -> Result<Vec<Vec<u8>>, rcgen::Error> {
 
 #[test]
 fn every_format_gives_the_same_key() -> TestResult {
-    let (pair, keyring) = (KeyPair::generate()?, Keyring::generate()?);
+    let pair = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?;
+    let keyring = Keyring::generate()?;
     for file in files(&pair)? {
         assert_eq!(
             parse_file(&file, &keyring, false)?.keys,
@@ -54,7 +56,7 @@ fn every_format_gives_the_same_key() -> TestResult {
 #[test]
 fn damage_at_any_byte_gives_an_error_or_well_formed_keys() -> TestResult {
     let keyring = Keyring::generate()?;
-    for file in files(&KeyPair::generate()?)? {
+    for file in files(&KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?)? {
         for at in 0..file.len() {
             let flipped = |mask: u8| [&file[..at], &[file[at] ^ mask], &file[at + 1..]].concat();
             for damaged in [file[..at].to_vec(), flipped(1), flipped(0x80)] {
@@ -136,7 +138,8 @@ fn sets_and_secrets_are_limited() -> TestResult {
 
 #[test]
 fn private_keys_chains_and_public_secrets_are_rejected() -> TestResult {
-    let (pair, keyring) = (KeyPair::generate()?, Keyring::generate()?);
+    let pair = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?;
+    let keyring = Keyring::generate()?;
     assert_eq!(parse_file(pair.serialize_pem().as_bytes(), &keyring, false), Err(KeyError::Private));
     let chain = CertificateParams::default().self_signed(&pair)?.pem().repeat(2);
     parse_file(chain.as_bytes(), &keyring, false).expect_err("a chain");

@@ -348,7 +348,8 @@ mod tests {
     /// Signs and parses a certificate for `device`.
     fn signed(device: &str) -> Result<ParsedCertificate, Error> {
         let signer = SealedKeySigner::new(Arc::new(KeyEncryptionKey::generate()?));
-        let (not_before, not_after) = (not_before(NOW), NOW.plus(DAY_MS));
+        let not_before = not_before(NOW);
+        let not_after = NOW.plus(DAY_MS);
         let profile = AuthorityProfile { common_name: "a".into(), not_before, not_after, path_length: 0 };
         let authority = signer.new_authority(&profile, None)?;
         let request = DeviceSigningRequest {

@@ -29,7 +29,8 @@ pub fn signing_request(
     let authority = device::authority(reader, &tenant, policy.authority.as_ref())?;
     let ttl_ms = jitter(policy.ttl_ms.min(authority.not_after.0.saturating_sub(now.0)))?;
     let (common_name, names) = predecessor.as_ref().and_then(|old| names(&old.der)).unwrap_or_default();
-    let (authority, predecessor) = (Some(authority.name), predecessor.map(|old| old.fingerprint));
+    let authority = Some(authority.name);
+    let predecessor = predecessor.map(|old| old.fingerprint);
     Ok(DeviceSigningRequest {
         tenant,
         device,
@@ -76,7 +77,8 @@ mod tests {
     fn a_renewal_csr_is_accepted_in_every_encoding() {
         let key = KeyPair::generate().expect("a key");
         let csr = CertificateParams::default().serialize_request(&key).expect("a request");
-        let (pem, expected) = (csr.pem().expect("PEM"), public_key(csr.der()).expect("DER"));
+        let pem = csr.pem().expect("PEM");
+        let expected = public_key(csr.der()).expect("DER");
         let lines: Vec<&str> = pem.lines().filter(|line| !line.starts_with('-')).collect();
         let commented = format!("\u{feff}Request:\r\n{pem}\r\n");
         for text in [lines.concat(), lines.join("\r\n") + "\n", lines.join(" \t"), commented] {

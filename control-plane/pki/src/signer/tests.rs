@@ -57,7 +57,8 @@ fn leaf(public_key: PublicKey) -> Result<LeafProfile, Error> {
 
 /// Verifies `der` as a client certificate with webpki.
 fn verify(der: &[u8], chain: &[Vec<u8>], root: &[u8], now: Millis) -> Result<(), webpki::Error> {
-    let (der, root) = (CertificateDer::from(der), CertificateDer::from(root));
+    let der = CertificateDer::from(der);
+    let root = CertificateDer::from(root);
     let chain: Vec<_> = chain.iter().map(|der| CertificateDer::from(der.as_slice())).collect();
     let anchor = anchor_from_trusted_cert(&root)?;
     let time = UnixTime::since_unix_epoch(std::time::Duration::from_millis(now.0));
@@ -188,7 +189,7 @@ fn refusal(csr: &[u8]) -> String {
 #[test]
 fn requests_with_supported_keys_are_accepted_as_der_and_pem() -> Result<(), Box<dyn std::error::Error>> {
     let keys = [
-        KeyPair::generate()?,
+        KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?,
         KeyPair::generate_for(&rcgen::PKCS_ECDSA_P384_SHA384)?,
         KeyPair::generate_for(&PKCS_ED25519)?,
         KeyPair::generate_for(&PKCS_RSA_SHA256)?,
@@ -215,7 +216,7 @@ fn requests_with_supported_keys_are_accepted_as_der_and_pem() -> Result<(), Box<
 
 #[test]
 fn bad_requests_are_refused() -> Result<(), Box<dyn std::error::Error>> {
-    let good = request(&KeyPair::generate()?)?;
+    let good = request(&KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?)?;
     let mut forged = good.clone();
     *forged.last_mut().expect("not empty") ^= 1;
     assert!(refusal(&forged).contains("signature"), "a forged signature");
@@ -230,7 +231,7 @@ fn bad_requests_are_refused() -> Result<(), Box<dyn std::error::Error>> {
     assert!(refusal(&p521).contains("csr `P-521` is not valid"));
     let mut reserved = CertificateParams::default();
     reserved.subject_alt_names.push(SanType::URI("urn:revoq:default:other".try_into()?));
-    let reserved = reserved.serialize_request(&KeyPair::generate()?)?;
+    let reserved = reserved.serialize_request(&KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?)?;
     let names = VerifiedCsr::parse(reserved.der())?.names.expect_err("refused").to_string();
     assert!(names.contains("reserved for the control plane"), "{names}");
     Ok(())
@@ -243,7 +244,9 @@ fn unsupported_names_in_a_request_fail_only_when_used() -> Result<(), Box<dyn st
     params.distinguished_name.push(DnType::CommonName, DnValue::TeletexString("Pump 7".try_into()?));
     let principal = (vec![1, 3, 6, 1, 4, 1, 311, 20, 2, 3], "pump@example.com".into());
     params.subject_alt_names.push(SanType::OtherName(principal));
-    let csr = VerifiedCsr::parse(params.serialize_request(&KeyPair::generate()?)?.der())?;
+    let csr = VerifiedCsr::parse(
+        params.serialize_request(&KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?)?.der(),
+    )?;
     assert_eq!(csr.common_name?.as_deref(), Some("Pump 7"));
     let names = csr.names.expect_err("unsupported name type").to_string();
     assert!(names.contains("1.3.6.1.4.1.311.20.2.3") && names.contains("--san"), "{names}");
@@ -324,7 +327,8 @@ fn the_new_root_vouches_for_the_previous_keys_for_only_a_week() -> Result<(), Bo
     let renewed = old.renew("north", NOW)?;
     let renewals = AuthorityRenewals { count: 1, previous: Some(renewed.previous), ..Default::default() };
     let new = ClusterAuthority::open(signer, &renewed.cluster)?.with_renewals(renewals);
-    let (role, public_key) = (ClusterRole::Replica, GeneratedKey::new()?.public());
+    let role = ClusterRole::Replica;
+    let public_key = GeneratedKey::new()?.public();
     let request = ClusterCertificateRequest { role, name: "one", public_key, now: NOW, ttl_ms: None };
     let first = old.issue(request)?.remove(0);
 

@@ -81,7 +81,8 @@ impl Archiver {
             }));
         }
         let mut searches = self.search(&progress.files, CONFIRM_TIMEOUT);
-        let (voters, mut found) = (searches.len(), 0);
+        let voters = searches.len();
+        let mut found = 0;
         while let Some((_, outcome)) = searches.next().await {
             found += usize::from(outcome == Outcome::Found);
             if found > voters / 2 {
@@ -108,11 +109,13 @@ impl Archiver {
         else {
             return Ok(self.settings().iter().map(|_| NO_LEADER.to_owned()).collect());
         };
-        let (status, mut warnings) = (status.unwrap_or_default(), Vec::new());
+        let status = status.unwrap_or_default();
+        let mut warnings = Vec::new();
         if !status.error.is_empty() {
             warnings.push(format!("archiving fails: {}", status.error));
         } else if status.lag_ms >= LAG_WARNING_MS {
-            let (seconds, location) = (status.lag_ms / 1_000, &status.location);
+            let seconds = status.lag_ms / 1_000;
+            let location = &status.location;
             warnings.push(format!("the archive is {seconds} s behind: if this lasts, check {location}"));
         }
         let mut outcomes: Vec<_> = self.search(&files, STATUS_TIMEOUT).collect().await;

@@ -56,7 +56,8 @@ impl ArchiveWriter<'_> {
     }
 
     async fn survey(&self, known: Option<Chain>) -> Result<JobOutcome, Error> {
-        let (history, catalog) = (self.history, self.settings.archive.catalog().await?);
+        let history = self.history;
+        let catalog = self.settings.archive.catalog().await?;
         if let Some(error) = self.foreign_files(&catalog).await? {
             return Ok(JobOutcome::Refused(error));
         }
@@ -86,7 +87,8 @@ impl ArchiveWriter<'_> {
 
     /// Returns the error to report if another cluster has written to the archive.
     async fn foreign_files(&self, catalog: &Catalog) -> Result<Option<String>, Error> {
-        let (archive, own) = (&self.settings.archive, self.history.cluster);
+        let archive = &self.settings.archive;
+        let own = self.history.cluster;
         if catalog.segments.iter().any(|segment| segment.name.history.cluster == own) {
             return Ok(catalog.check_cluster(own).err().map(|error| error.to_string()));
         }
@@ -173,12 +175,16 @@ impl ArchiveWriter<'_> {
     }
 
     async fn write_base(&self) -> Result<JobOutcome, Error> {
-        let (credentials, time) = (self.state.stale_read()?, self.state.clock.now());
-        let (revision, digest) = (credentials.applied(), credentials.digest());
+        let credentials = self.state.stale_read()?;
+        let time = self.state.clock.now();
+        let revision = credentials.applied();
+        let digest = credentials.digest();
         let keyring = self.keyring.export(query::sealing_keys(&credentials)?)?;
-        let (base, contents) = (base_name(time, revision), BackupContents { credentials, messages: None });
+        let base = base_name(time, revision);
+        let contents = BackupContents { credentials, messages: None };
         let mut parts = take(contents, self.keyring.clone(), self.settings.secret.clone(), time);
-        let (mut upload, mut is_complete) = (self.settings.archive.upload(&base), false);
+        let mut upload = self.settings.archive.upload(&base);
+        let mut is_complete = false;
         while !is_complete {
             let part = parts.next().await.and_then(Result::ok).ok_or_else(|| {
                 Error::Unavailable("cannot read the state for a base backup; see the leader's log".to_owned())
@@ -202,8 +208,9 @@ impl ArchiveWriter<'_> {
     }
 
     async fn write_segment(&self, chain: Chain) -> Result<JobOutcome, Error> {
-        let (archive, previous, after) =
-            (&self.settings.archive, chain.last().to_string(), chain.last().last);
+        let archive = &self.settings.archive;
+        let previous = chain.last().to_string();
+        let after = chain.last().last;
         if !archive.contains(&previous).await? {
             return Ok(JobOutcome::Failed(format!("{} has disappeared", archive.location().path(&previous))));
         }
@@ -256,7 +263,8 @@ impl ArchiveWriter<'_> {
     /// Records a divergence in the archive, because a later leader may be unable to compare the digests. Its base
     /// backups would then displace the only copy of the other changes.
     async fn refuse(&self) -> Result<JobOutcome, Error> {
-        let (archive, marker) = (&self.settings.archive, self.marker());
+        let archive = &self.settings.archive;
+        let marker = self.marker();
         let error = format!(
             "{} has changes that this cluster never had, as after a rollback of the replicas' disks (recorded in \
              {marker}): restore from the archive, or set `archive` to an empty location",

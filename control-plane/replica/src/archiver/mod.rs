@@ -71,7 +71,8 @@ impl Archiver {
         keyring: Arc<Keyring>,
         settings: Option<ArchiveSettings>,
     ) -> Archiver {
-        let (schedule, requested) = (watch::channel(None).0, Notify::new());
+        let schedule = watch::channel(None).0;
+        let requested = Notify::new();
         Archiver { state, keyring, settings, schedule, requested, counters: ArchiveCounters::default() }
     }
 
@@ -94,7 +95,8 @@ impl Archiver {
     pub async fn check_restored(&self) -> Result<(), Error> {
         let restored = query::restored(&self.state.stale_read()?)?;
         let (Some(settings), Some(restored)) = (self.settings(), restored) else { return Ok(()) };
-        let (location, kept) = (settings.archive.location(), restored.revision.0);
+        let location = settings.archive.location();
+        let kept = restored.revision.0;
         let problem = match settings.archive.catalog().await.map(|catalog| revisions(&catalog).max()) {
             Ok(Some(last)) if last > kept => {
                 format!("the archive {location} reaches revision {last}, but the restore only {kept}")
@@ -133,11 +135,13 @@ impl Archiver {
         };
         let Archiver { state, keyring, counters, .. } = self;
         let writer = ArchiveWriter { state, keyring, settings, counters, history };
-        let (mut applied, mut jobs) = (state.group.applied(), FuturesUnordered::new());
+        let mut applied = state.group.applied();
+        let mut jobs = FuturesUnordered::new();
         let mut finished = None;
         loop {
             let now = Instant::now();
-            let (mut wake_at, mut is_caught_up) = (now, false);
+            let mut wake_at = now;
+            let mut is_caught_up = false;
             self.schedule.send_modify(|schedule| {
                 let schedule = schedule.get_or_insert_with(|| Schedule::new(now, settings.every));
                 schedule.handle_applied(now, *applied.borrow_and_update());
@@ -184,7 +188,8 @@ impl Archiver {
     }
 
     fn local_progress(&self) -> v1::ArchiveProgress {
-        let (settings, guard) = (self.settings(), self.schedule.borrow());
+        let settings = self.settings();
+        let guard = self.schedule.borrow();
         let schedule = guard.as_ref();
         let chain = schedule.and_then(Schedule::restorable);
         let status = v1::ArchiveStatus {

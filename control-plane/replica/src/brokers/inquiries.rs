@@ -89,7 +89,8 @@ impl Inquiries for BrokerNodes {
         let AuthenticatedCaller::Broker { node, .. } = caller(&request) else {
             return Err(Status::permission_denied("only broker nodes may report on clients"));
         };
-        let ((sender, pending), (inquiries, outbound)) = (mpsc::channel(UNSENT_MAX), mpsc::channel(1));
+        let (sender, pending) = mpsc::channel(UNSENT_MAX);
+        let (inquiries, outbound) = mpsc::channel(1);
         let mut streams = self.inquiries.0.lock();
         streams.retain(|_, stream| !stream.is_closed());
         streams.insert(node.0, sender);

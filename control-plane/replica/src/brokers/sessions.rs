@@ -69,6 +69,15 @@ pub struct BrokerResponses<T> {
     pub missing: Vec<String>,
 }
 
+/// A position in the list of live sessions, which is ordered by connection ID and then by node.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct SessionPosition {
+    /// The connection ID.
+    pub connection: u64,
+    /// The number of the broker node.
+    pub node: u64,
+}
+
 impl BrokerNodes {
     /// Returns at most `limit` live sessions, and their total number.
     #[boxed]
@@ -80,12 +89,12 @@ impl BrokerNodes {
         v1::ListSessionsResponse { sessions, total, missing }
     }
 
-    /// Returns at most `limit` live sessions after a position, which is a connection ID and a node, in that order.
+    /// Returns at most `limit` live sessions after a position.
     #[boxed]
     pub async fn session_page(
         &self,
         filter: SessionFilter,
-        after: (u64, u64),
+        after: SessionPosition,
         limit: u32,
     ) -> v1::ListSessionsResponse {
         let tenant = match &filter {
@@ -96,7 +105,7 @@ impl BrokerNodes {
         };
         let (replies, mut missing) = match &tenant {
             Some(tenant) => {
-                let filter = Some(SessionCursor { tenant, connection: after.0 }.to_filter());
+                let filter = Some(SessionCursor { tenant, connection: after.connection }.to_filter());
                 // A node's first session may be at the position itself.
                 self.query_brokers(v1::SessionFilter { filter }, Action::List, limit + 1).await
             }
@@ -107,7 +116,7 @@ impl BrokerNodes {
         missing.extend(partial.map(|reply| reply.node_name.clone()));
         let total = replies.iter().map(|reply| reply.count).sum();
         let mut sessions: Vec<_> = replies.into_iter().flat_map(|reply| reply.sessions).collect();
-        sessions.retain(|session| (session.connection, session.node) > after);
+        sessions.retain(|session| (session.connection, session.node) > (after.connection, after.node));
         sessions.sort_unstable_by_key(|session| (session.connection, session.node));
         sessions.truncate(limit as usize);
         v1::ListSessionsResponse { sessions, total, missing }

@@ -40,7 +40,8 @@ impl AbsentBrokers {
     /// Reads the audit log backwards, until its entries are too old or were already examined.
     fn read_departures(&mut self, reader: &dyn Reader, now: Millis) -> Result<(), ReadError> {
         let head = query::audit_head(reader)?.map_or(0, |head| head.number);
-        let (oldest, mut after) = (self.examined.max(query::audit_pruned(reader)?.number), head);
+        let oldest = self.examined.max(query::audit_pruned(reader)?.number);
+        let mut after = head;
         while after > oldest {
             after = after.saturating_sub(AUDIT_PAGE.into()).max(oldest);
             let entries = query::audit(reader, after, AUDIT_PAGE.into())?;

@@ -5,9 +5,9 @@ use std::time::Duration;
 
 use async_recursion::async_recursion as boxed;
 use revoq_consensus::{Error as ConsensusError, StateReader};
-use revoq_credentials::{Feature, Millis, Outcome, Refusal, Revision};
+use revoq_credentials::{Feature, Outcome, Refusal, Revision};
 use revoq_state::crl_import::{CrlImport, CrlImportReport, due_rematches};
-use revoq_state::{Operation, plan};
+use revoq_state::{Operation, RevisionTime, plan};
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 use tracing::debug;
@@ -74,9 +74,9 @@ impl Cluster {
     }
 
     /// Returns the state, its revision and the time for [`CrlImport::dry_run`] or [`CrlImport::check`].
-    pub(crate) async fn read_for_crl(&self) -> Result<(StateReader, (Revision, Millis)), Error> {
+    pub(crate) async fn read_for_crl(&self) -> Result<(StateReader, RevisionTime), Error> {
         let reader = self.state.read().await?;
-        let at = (Revision(reader.applied()), self.state.clock.stamp());
+        let at = RevisionTime { revision: Revision(reader.applied()), time: self.state.clock.stamp() };
         Ok((reader, at))
     }
 
@@ -104,7 +104,8 @@ impl Cluster {
         {
             return Ok(CrlWork::AfterChange);
         }
-        let (reader, now) = (self.state.stale_read()?, self.state.clock.stamp());
+        let reader = self.state.stale_read()?;
+        let now = self.state.clock.stamp();
         let (due, work) = run_blocking(move || {
             let due = [plan::due_operations(&reader, now)?, due_rematches(&reader)?].concat();
             let work = if !due.is_empty() {

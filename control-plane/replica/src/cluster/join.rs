@@ -60,7 +60,8 @@ impl JoiningReplica {
     }
 
     fn has_same_settings(&self, other: &JoiningReplica) -> bool {
-        let (own, other) = (&self.request, &other.request);
+        let own = &self.request;
+        let other = &other.request;
         own.token == other.token && own.name == other.name && own.address == other.address
     }
 

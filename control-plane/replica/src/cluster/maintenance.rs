@@ -35,7 +35,8 @@ pub struct AuthorityLinkingResult {
 /// Runs until `stop`.
 #[boxed]
 pub async fn run(cluster: Arc<Cluster>, stop: CancellationToken) {
-    let (mut pacer, leadership) = (cluster.state.pacer(POLL_INTERVAL), cluster.state.group.leadership());
+    let mut pacer = cluster.state.pacer(POLL_INTERVAL);
+    let leadership = cluster.state.group.leadership();
     let work = async {
         loop {
             match step(&cluster).await {
@@ -118,7 +119,9 @@ impl Cluster {
 
     /// Reports a complete scan, which also applies new templates to the next certificates. Returns false if that needs a later scan.
     async fn finish_linking(&self, actor: &str, of: &Authority, scanned: Revision) -> Result<bool, Error> {
-        let (tenant, authority, scanned) = (of.tenant.clone(), of.name.clone(), Some(scanned));
+        let tenant = of.tenant.clone();
+        let authority = of.name.clone();
+        let scanned = Some(scanned);
         let _guard = self.linking.of(&tenant).lock_owned().await;
         Ok(self.propose(actor, Operation::FinishLinking { tenant, authority, scanned }).await??.changed > 0)
     }
@@ -153,7 +156,8 @@ impl Cluster {
     }
 
     async fn link_scan(&self, authority: &Authority) -> Result<MissingLinkScan, Error> {
-        let (reader, authority) = (self.state.read().await?, authority.clone());
+        let reader = self.state.read().await?;
+        let authority = authority.clone();
         run_blocking(move || Ok(MissingLinkScan::new(&reader, &authority)?)).await
     }
 

@@ -92,7 +92,8 @@ fn due(cluster: &Cluster, refused: &mut BTreeSet<NodeId>) -> Result<Vec<Operatio
 fn plan(nodes: &[Node], mut addresses: BTreeMap<NodeId, Option<String>>) -> (Vec<Operation>, Vec<&Node>) {
     let mut members =
         nodes.iter().filter(|row| row.kind == NodeKind::Broker && row.address.is_some()).count();
-    let (mut updates, mut waiting) = (Vec::new(), Vec::new());
+    let mut updates = Vec::new();
+    let mut waiting = Vec::new();
     for row in nodes {
         let Some(address) = addresses.remove(&row.id).filter(|address| *address != row.address) else {
             continue;

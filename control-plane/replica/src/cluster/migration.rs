@@ -66,7 +66,8 @@ impl Cluster {
 
     /// A replica that is down is not awaited, because it could not be removed before the migration.
     async fn has_upgraded_majority(&self) -> Result<bool, Error> {
-        let (known, members) = (self.node_features().await, self.state.group.status().members);
+        let known = self.node_features().await;
+        let members = self.state.group.status().members;
         let upgraded = known.upgraded();
         if members.iter().any(|member| upgraded.get(&member.node) == Some(&false)) {
             return Err(self.obstacle(HAS_OLDER_REPLICA));

@@ -30,7 +30,8 @@ const CONCURRENT_PROPOSALS: usize = 16;
 pub(crate) async fn run(cluster: Arc<Cluster>, stop: CancellationToken) {
     let mut leadership = cluster.state.group.leadership();
     let leases = &cluster.fencing.leases;
-    let (mut reports, mut nodes) = (leases.changed(), leases.watch_nodes());
+    let mut reports = leases.changed();
+    let mut nodes = leases.watch_nodes();
     let work = async {
         while leadership.wait_for(|now| now.is_leader).await.is_ok() {
             reports.mark_unchanged();

@@ -36,7 +36,8 @@ pub async fn force(
     config: &Config,
     address: &str,
     now: Millis,
-    (archives, memory): (&[RestoreSource], MemoryBudget),
+    archives: &[RestoreSource],
+    memory: MemoryBudget,
 ) -> Result<(), Error> {
     let key = Arc::new(data.keyring()?);
     let machine = CredentialStateMachine::new(Arc::new(EventFeed::new(0, 0)), key.clone(), Arc::default());
@@ -52,13 +53,13 @@ pub async fn force(
         if has_begun_epoch(data, &survivor.reader()?)? {
             return Ok(());
         }
-        catch_up(&mut survivor, (data, &key), (archives, memory)).await?;
+        catch_up(&mut survivor, data, &key, archives, memory).await?;
         let rows = survivor.rows();
         mark_recent_certificates(&rows, now).await?;
         // The state of an interrupted run may include entries that were never committed.
         let kept = survivor.reader()?.applied().min(data.kept_revision()?.unwrap_or(u64::MAX));
         data.write_kept_revision(kept)?;
-        survivor.restart((address, 0), |state| begin(state, kept)).await
+        survivor.restart(address, 0, |state| begin(state, kept)).await
     };
     let restarted = restart.await;
     store.close().await;
@@ -95,9 +96,11 @@ impl Cluster {
         first: Revision,
         denials: Vec<Change>,
     ) -> Result<(), Error> {
-        let (state, group) = (self.state.read().await?, self.state.group.clone());
+        let state = self.state.read().await?;
+        let group = self.state.group.clone();
         let (missing, later) = run_blocking(move || {
-            let (mut candidates, mut later) = (Vec::new(), ChangesSinceRecovery::default());
+            let mut candidates = Vec::new();
+            let mut later = ChangesSinceRecovery::default();
             for denial in denials {
                 candidates.extend(ChangesSinceRecovery::may_repeat(&state, &denial)?.then_some(denial));
             }
@@ -125,7 +128,8 @@ impl Cluster {
             let results =
                 try_join_all(batch.iter().map(|denial| self.repeat_denial(actor, denial, &later))).await?;
             let count = |wanted| results.iter().filter(|result| **result == wanted).count() as u64;
-            let (repeated, failed) = (count(Repetition::Done), count(Repetition::Failed));
+            let repeated = count(Repetition::Done);
+            let failed = count(Repetition::Failed);
             if repeated + failed > 0 && self.state.is_in_use(Feature::DerivedDenials) {
                 self.propose(ACTOR, RecoveryStep::NoteReport { repeated, failed }.into()).await??;
             }
@@ -139,15 +143,17 @@ impl Cluster {
         denial: &Change,
         later: &ChangesSinceRecovery,
     ) -> Result<Repetition, Error> {
-        let (mut result, mut steps) = (Repetition::Unnecessary, 0);
+        let mut result = Repetition::Unnecessary;
+        let mut steps = 0;
         loop {
             let next = later.repeat(&self.state.read().await?, denial)?;
             let Some(operation) = next else { return Ok(result) };
-            let (action, subject) = (operation.action().to_owned(), operation.subject());
+            let action = operation.action().to_owned();
+            let subject = operation.subject();
             if steps == STEPS_PER_DENIAL_MAX || !operation.features().all(|one| self.state.is_in_use(one)) {
                 error!(action, subject, "cannot repeat a denial that the recovery lost; repeat it manually");
-                let (code, detail) =
-                    ("failed_precondition".to_owned(), "lost in a recovery: repeat it".to_owned());
+                let code = "failed_precondition".to_owned();
+                let detail = "lost in a recovery: repeat it".to_owned();
                 self.propose(
                     actor,
                     Operation::RecordRefusal {

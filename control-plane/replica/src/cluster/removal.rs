@@ -51,7 +51,8 @@ pub(crate) async fn detect(fencing: &Fencing, mut nodes: watch::Receiver<u64>) {
 /// Returns whether the state excludes this replica. A missing row counts only once the replica has applied
 /// its own join.
 fn is_leaving(fencing: &Fencing) -> Result<bool, Error> {
-    let (reader, node) = (fencing.state.stale_read()?, NodeId(fencing.state.group.status().node));
+    let reader = fencing.state.stale_read()?;
+    let node = NodeId(fencing.state.group.status().node);
     let Some(row) = query::node(&reader, node)? else { return Ok(query::counts(&reader)?.last_node >= node) };
     let seats = query::desired_replicas(&reader)?;
     Ok(!seats.is_empty() && seats.iter().all(|seat| seat.name != row.name))

@@ -58,8 +58,10 @@ impl Cluster {
         if !self.state.is_open() {
             return Ok(None);
         }
-        let (reader, now) = (self.state.stale_read()?, self.state.clock.now());
-        let (absent, connected) = (self.upgrade.absent.clone(), known.upgraded());
+        let reader = self.state.stale_read()?;
+        let now = self.state.clock.now();
+        let absent = self.upgrade.absent.clone();
+        let connected = known.upgraded();
         let names = run_blocking(move || Ok(absent.lock().update(&reader, now, &connected)?)).await?;
         Ok(names.first().map(|name| {
             let others =
@@ -83,7 +85,8 @@ impl Cluster {
         if self.is_final() {
             return Ok(());
         }
-        let (feature, known) = (Feature::LATEST, self.node_features().await);
+        let feature = Feature::LATEST;
+        let known = self.node_features().await;
         self.require_support(feature, &known).await?;
         self.postponement(&known).await?.map_or(Ok(()), |reason| {
             Err(Error::Precondition(format!("nothing changed: this needs {feature}, but {reason}")))

@@ -46,7 +46,9 @@ struct Scan {
 
 /// Runs until it is dropped.
 pub(crate) async fn run(cluster: Arc<Cluster>) {
-    let (mut scans, mut pacer, mut has_failed) = (HashMap::new(), cluster.state.pacer(INTERVAL), false);
+    let mut scans = HashMap::new();
+    let mut pacer = cluster.state.pacer(INTERVAL);
+    let mut has_failed = false;
     loop {
         pacer.wait(scans.is_empty() && !has_failed).await;
         has_failed = false;
@@ -64,11 +66,13 @@ async fn step(cluster: &Cluster, scans: &mut HashMap<TenantName, Scan>) -> Resul
     let enabled = query::crl_discovery_tenants(&cluster.state.stale_read()?)?;
     scans.retain(|tenant, scan| enabled.contains(tenant) && scan.started.elapsed() < RESCAN_INTERVAL);
     for tenant in enabled {
-        let (reader, now) = (cluster.state.stale_read()?, cluster.state.clock.now());
+        let reader = cluster.state.stale_read()?;
+        let now = cluster.state.clock.now();
         if scans.get(&tenant).is_some_and(|scan| scan.complete_at == Some(reader.applied())) {
             continue;
         }
-        let (previous, name) = (scans.remove(&tenant), tenant.clone());
+        let previous = scans.remove(&tenant);
+        let name = tenant.clone();
         let mut scan = run_blocking(move || {
             let issuers = plan::known_issuers(&reader, &name)?;
             let mut scan =
@@ -89,7 +93,9 @@ impl Scan {
     /// Starts with the CA certificates, whose distribution points cover the intermediates.
     fn new(issuers: &[Vec<u8>]) -> Scan {
         let subjects = issuers.iter().map(|der| Some(CertificateSummary::of(der)?.subject)).collect();
-        let (started, seen, found) = (Instant::now(), HashSet::new(), Vec::new());
+        let started = Instant::now();
+        let seen = HashSet::new();
+        let found = Vec::new();
         let mut scan = Scan {
             issuers: issuers.to_vec(),
             subjects,
@@ -108,7 +114,8 @@ impl Scan {
     /// Returns whether the scan has reached the end.
     fn advance(&mut self, reader: &dyn Reader, tenant: &TenantName, now: Millis) -> Result<bool, Error> {
         for _ in 0..PAGES_PER_STEP {
-            let (all, position) = (CertificateFilter::default(), self.position.as_ref());
+            let all = CertificateFilter::default();
+            let position = self.position.as_ref();
             let page = query::list_certificates(reader, tenant, &all, PAGE_SIZE, position)?;
             for certificate in page.items.iter().filter(|certificate| now <= certificate.not_after) {
                 self.examine(&certificate.der);

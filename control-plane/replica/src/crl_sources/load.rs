@@ -96,7 +96,8 @@ impl CrlLoader {
         let request = self.acquire(&self.requests, &job.tenant).await;
         let is_large = file.as_ref().is_some_and(|content| content.len() > SMALL_BYTES_MAX);
         let permit = if is_large { Some(self.acquire(&self.large, &job.tenant).await) } else { None };
-        let (loader, (done, outcome)) = (self.clone(), oneshot::channel());
+        let loader = self.clone();
+        let (done, outcome) = oneshot::channel();
         self.tasks.spawn(async move {
             _ = done.send(loader.load(job, file.map(|content| CrlFile { content, permit })).await);
             drop(request);
@@ -162,7 +163,8 @@ impl CrlLoader {
 
     /// Returns a client for small CRLs. It also trusts the tenant's CAs, which often certify their own servers.
     async fn http_client(&self, job: &CrlJob) -> Result<HttpClient, Error> {
-        let (reader, tenant) = (self.cluster.state.read().await?, job.tenant.clone());
+        let reader = self.cluster.state.read().await?;
+        let tenant = job.tenant.clone();
         let allowed = query::setting(&reader, &OUTBOUND_ALLOW, None)?.parse().map_err(Error::Precondition)?;
         let mut roots = run_blocking(move || Ok(plan::known_issuers(&reader, &tenant)?)).await?;
         roots.extend(Some(job.config.issuer.clone()).filter(|issuer| !issuer.is_empty()));
@@ -212,7 +214,8 @@ impl CrlLoader {
             skipped,
             self.cluster.state.clock.now(),
         ));
-        let (config, list) = (Some(job.config.clone()), Arc::new(list));
+        let config = Some(job.config.clone());
+        let list = Arc::new(list);
         let trial = CrlImport::new(&job.tenant, &job.name, Arc::clone(&list));
         if job.dry_run {
             let (reader, at) = self.cluster.read_for_crl().await?;
@@ -268,10 +271,12 @@ impl CrlLoader {
         scope: Option<CrlScope>,
         outcome: &mut CrlOutcome,
     ) -> Result<(), Error> {
-        let (reader, now) = (self.cluster.state.read().await?, self.cluster.state.clock.now());
-        let (tenant, name, config) = (job.tenant.clone(), job.name.clone(), job.config.clone());
-        let find =
-            move || Ok(plan::import_warnings(&reader, (&tenant, &name), &config, (&list, scope), now)?);
+        let reader = self.cluster.state.read().await?;
+        let now = self.cluster.state.clock.now();
+        let tenant = job.tenant.clone();
+        let name = job.name.clone();
+        let config = job.config.clone();
+        let find = move || Ok(plan::import_warnings(&reader, &tenant, &name, &config, &list, scope, now)?);
         for warning in run_blocking(find).await? {
             if job.actor == ACTOR {
                 warn!(tenant = %job.tenant, source = %job.name, warning, "an imported CRL needs attention");
@@ -285,8 +290,10 @@ impl CrlLoader {
     async fn verify(&self, job: &CrlJob, content: Bytes) -> Result<VerifiedCrl, Error> {
         let state = &self.cluster.state;
         state.counts.limit(LimitKind::CrlBytes, usize::from(content.len() > CRL_BYTES_MAX));
-        let (reader, now) = (state.read().await?, state.clock.now());
-        let (tenant, issuer) = (job.tenant.clone(), job.config.issuer.clone());
+        let reader = state.read().await?;
+        let now = state.clock.now();
+        let tenant = job.tenant.clone();
+        let issuer = job.config.issuer.clone();
         run_blocking(move || {
             let rejected = |error: CrlError| Error::Precondition(error.to_string());
             let der = crl::decode(&content).map_err(rejected)?;

@@ -44,8 +44,11 @@ pub(crate) async fn run(loader: CrlLoader) {
 }
 
 async fn poll(loader: &CrlLoader) {
-    let (state, mut poller, mut sources) = (&loader.cluster.state, Poller::default(), Vec::new());
-    let (mut pacer, mut is_idle) = (state.pacer(TICK), false);
+    let state = &loader.cluster.state;
+    let mut poller = Poller::default();
+    let mut sources = Vec::new();
+    let mut pacer = state.pacer(TICK);
+    let mut is_idle = false;
     loop {
         tokio::select! {
             Some((id, has_succeeded)) = poller.polls.next() => poller.schedule.finish(id, has_succeeded),
@@ -79,11 +82,14 @@ impl Poller {
     }
 
     fn start_due(&mut self, loader: &CrlLoader, sources: &[CrlSource]) {
-        let (now, time) = (Instant::now(), loader.cluster.state.clock.now());
+        let now = Instant::now();
+        let time = loader.cluster.state.clock.now();
         for source in sources.iter().filter(|source| is_polled(source, time)) {
             if self.schedule.try_start(source.id, &source.tenant, &source.config, now) {
-                let (CrlSource { id, tenant, name, config, .. }, loader) = (source.clone(), loader.clone());
-                let (actor, stored) = (ACTOR.to_owned(), Some(config.clone()));
+                let CrlSource { id, tenant, name, config, .. } = source.clone();
+                let loader = loader.clone();
+                let actor = ACTOR.to_owned();
+                let stored = Some(config.clone());
                 let configured = Some(source.configured());
                 let job = CrlJob { actor, tenant, name, stored, configured, config, dry_run: false };
                 self.polls.push(async move { (id, loader.poll(job).await) }.boxed());
@@ -120,7 +126,8 @@ async fn read_sources(state: &CredentialState) -> Result<Vec<CrlSource>, Error> 
 }
 
 fn update_gauges(state: &CredentialState, sources: &[CrlSource]) {
-    let (metrics, now) = (&state.counts.crls, state.clock.now());
+    let metrics = &state.counts.crls;
+    let now = state.clock.now();
     metrics.sources.set(sources.len().try_into().unwrap_or(i64::MAX));
     metrics.entries.set(sources.iter().map(|source| source.entries.cast_signed()).sum());
     for (problem, applies) in PROBLEMS {
@@ -135,7 +142,8 @@ async fn update_coverage_gauge(state: &CredentialState) -> Result<(), Error> {
     for of_tenant in
         sources.chunk_by(|one, next| one.tenant == next.tenant).map(<[_]>::to_vec).collect::<Vec<_>>()
     {
-        let (reader, now) = (state.stale_read()?, state.clock.now());
+        let reader = state.stale_read()?;
+        let now = state.clock.now();
         count += run_blocking(move || Ok(plan::coverage_gaps(&reader, &of_tenant, now)?.len())).await?;
     }
     state

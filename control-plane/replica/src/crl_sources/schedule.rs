@@ -78,9 +78,12 @@ mod tests {
 
     #[test]
     fn a_failing_source_is_retried_sooner_and_forever() {
-        let (mut schedule, tenant, config) =
-            (PollSchedule::default(), TenantName::default(), default_config());
-        let (id, mut now, second) = (Revision(1), Instant::now(), Duration::from_secs(1));
+        let mut schedule = PollSchedule::default();
+        let tenant = TenantName::default();
+        let config = default_config();
+        let id = Revision(1);
+        let mut now = Instant::now();
+        let second = Duration::from_secs(1);
         for (has_succeeded, seconds) in [(false, 60); 100].into_iter().chain([(true, 300); 2]) {
             assert!(schedule.try_start(id, &tenant, &config, now));
             now += second * seconds;
@@ -94,7 +97,9 @@ mod tests {
 
     #[test]
     fn one_tenant_cannot_occupy_all_polls() {
-        let (mut schedule, config, now) = (PollSchedule::default(), default_config(), Instant::now());
+        let mut schedule = PollSchedule::default();
+        let config = default_config();
+        let now = Instant::now();
         let mut start =
             |id, tenant: &str| schedule.try_start(Revision(id), &tenant.parse().expect(tenant), &config, now);
         assert_eq!((0..100).filter(|id| start(*id, "slow")).count(), POLLS_PER_TENANT_MAX);

@@ -86,7 +86,8 @@ impl Census {
         keys.extend(named.iter().flat_map(|reply| ClientKey::split(&reply.keys)));
         let mut seen = HashSet::new();
         keys.retain(|key| seen.insert(*key));
-        let (mut conclusions, mut suspects) = (Conclusions::default(), Suspects::new());
+        let mut conclusions = Conclusions::default();
+        let mut suspects = Suspects::new();
         for keys in keys.chunks(KEYS_PER_QUERY) {
             self.tally(keys, &mut suspects, &mut conclusions).await;
         }
@@ -140,7 +141,8 @@ impl Census {
         kind: &'static str,
         report: &v1::ClientReport,
     ) -> Option<v1::Finding> {
-        let (client, now) = (report.client.as_ref()?, self.cluster.state.clock.now().0);
+        let client = report.client.as_ref()?;
+        let now = self.cluster.state.clock.now().0;
         let labels = self.labels(client).unwrap_or_default();
         if findings::is_suppressed(kind, now, &labels) {
             return None;

@@ -43,7 +43,8 @@ pub(super) struct Confirmation {
 pub fn is_suppressed(kind: &str, last_ms: u64, labels: &Labels) -> bool {
     let is_yes = |text: &str| ["yes", "true"].iter().any(|yes| text.eq_ignore_ascii_case(yes));
     labels.iter().any(|(key, value)| {
-        let (key, value) = (key.as_str(), value.as_str());
+        let key = key.as_str();
+        let value = value.as_str();
         if key == SHARED_LOGIN {
             return [CLONED, FLAPPING].contains(&kind) && is_yes(value);
         }
@@ -86,7 +87,8 @@ pub(super) fn confirm(kind: &str, report: &v1::ClientReport) -> Option<Confirmat
         CLONED => confirm_clone(report),
         CONFLICT => confirm_conflict(&report.history, recent.takeovers),
         FLAPPING => {
-            let (count, last) = (recent.short_connections, latest("disconnected")?);
+            let count = recent.short_connections;
+            let last = latest("disconnected")?;
             let evidence = format!(
                 "Within 10 minutes, {count} connections lasted less than a minute. The last ended with {}.",
                 last.reason
@@ -141,7 +143,8 @@ fn confirm_conflict(history: &[v1::ClientEvent], count: u64) -> Option<Confirmat
     }
     let addresses: BTreeSet<_> =
         ended.filter_map(|event| Some(ip(&event.address)?.to_string())).take(4).collect();
-    let (id, addresses) = (shortened(&last.client_id), Vec::from_iter(addresses).join(" and "));
+    let id = shortened(&last.client_id);
+    let addresses = Vec::from_iter(addresses).join(" and ");
     let evidence = format!(
         "Connections from {addresses} took the client ID `{id}` from each other {count} times within 10 minutes."
     );
@@ -174,7 +177,8 @@ fn overlaps(report: &v1::ClientReport) -> impl Iterator<Item = Overlap<'_>> {
     let pairs =
         all.iter().enumerate().flat_map(|(index, new)| all[index + 1..].iter().map(move |old| (new, old)));
     pairs.filter_map(|(new, old)| {
-        let (a, b) = (new.session.as_ref()?, old.session.as_ref()?);
+        let a = new.session.as_ref()?;
+        let b = old.session.as_ref()?;
         let credentials = [
             ("certificate", &a.fingerprint[..], &b.fingerprint[..]),
             ("password", &a.password, &b.password),

@@ -28,7 +28,8 @@ pub async fn gather(
     keys: &[ClientKey],
     detail: Detail,
 ) -> BrokerResponses<v1::ClientReport> {
-    let (with_history, with_activity) = (detail >= Detail::History, detail >= Detail::Subscriptions);
+    let with_history = detail >= Detail::History;
+    let with_activity = detail >= Detail::Subscriptions;
     let query = Report { keys: ClientKey::join(keys.to_vec()), with_history, with_activity };
     let BrokerResponses { items: replies, missing } = brokers.inquire(Query::Report(query)).await;
     let mut items = vec![v1::ClientReport::default(); keys.len()];

@@ -58,7 +58,8 @@ impl Connection {
     }
 
     fn report(&self, now: u64) -> v1::ClientReport {
-        let (is_open, address) = (now < self.end, self.address.to_string());
+        let is_open = now < self.end;
+        let address = self.address.to_string();
         let event = v1::ClientEvent {
             kind: "disconnected".to_owned(),
             reason: self.reason.to_owned(),
@@ -115,7 +116,8 @@ impl Fleet {
     }
 
     fn healthy(&mut self, number: usize) -> Vec<Connection> {
-        let (home, start) = (self.ipv4(), self.between(0, HOUR));
+        let home = self.ipv4();
+        let start = self.between(0, HOUR);
         let whole_day = Connection::clean(home, start, DAY);
         match number % 200 {
             // A modem in a spell of bad reception, with a fixed address or with a new one each time.
@@ -148,8 +150,8 @@ impl Fleet {
     fn modem(&mut self, mut start: u64, fixed: Option<SocketAddr>) -> Vec<Connection> {
         let mut day = Vec::new();
         for _ in 0..12 {
-            let (address, end) =
-                (fixed.unwrap_or_else(|| self.ipv4()), start + self.between(15 * SECOND, 45 * SECOND));
+            let address = fixed.unwrap_or_else(|| self.ipv4());
+            let end = start + self.between(15 * SECOND, 45 * SECOND);
             day.push(Connection { address, start, silent: start + SECOND, end, reason: "taken_over" });
             start = end;
         }
@@ -157,7 +159,9 @@ impl Fleet {
     }
 
     fn cloned(&mut self, number: usize) -> Vec<Connection> {
-        let (home, thief, theft) = (self.ipv4(), self.ipv4(), self.between(HOUR, 20 * HOUR));
+        let home = self.ipv4();
+        let thief = self.ipv4();
+        let theft = self.between(HOUR, 20 * HOUR);
         let mut day = vec![Connection::clean(home, 0, DAY)];
         match number % 6 {
             0 => day.push(Connection::clean(thief, theft, HOUR)),

@@ -48,12 +48,14 @@ pub type AccessCheck = Box<dyn Fn() -> Result<bool, Error> + Send + Sync>;
 /// Runs a trace for `duration`, or until the stream is dropped.
 pub fn start(
     brokers: &Arc<BrokerNodes>,
-    (trace, slot): (Trace, Slot),
+    trace: Trace,
+    slot: Slot,
     duration: Duration,
     check: AccessCheck,
 ) -> impl Stream<Item = Result<v1::TraceUpdate, Error>> + use<> {
-    let ((updates, received), (end, ended), own) =
-        (mpsc::channel(UPDATES_MAX), oneshot::channel(), brokers.clone());
+    let (updates, received) = mpsc::channel(UPDATES_MAX);
+    let (end, ended) = oneshot::channel();
+    let own = brokers.clone();
     brokers.tasks.spawn(async move {
         _ = end.send(run(&own, Trace { id: rand::random(), ..trace }, duration, &check, updates).await);
         drop(slot);
@@ -71,14 +73,17 @@ async fn run(
     check: &AccessCheck,
     updates: mpsc::Sender<v1::TraceUpdate>,
 ) -> Result<(), Error> {
-    let (end, ends_ms) =
-        (Instant::now() + duration, brokers.state.clock.now().0 + duration.as_secs() * 1_000);
-    let (mut counts, mut reported, mut unreported) = (HashMap::new(), None, 0);
+    let end = Instant::now() + duration;
+    let ends_ms = brokers.state.clock.now().0 + duration.as_secs() * 1_000;
+    let mut counts = HashMap::new();
+    let mut reported = None;
+    let mut unreported = 0;
     while !updates.is_closed() {
         let is_last = Instant::now() >= end;
         trace.with_payloads = check()?;
         let replies = brokers.inquire(Query::Trace(trace.clone())).await;
-        let (has_payloads, mut events) = (check()?, Vec::new());
+        let has_payloads = check()?;
+        let mut events = Vec::new();
         for reply in replies.items {
             // The count starts again if the node has closed the trace meanwhile.
             let before = counts.insert(reply.node, reply.events_count).unwrap_or(0);
@@ -93,8 +98,8 @@ async fn run(
         events.sort_by_key(|event| event.time_ms);
         events.truncate(EVENTS_PER_UPDATE_MAX);
         events.iter_mut().filter(|_| !has_payloads).for_each(|event| event.payload.clear());
-        let (status, left_out) =
-            (Some((replies.missing.clone(), has_payloads)), unreported - events.len() as u64);
+        let status = Some((replies.missing.clone(), has_payloads));
+        let left_out = unreported - events.len() as u64;
         let update = v1::TraceUpdate { events, left_out, missing: replies.missing, has_payloads, ends_ms };
         // The last update has a place reserved, so that skipped events are always reported.
         let has_room = is_last || updates.capacity() > 1;

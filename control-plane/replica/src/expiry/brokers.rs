@@ -39,11 +39,13 @@ impl NodeRenewalService {
     }
 
     async fn issue(&self, actor: &str, node: NodeId, leaf: &[u8]) -> Result<Vec<Vec<u8>>, Error> {
-        let (reader, current) = (self.cluster.state.read().await?, Fingerprint::of(leaf));
+        let reader = self.cluster.state.read().await?;
+        let current = Fingerprint::of(leaf);
         if query::node_by_fingerprint(&reader, &current)?.is_none_or(|holder| holder.id != node) {
             return Err(Error::invalid("certificate", current, "send the calling node's own certificate"));
         }
-        let (authority, now) = (self.cluster.authority(&reader)?, self.cluster.state.clock.now());
+        let authority = self.cluster.authority(&reader)?;
+        let now = self.cluster.state.clock.now();
         drop(reader);
         if !is_broker_renewal_due(leaf, authority.issuing(), now) {
             return Err(Error::Precondition(

@@ -112,7 +112,8 @@ impl ExpiryMonitor {
     #[boxed]
     pub async fn refresh(&self) -> Result<ExpirySummaries, Error> {
         let reports = self.reports.of_cluster().await;
-        let (reader, now) = (self.state.stale_read()?, self.state.clock.now());
+        let reader = self.state.stale_read()?;
+        let now = self.state.clock.now();
         let own = self.cluster.authority(&reader).ok();
         let others = run_blocking(move || {
             let mut authorities = query::expiry::authorities(&reader, now)?;
@@ -120,7 +121,8 @@ impl ExpiryMonitor {
                 authorities.add(validity, now, || CLUSTER_AUTHORITY.to_owned());
             }
             let cluster_authority = own.map(|own| authority::summary(&own, now)).unwrap_or_default();
-            let (mut servers, mut nodes) = (ExpirySummary::default(), ExpirySummary::default());
+            let mut servers = ExpirySummary::default();
+            let mut nodes = ExpirySummary::default();
             for node in query::nodes(&reader)? {
                 let Some(report) = reports.get(&node.id.0) else { continue };
                 for (summary, validity) in [(&mut servers, report.server), (&mut nodes, report.node)] {
@@ -170,7 +172,8 @@ impl ExpiryMonitor {
         while !query::expiry::is_indexed(&self.state.stale_read()?)? {
             sleep(Duration::from_secs(1)).await;
         }
-        let (mut scan, mut paused) = (DeviceExpiryScan::new(self.state.clock.now()), Duration::ZERO);
+        let mut scan = DeviceExpiryScan::new(self.state.clock.now());
+        let mut paused = Duration::ZERO;
         loop {
             let reader = self.state.stale_read()?;
             let examined;

@@ -47,7 +47,8 @@ pub(super) async fn run(cluster: Arc<Cluster>, identity: ReplicaIdentity) {
 
 async fn step(cluster: &Cluster, identity: &ReplicaIdentity) -> Result<(), Error> {
     let chain = identity.chain()?;
-    let (leaf, wall) = (validity(&chain[0])?, cluster.state.clock.local().now());
+    let leaf = validity(&chain[0])?;
+    let wall = cluster.state.clock.local().now();
     if !is_valid(leaf, wall) && switch_to_previous(cluster, identity, wall).await? {
         return Ok(());
     }
@@ -66,7 +67,8 @@ async fn step(cluster: &Cluster, identity: &ReplicaIdentity) -> Result<(), Error
 /// Confirms that this replica has moved to the new authority, and retires the previous one once it has expired.
 async fn advance_overlap(cluster: &Cluster, authority: &ClusterAuthority, now: Millis) -> Result<(), Error> {
     let Some(previous) = authority.previous_validity() else { return Ok(()) };
-    let (node, generation) = (NodeId(cluster.state.group.status().node), authority.renewals().generation());
+    let node = NodeId(cluster.state.group.status().node);
+    let generation = authority.renewals().generation();
     let (mut replicas, _) = query::previous_authority_users(&cluster.state.stale_read()?, now)?;
     replicas.retain(|pending| pending.kind == NodeKind::Replica);
     let step = if replicas.iter().any(|pending| pending.id == node) {
@@ -113,7 +115,8 @@ async fn switch_to_previous(
 }
 
 async fn install(cluster: &Cluster, identity: &ReplicaIdentity, chain_pem: String) -> Result<(), Error> {
-    let (data, identity) = (cluster.state.data.clone(), identity.clone());
+    let data = cluster.state.data.clone();
+    let identity = identity.clone();
     run_blocking(move || data.replace_certificate(&chain_pem).map(|()| identity.replace_chain(chain_pem)))
         .await
 }

@@ -76,8 +76,10 @@ impl TrustUpdater {
     }
 
     fn update_listener(&mut self, authority: &ClusterAuthority) -> Result<(), Error> {
-        let (clock, own) = (&self.cluster.state.clock, self.identity.chain()?.swap_remove(0));
-        let (now, wall) = (clock.now(), clock.local().now());
+        let clock = &self.cluster.state.clock;
+        let own = self.identity.chain()?.swap_remove(0);
+        let now = clock.now();
+        let wall = clock.local().now();
         // Peers verify by their wall clocks, which cluster time follows only once they are connected.
         let latest = now.max(wall);
         let wanted =
@@ -98,7 +100,8 @@ impl TrustUpdater {
     }
 
     async fn store_root(&mut self, root: &[u8]) {
-        let (data, text) = (self.cluster.state.data.clone(), pem::encode(pem::CERTIFICATE, root));
+        let data = self.cluster.state.data.clone();
+        let text = pem::encode(pem::CERTIFICATE, root);
         match run_blocking(move || data.update_root(&text)).await {
             Ok(()) => self.stored_root = root.to_vec(),
             Err(error) => warn!(%error, "cannot store the cluster's root certificate; retrying"),

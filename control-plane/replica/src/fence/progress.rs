@@ -39,7 +39,8 @@ impl Fencing {
         self: &Arc<Self>,
         Revision(revision): Revision,
     ) -> Result<impl Stream<Item = Result<v1::FenceUpdate, Status>> + use<>, Status> {
-        let (updates, fencing) = (open_updates(self, revision).await?, Arc::clone(self));
+        let updates = open_updates(self, revision).await?;
+        let fencing = Arc::clone(self);
         let following = FenceSubscription { fencing, revision, updates: Some(updates), done: false };
         Ok(unfold(following, |mut following| async {
             let update = following.next().await?;

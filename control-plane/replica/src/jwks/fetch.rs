@@ -38,7 +38,8 @@ impl JwksFetcher {
     pub async fn fetch(&self, config: &JwtIssuerConfig) -> Result<KeySet, Error> {
         let no_url =
             || Error::Precondition("the JWT issuer has no JWKS URL; replace its keys instead".to_owned());
-        let (url, counts) = (config.jwks_url.as_ref().ok_or_else(no_url)?, &self.cluster.state.counts);
+        let url = config.jwks_url.as_ref().ok_or_else(no_url)?;
+        let counts = &self.cluster.state.counts;
         let header = Authorization::open(self.cluster.seal.as_ref(), config.sealed_authorization.as_deref())
             .map_err(Error::Precondition)?;
         let body = self.http_client(config).await?.get_authorized(url, header).await;
@@ -85,7 +86,8 @@ impl JwksFetcher {
             self.cluster.propose(actor, step.on(tenant, name)).await??;
         }
         let KeySet { keys, skipped: warnings } = fetched?;
-        let (changed, mut revision) = (!current.has_keys(&keys), current.revision);
+        let changed = !current.has_keys(&keys);
+        let mut revision = current.revision;
         // An administrator's refresh is always committed, so that no poll that began earlier can undo it.
         if changed || current.problem.is_some() || actor != ACTOR {
             let step = JwtStep::Fetched { keys, expected: Some(issuer.revision) };

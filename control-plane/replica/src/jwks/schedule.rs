@@ -103,7 +103,9 @@ mod tests {
 
     /// Returns the seconds below 100 at which a fetch starts.
     fn starts(is_failing: bool, is_requested: impl Fn(u64) -> bool) -> Vec<u64> {
-        let (mut schedule, id, start) = (FetchSchedule::default(), id(0, 0), Instant::now());
+        let mut schedule = FetchSchedule::default();
+        let id = id(0, 0);
+        let start = Instant::now();
         let starts = (0..100).filter(|second| {
             schedule.finish(&id);
             if is_requested(*second) {
@@ -127,7 +129,8 @@ mod tests {
 
     #[test]
     fn concurrent_fetches_are_limited_per_issuer_per_tenant_and_in_total() {
-        let (mut schedule, now) = (FetchSchedule::default(), Instant::now());
+        let mut schedule = FetchSchedule::default();
+        let now = Instant::now();
         let mut start = |tenant, name| schedule.try_start(&id(tenant, name), Duration::ZERO, false, now);
         assert!(start(0, 0) && !start(0, 0));
         assert_eq!((1..16).filter(|name| start(0, *name)).count(), FETCHES_PER_TENANT_MAX - 1);

@@ -41,7 +41,8 @@ pub async fn run(
     };
     let mut recovery = log.recovery.subscribe();
     loop {
-        let (term, close) = (*recovery.borrow_and_update(), stop.child_token());
+        let term = *recovery.borrow_and_update();
+        let close = stop.child_token();
         let mut hosting = Box::pin(host(&cluster, &log, founder, term, nodes.clone(), close.clone()));
         tokio::select! {
             () = &mut hosting => return,
@@ -180,7 +181,9 @@ impl MessageLogHost {
     ) -> Result<(Arc<RunningMessageLog>, StreamEventReceiver), Error> {
         let workers =
             MessageLogRuntime::start("messages").map_err(|error| Error::Unavailable(error.to_string()))?;
-        let (config, dial, data) = (self.config.clone(), Arc::clone(&self.dial), self.data.clone());
+        let config = self.config.clone();
+        let dial = Arc::clone(&self.dial);
+        let data = self.data.clone();
         let budget = self.memory.message_store();
         let opened = workers.handle().spawn_blocking(move || {
             let store = Store::open_with(data.messages(), budget)?;
@@ -189,10 +192,12 @@ impl MessageLogHost {
         });
         let store = opened.await.map_err(|error| Error::Unavailable(error.to_string()))??;
         if let Some((term, index)) = recovery {
-            let (store, config, address) = (store.clone(), self.config.clone(), self.address.clone());
+            let store = store.clone();
+            let config = self.config.clone();
+            let address = self.address.clone();
             let restarted = workers.handle().spawn(async move {
                 let survivor = Survivor::open(&store, &config, Arc::new(MessageLog::default())).await?;
-                survivor.restart((&address, term), |_| Ok::<_, Fault>((index, None))).await
+                survivor.restart(&address, term, |_| Ok::<_, Fault>((index, None))).await
             });
             restarted.await.map_err(|error| Error::Unavailable(error.to_string()))??;
             warn!(
@@ -200,7 +205,8 @@ impl MessageLogHost {
             );
         }
         let machine = Arc::new(MessageLog::default());
-        let (of_group, applies) = (store.clone(), Arc::clone(&machine));
+        let of_group = store.clone();
+        let applies = Arc::clone(&machine);
         let started =
             workers.handle().spawn(async move { Group::start(config, &of_group, applies, dial).await });
         let group = started.await.map_err(|error| Error::Unavailable(error.to_string()))??;

@@ -113,10 +113,12 @@ mod tests {
 
     #[test]
     fn effects_go_to_the_latest_subscriber() -> Result<(), ReadError> {
-        let (machine, rows) = (MessageLog::default(), MemoryStore::new());
+        let machine = MessageLog::default();
+        let rows = MemoryStore::new();
         let effects = || Ok(machine.apply(&rows, 3, &entry())?.event.expect("a response"));
         machine.publish(3, vec![(3, effects()?)]);
-        let (mut first, mut second) = (machine.subscribe(), machine.subscribe());
+        let mut first = machine.subscribe();
+        let mut second = machine.subscribe();
         machine.publish(4, vec![(3, effects()?)]);
         assert_eq!(first.try_recv().err(), Some(TryRecvError::Disconnected));
         let AppliedEffects { applied, entries } = second.try_recv().expect("was published");

@@ -78,7 +78,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn the_least_recently_used_state_is_replaced_at_the_limit() {
-        let (pinned, start) = (Arc::new(PinnedStates::default()), Instant::now());
+        let pinned = Arc::new(PinnedStates::default());
+        let start = Instant::now();
         for index in 0..PINNED_MAX as u64 {
             assert!(!pinned.pin(start + Duration::from_millis(index), index, index));
         }
@@ -90,7 +91,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_state_expires_when_it_is_idle_or_too_old() {
-        let (pinned, start) = (Arc::new(PinnedStates::default()), Instant::now());
+        let pinned = Arc::new(PinnedStates::default());
+        let start = Instant::now();
         pinned.pin(start, 1, "idle");
         pinned.pin(start, 2, "used");
         for age in (0..=LIFETIME_MAX.as_secs()).map(Duration::from_secs) {

@@ -49,7 +49,8 @@ impl Log {
         from: Option<Process>,
         batch: impl Iterator<Item = LogCommand<'_>>,
     ) -> Vec<Outcome> {
-        let (mut commands, first) = (Vec::new(), self.sent + 1);
+        let mut commands = Vec::new();
+        let first = self.sent + 1;
         for command in batch {
             command.encode(&mut commands);
             self.sent += u64::from(from.is_some());
@@ -166,7 +167,8 @@ async fn a_fleet_reconnects_after_a_flush_without_reading_its_rows_from_rocksdb(
     log.commit(None, [LogCommand::RegisterProcess(NODE)].into_iter()).await;
 
     let ids = Vec::from_iter((0..DEVICES).map(|n| format!("device-{n}")));
-    let (mut reads, mut numbers) = (Vec::new(), Vec::new());
+    let mut reads = Vec::new();
+    let mut numbers = Vec::new();
     for _ in 0..2 {
         for ids in ids.chunks(DEVICES_PER_ENTRY) {
             numbers.extend(log.connect(ids).await.into_iter().map(|session| session.number));

@@ -72,7 +72,8 @@ impl TunnelPool {
         let no_node =
             |_| Error::Unavailable("no broker node is ready; see `revoqctl cluster status`".to_owned());
         let (node, end) = timeout(OPEN_TIMEOUT, self.find_node(client)).await.map_err(no_node)?;
-        let ((stream, relay), pool) = (end.into_stream(), Arc::clone(self));
+        let (stream, relay) = end.into_stream();
+        let pool = Arc::clone(self);
         tokio::spawn(async move {
             tokio::select! {
                 () = relay => {}

@@ -60,7 +60,8 @@ impl KindCoverage {
 
 #[test]
 fn a_kind_is_missing_until_it_is_recorded() {
-    let (mut coverage, migration) = (KindCoverage::default(), (type_name::<Operation>(), 300));
+    let mut coverage = KindCoverage::default();
+    let migration = (type_name::<Operation>(), 300);
     coverage.record(&Operation::Repair {});
     assert!(coverage.missing.contains(&migration) && coverage.missing.len() > 50);
     coverage.record(&Operation::MigrateToFormat4 { has_unknown_brokers: false });

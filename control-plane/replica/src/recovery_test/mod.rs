@@ -154,7 +154,8 @@ impl RecoveryRun {
             _ => Ok(()),
         })
         .await?;
-        let (after, operation) = (self.observe().await?, &command.operation);
+        let after = self.observe().await?;
+        let operation = &command.operation;
         println!("{} {} {:?}", after.revision, operation.action(), dry_run.result.as_ref().map(drop));
         // Even a command without effect marks its features as in use.
         let marks = query::features(&after.rows)?.len() - query::features(&before.rows)?.len();

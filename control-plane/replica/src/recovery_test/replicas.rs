@@ -64,7 +64,7 @@ impl TestCluster {
         std::fs::create_dir(cluster.archive())?;
         let host = ReplicaHost::new(1)?;
         let member = |_, cluster| ReplicaMetadata { cluster, ..host.member.clone() };
-        let created = bootstrap::create_cluster((None, None), &host.data, member, Clock::system().now())?;
+        let created = bootstrap::create_cluster(None, None, &host.data, member, Clock::system().now())?;
         cluster.start(host).await?;
         cluster.replicas[0].state.group.bootstrap(&created.member.address).await?;
         cluster.grow().await?;
@@ -72,8 +72,8 @@ impl TestCluster {
     }
 
     async fn start(&mut self, host: ReplicaHost) -> Result {
-        let (archive, secret) =
-            (Archive::open(&Location::Directory(self.archive()))?, self.secrets[0].clone());
+        let archive = Archive::open(&Location::Directory(self.archive()))?;
+        let secret = self.secrets[0].clone();
         let settings = ArchiveSettings { archive, secret, keep: 2, every: Duration::from_secs(86_400) };
         self.replicas.push(Box::pin(TestReplica::start(host, settings)).await?);
         Ok(())
@@ -182,17 +182,19 @@ impl TestCluster {
     }
 
     pub(super) async fn restore(&mut self) -> Result {
-        let (mut host, memory, now) =
-            (ReplicaHost::new(0)?, MemoryBudget::new(MEMORY_BYTES), Clock::system().now());
-        host.member = restore((None, memory), &self.source(), &host.data, host.member.clone(), now).await?;
+        let mut host = ReplicaHost::new(0)?;
+        let memory = MemoryBudget::new(MEMORY_BYTES);
+        let now = Clock::system().now();
+        host.member = restore(None, memory, &self.source(), &host.data, host.member.clone(), now).await?;
         self.start(host).await?;
         self.grow().await
     }
 
     pub(super) async fn force(&mut self, host: ReplicaHost) -> Result {
-        let (sources, memory, now) =
-            ([self.source()], MemoryBudget::new(MEMORY_BYTES), Clock::system().now());
-        Box::pin(recovery::force(&host.data, &host.config(), &host.member.address, now, (&sources, memory)))
+        let sources = [self.source()];
+        let memory = MemoryBudget::new(MEMORY_BYTES);
+        let now = Clock::system().now();
+        Box::pin(recovery::force(&host.data, &host.config(), &host.member.address, now, &sources, memory))
             .await?;
         host.data.end_forced_recovery()?;
         self.start(host).await?;
@@ -210,9 +212,11 @@ pub(super) struct ReplicaHost {
 
 impl ReplicaHost {
     fn new(node: u64) -> Result<ReplicaHost> {
-        let (directory, listener) = (TempDir::new()?, TcpListener::bind("127.0.0.1:0")?);
+        let directory = TempDir::new()?;
+        let listener = TcpListener::bind("127.0.0.1:0")?;
         listener.set_nonblocking(true)?;
-        let (listen, name) = (listener.local_addr()?, "replica".to_owned());
+        let listen = listener.local_addr()?;
+        let name = "replica".to_owned();
         let member =
             ReplicaMetadata { cluster: String::new(), node, name, listen, address: listen.to_string() };
         Ok(ReplicaHost {
@@ -247,8 +251,9 @@ pub(super) struct TestReplica {
 impl TestReplica {
     async fn start(host: ReplicaHost, settings: ArchiveSettings) -> Result<TestReplica> {
         host.data.complete(&host.member)?;
-        let (config, keyring, store) =
-            (host.config(), Arc::new(host.data.keyring()?), Store::open(host.data.state())?);
+        let config = host.config();
+        let keyring = Arc::new(host.data.keyring()?);
+        let store = Store::open(host.data.state())?;
         let features = config.features.clone();
         let machine = CredentialStateMachine::new(Arc::default(), keyring.clone(), features.clone());
         let state = Arc::new(CredentialState {
@@ -262,8 +267,8 @@ impl TestReplica {
         state.clock.accept();
         let archiver = Arc::new(Archiver::new(state.clone(), keyring.clone(), Some(settings)));
         let listener = tokio::net::TcpListener::from_std(host.listener.try_clone()?)?;
-        let (incoming, stop_server) =
-            (TcpIncoming::from(listener).with_nodelay(Some(true)), CancellationToken::new());
+        let incoming = TcpIncoming::from(listener).with_nodelay(Some(true));
+        let stop_server = CancellationToken::new();
         let server = Server::builder()
             .add_service(service([state.group.clone()]))
             .add_service(PeerArchiveServer::from_arc(archiver.clone()));

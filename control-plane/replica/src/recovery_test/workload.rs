@@ -45,7 +45,8 @@ fn on_migrated_source(step: CrlStep) -> Operation {
 
 /// The samples, and the steps that they leave to the model. The script follows the [`migration`].
 pub(super) fn script() -> Vec<Operation> {
-    let (old, new) = (leaf(12, "d"), leaf(13, "d"));
+    let old = leaf(12, "d");
+    let new = leaf(13, "d");
     let from = revoq_rows::decode(&revoq_rows::encode(&[Revision(0)])).expect("the start of a rematch");
     let batch = CrlBatch { entries: Vec::new(), are_issuers: false };
     let mut script = vec![on_migrated_source(CrlStep::Rematch { from, to: None, batch })];
@@ -59,7 +60,8 @@ pub(super) fn script() -> Vec<Operation> {
             }
             Operation::Jwt { .. } => jwt_steps(),
             Operation::Renewal { command: RenewalCommand::Issue { .. } } => {
-                let (certificate, successor) = (old.id, new.id);
+                let certificate = old.id;
+                let successor = new.id;
                 vec![
                     RenewalCommand::Supersede { tenant: t(), device: name("d"), certificate, successor }
                         .into(),
@@ -110,7 +112,8 @@ fn jwt_steps() -> Vec<Operation> {
 
 /// [`adapt_crl_step`] fills in the revisions and times.
 fn crl_steps() -> Vec<Operation> {
-    let (scope, unknown) = (CrlScope::of(&[0x30, 0]).expect("an empty sequence is a scope"), Revision(0));
+    let scope = CrlScope::of(&[0x30, 0]).expect("an empty sequence is a scope");
+    let unknown = Revision(0);
     let header = CrlHeader {
         digest: Fingerprint([1; 32]),
         signer: PKI.cas[0].parsed.fingerprint,
@@ -150,10 +153,12 @@ impl Workload {
         cluster: &TestCluster,
     ) -> Result<Command> {
         self.steps += 1;
-        let (rows, time) = (&state.rows, START.plus(self.steps * STEP_MS));
+        let rows = &state.rows;
+        let time = START.plus(self.steps * STEP_MS);
         match &mut sample {
             Operation::ClusterAuthority(AuthorityStep::Renew(renewed)) => {
-                let (row, keyring) = (query::cluster(rows)?.ok_or("no cluster")?, cluster.keyring()?);
+                let row = query::cluster(rows)?.ok_or("no cluster")?;
+                let keyring = cluster.keyring()?;
                 keyring.activate(query::sealing_keys(rows)?.current);
                 let authority = ClusterAuthority::open(SealedKeySigner::new(Arc::new(keyring)), &row)?;
                 **renewed = authority.renew(&row.name, Clock::system().now())?;

@@ -270,7 +270,8 @@ mod tests {
     #[test]
     fn published_changes_are_tracked_and_returned_once() -> Result<(), crate::Error> {
         let machine = machine()?;
-        let (marks, feed) = (machine.marks(), Arc::clone(&machine.feed));
+        let marks = machine.marks();
+        let feed = Arc::clone(&machine.feed);
         let event = |actor: &str| Event {
             revision: Revision(3),
             time: Millis(77),

@@ -73,8 +73,10 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn an_idle_task_runs_only_after_a_change_or_a_long_pause() {
-        let (applied, leadership) = (watch::Sender::new(0), watch::Sender::new(Leadership::default()));
-        let (applies, leads) = (applied.subscribe(), leadership.subscribe());
+        let applied = watch::Sender::new(0);
+        let leadership = watch::Sender::new(Leadership::default());
+        let applies = applied.subscribe();
+        let leads = leadership.subscribe();
         let mut pacer =
             TaskPacer { interval: INTERVAL, applied: applies, leadership: leads, was_quiet: false };
         next_tick(IDLE_INTERVAL).await;

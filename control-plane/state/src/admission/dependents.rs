@@ -42,7 +42,8 @@ pub fn certificates(
     changes: &[Change],
 ) -> Result<Option<Vec<Fingerprint>>, ReadError> {
     let Some(indexes) = indexes(reader, tenant, changes)? else { return Ok(None) };
-    let (mut ids, mut found) = (BTreeSet::new(), Vec::new());
+    let mut ids = BTreeSet::new();
+    let mut found = Vec::new();
     for (mut from, to) in indexes.into_iter().map(prefix) {
         while let entries = reader.scan(&from, &to, PAGE)?
             && let Some((last, _)) = entries.last()
@@ -71,7 +72,8 @@ fn indexes(
     if !has_format_4(reader)? || !(renewers.is_empty() || recovery::query::gaps(reader)?.is_empty()) {
         return Ok(None);
     }
-    let (mut affected, mut indexes) = (AffectedCas::default(), Vec::new());
+    let mut affected = AffectedCas::default();
+    let mut indexes = Vec::new();
     let of_issuer =
         |issuer: &[u8]| [certificates::keys::registered_by(issuer), certificates::keys::issuer(issuer)];
     for change in changes {

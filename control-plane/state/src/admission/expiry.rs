@@ -14,7 +14,7 @@ use crate::certificates::query::expiry::index_range;
 use crate::certificates::query::{certificate_statuses, id_from_index_key, row_by_id, rows_of_device};
 use crate::keys::{table, tenant_of};
 use crate::limits::count;
-use crate::read::successor;
+use crate::read::{KeyRange, successor};
 use crate::{authorities, certificates, cluster, tenants};
 
 /// The maximum number of certificates that one step of a [`DeviceExpiryScan`] examines.
@@ -148,7 +148,7 @@ impl DeviceExpiryScan {
         let (_, end) = revoq_rows::prefix(table(certificates::keys::EXPIRING));
         let Some((key, _)) = reader.scan(&self.next, &end, 1)?.pop() else { return Ok(None) };
         let tenant = tenant_of(&key)?;
-        let (from, to) = index_range(&tenant, &reported_period(self.now));
+        let KeyRange { from, to } = index_range(&tenant, &reported_period(self.now));
         let entries = if key < to { reader.scan(&from.max(key), &to, SCAN_STEP)? } else { Vec::new() };
         self.next = match entries.get(SCAN_STEP - 1) {
             Some((last, _)) => successor(last),
@@ -181,7 +181,8 @@ pub struct ExpirySummary {
 impl ExpirySummary {
     /// Adds a certificate to the set.
     pub fn add(&mut self, validity: Validity, now: Millis, holder: impl FnOnce() -> String) {
-        let (is_overdue, had_overdue) = (validity.is_overdue(now), self.expiring + self.expired > 0);
+        let is_overdue = validity.is_overdue(now);
+        let had_overdue = self.expiring + self.expired > 0;
         if self
             .first
             .as_ref()

@@ -9,6 +9,7 @@ use super::renewals::{deleted_predecessors, imposed_by};
 use super::select::time_index;
 use crate::certificates::query::rows_of_index;
 use crate::limits::{PAGE_SIZE_MAX, SKEW_TOLERANCE_MS};
+use crate::read::KeyRange;
 use crate::{certificates, recovery};
 
 /// The date of a certificate, or of a recovery, whose lost certificates may have any date up to then.
@@ -32,11 +33,13 @@ pub(crate) fn missed_by(
     let Selector::IssuedBefore { tenant, authority, time } = selector else { return Ok(None) };
     // Two replicas may deviate from cluster time in opposite directions.
     let first = now.plus(2 * SKEW_TOLERANCE_MS + 1).max(*time);
-    let (prefix, end) = revoq_rows::prefix(time_index(tenant, authority.as_ref()));
-    let mut found = rows_of_index(reader, (certificates::keys::issued(prefix, first), end), PAGE_SIZE_MAX)?;
+    let mut range = KeyRange::prefix(time_index(tenant, authority.as_ref()));
+    range.from = certificates::keys::issued(range.from, first);
+    let mut found = rows_of_index(reader, &range, PAGE_SIZE_MAX)?;
     found.extend(deleted_predecessors(
         reader,
-        (tenant, authority.as_ref()),
+        tenant,
+        authority.as_ref(),
         first..Millis(u64::MAX),
         PAGE_SIZE_MAX,
     )?);

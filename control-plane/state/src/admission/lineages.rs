@@ -35,7 +35,8 @@ fn load(
     }
     let mut admissions = AdmissionEvaluator::new(reader)?;
     admissions.load_tenant(tenant)?;
-    let (mut view, mut all) = (admissions.view().clone(), Vec::new());
+    let mut view = admissions.view().clone();
+    let mut all = Vec::new();
     for definition in definitions {
         if let LineageChange::Definition(_, id, Some(lineage)) = &definition {
             all.push((*id, lineage.issuer.clone()));

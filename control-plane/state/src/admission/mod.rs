@@ -63,7 +63,8 @@ impl<'a> AdmissionEvaluator<'a> {
 
     /// The principal of a client that authenticates with this credential alone.
     pub fn principal(&mut self, credential: &DeviceCredential) -> Result<Principal, ReadError> {
-        let (tenant, fingerprint) = (credential.tenant(), credential.fingerprint());
+        let tenant = credential.tenant();
+        let fingerprint = credential.fingerprint();
         self.load(tenant, &fingerprint)?;
         if let Some(device) = row(self.reader, &revocation::keys::denied_device(tenant, credential.device()))?
         {
@@ -128,7 +129,9 @@ impl<'a> AdmissionEvaluator<'a> {
             Some(credential) if credential.tenant() == tenant => self.principal(&credential),
             _ => {
                 self.load(tenant, fingerprint)?;
-                let (fingerprint, not_before, not_after) = (*fingerprint, Millis(0), Millis(u64::MAX));
+                let fingerprint = *fingerprint;
+                let not_before = Millis(0);
+                let not_after = Millis(u64::MAX);
                 let credential = TransportCredential::Certificate {
                     fingerprint,
                     twin: None,
@@ -153,7 +156,9 @@ impl<'a> AdmissionEvaluator<'a> {
                 Some(Arc::new(chain(&certificate_der(self.reader, id)?, registration)))
             }
         };
-        let (fingerprint, not_before, not_after) = (*fingerprint, *not_before, *not_after);
+        let fingerprint = *fingerprint;
+        let not_before = *not_before;
+        let not_after = *not_after;
         Ok(TransportCredential::Certificate {
             fingerprint,
             twin: None,

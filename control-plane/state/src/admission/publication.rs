@@ -15,7 +15,7 @@ use revoq_rows::{ReadError, Reader, decode_row};
 use super::lineages;
 use crate::keys::table;
 use crate::limits::{DENIED_AFTER_EXPIRY_MS, PAGE_SIZE_MAX};
-use crate::read::row;
+use crate::read::{KeyRange, row};
 use crate::revocation::{CrlEdition, Revocation};
 use crate::{admission, authorities, certificates, counts, read, recovery, revocation, tenants};
 
@@ -133,9 +133,9 @@ impl<'a> StatusReader<'a> {
 
     /// The status of a serial number.
     pub fn status(&self, serial: &Serial) -> Result<PublishedStatus, ReadError> {
-        let range = revoq_rows::prefix(certificates::keys::issuer_serial(&self.subject, serial));
+        let range = KeyRange::prefix(certificates::keys::issuer_serial(&self.subject, serial));
         let mut status = PublishedStatus::Unknown;
-        for certificate in certificates::query::rows_of_index(self.reader, range, usize::MAX)? {
+        for certificate in certificates::query::rows_of_index(self.reader, &range, usize::MAX)? {
             match self.status_of(&certificate)? {
                 revoked @ PublishedStatus::Revoked(_) => return Ok(revoked),
                 PublishedStatus::Good => status = PublishedStatus::Good,

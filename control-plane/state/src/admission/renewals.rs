@@ -17,7 +17,7 @@ use crate::certificates::query::row_by_id;
 use crate::certificates::renewal::{EnrolmentToken, RenewalPolicy, RenewalProof};
 use crate::error::Error;
 use crate::limits::PAGE_SIZE_MAX;
-use crate::read::{expect_found, row};
+use crate::read::{KeyRange, expect_found, row};
 use crate::revocation::query::crls;
 use crate::{authorities, certificates, read, recovery, tenants};
 
@@ -77,7 +77,8 @@ pub fn denied_predecessor(
     id: &CertificateId,
 ) -> Result<Option<(CertificateId, Status)>, ReadError> {
     let Some(inherited) = ancestry(reader, id)?.inherited else { return Ok(None) };
-    let (mut unvisited, mut visited) = (vec![row_by_id(reader, id)?], BTreeSet::new());
+    let mut unvisited = vec![row_by_id(reader, id)?];
+    let mut visited = BTreeSet::new();
     while let Some(successor) = unvisited.pop() {
         for id in predecessors(reader, &successor.id)? {
             let predecessor = row_by_id(reader, &id)?;
@@ -93,18 +94,20 @@ pub fn denied_predecessor(
 /// The deleted predecessors that were issued in `period`. Stops once there are more than `limit`.
 pub(crate) fn deleted_predecessors(
     reader: &dyn Reader,
-    (tenant, authority): (&TenantName, Option<&AuthorityName>),
+    tenant: &TenantName,
+    authority: Option<&AuthorityName>,
     period: Range<Millis>,
     limit: usize,
 ) -> Result<Vec<Certificate>, ReadError> {
-    let [mut from, to] = [period.start, period.end]
+    let [from, to] = [period.start, period.end]
         .map(|time| certificates::keys::issued(certificates::keys::deleted_predecessors(tenant), time));
-    let (mut admissions, mut found) = (AdmissionEvaluator::new(reader)?, Vec::new());
+    let mut range = KeyRange { from, to };
+    let mut admissions = AdmissionEvaluator::new(reader)?;
+    let mut found = Vec::new();
     while found.len() <= limit
-        && let page @ [.., last] =
-            &certificates::query::rows_of_index(reader, (from, to.clone()), PAGE_SIZE_MAX)?[..]
+        && let page @ [.., last] = &certificates::query::rows_of_index(reader, &range, PAGE_SIZE_MAX)?[..]
     {
-        from = read::successor(&deleted_predecessor_key(last));
+        range.from = read::successor(&deleted_predecessor_key(last));
         for one in page {
             if let Some(name) = authority.filter(|name| one.authority.as_ref() != Some(name)) {
                 let principal =
@@ -136,7 +139,8 @@ pub fn applicant(reader: &dyn Reader, proof: &RenewalProof, now: Millis) -> Resu
     if let Some(predecessor) = &applicant.predecessor
         && let AdmissionVerdict::Deny(cause) = verdict(predecessor.clone())?
     {
-        let (subject, problem) = (format!("certificate {}", predecessor.id), format!("is denied: {cause}"));
+        let subject = format!("certificate {}", predecessor.id);
+        let problem = format!("is denied: {cause}");
         return Err(Refusal::precondition(subject, problem, "only a valid certificate can be renewed").into());
     }
     for id in std::mem::take(&mut applicant.obtained) {
@@ -198,7 +202,8 @@ pub(crate) fn expect_enrollable(
     device: &DeviceName,
 ) -> Result<RenewalPolicy, Error> {
     let of_tenant = expect_found(tenants::query::tenant(reader, tenant)?, "tenant", tenant.as_str())?.status;
-    let (policy, path) = (expect_policy(reader, tenant)?, format!("{tenant}/{device}"));
+    let policy = expect_policy(reader, tenant)?;
+    let path = format!("{tenant}/{device}");
     let of_device = expect_found(tenants::query::device(reader, tenant, device)?, "device", &path)?.status;
     for (subject, status) in [(format!("tenant {tenant}"), of_tenant), (format!("device {path}"), of_device)]
     {

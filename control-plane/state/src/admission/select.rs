@@ -14,7 +14,7 @@ use crate::certificates::query::{
 use crate::error::Error;
 use crate::limits::count;
 use crate::logins::query::{jwt, password, passwords_of_device, token_by_id, tokens_of_device};
-use crate::read::{expect_found, row, successor};
+use crate::read::{KeyRange, expect_found, row, successor};
 use crate::revocation::suspension::SelectorRange;
 use crate::tenants::query::{device, tenant};
 use crate::{certificates, tenants};
@@ -99,8 +99,10 @@ pub fn select_range(
 
 /// Divides a selection into parts of about a tenth of [`SELECTOR_MATCH_MAX`], which leaves room for it to grow.
 pub fn selector_ranges(reader: &dyn Reader, selector: &Selector) -> Result<Vec<SelectorRange>, ReadError> {
-    let Some((mut from, to)) = index_range(selector) else { return Ok(vec![SelectorRange::ALL]) };
-    let (mut ranges, mut start, mut count) = (Vec::new(), Vec::new(), 0);
+    let Some(KeyRange { mut from, to }) = index_range(selector) else { return Ok(vec![SelectorRange::ALL]) };
+    let mut ranges = Vec::new();
+    let mut start = Vec::new();
+    let mut count = 0;
     while let entries @ [.., (last, _)] = &reader.scan(&from, &to, ENTRIES_AT_ONCE)?[..] {
         for (key, bytes) in entries {
             if count > SELECTOR_MATCH_MAX / 10 {
@@ -122,14 +124,14 @@ pub fn selector_ranges(reader: &dyn Reader, selector: &Selector) -> Result<Vec<S
 }
 
 /// The index keys of a selector by label or time.
-fn index_range(selector: &Selector) -> Option<(Vec<u8>, Vec<u8>)> {
+fn index_range(selector: &Selector) -> Option<KeyRange> {
     match selector {
         Selector::Label { tenant, key, value } => {
-            Some(revoq_rows::prefix(tenants::keys::labelled(tenant, key, value)))
+            Some(KeyRange::prefix(tenants::keys::labelled(tenant, key, value)))
         }
         Selector::IssuedBefore { tenant, authority, time } => {
             let prefix = time_index(tenant, authority.as_ref());
-            Some((prefix.clone(), certificates::keys::issued(prefix, *time)))
+            Some(KeyRange { from: prefix.clone(), to: certificates::keys::issued(prefix, *time) })
         }
         _ => None,
     }
@@ -146,10 +148,16 @@ fn find(
         Selector::Fingerprint(fingerprint) => row_by_fingerprint(reader, fingerprint)?.into_iter().collect(),
         Selector::Serial { issuer, serial } => rows_by_serial(reader, issuer, serial)?,
         Selector::IssuedBefore { tenant, authority, time } => {
-            let mut found = rows_of_index(reader, keys, SELECTOR_MATCH_MAX + 1)?;
+            let mut found = rows_of_index(reader, &keys, SELECTOR_MATCH_MAX + 1)?;
             if range.is_first() {
-                let of = (tenant, authority.as_ref());
-                found.extend(deleted_predecessors(reader, of, Millis(0)..*time, SELECTOR_MATCH_MAX)?);
+                let period = Millis(0)..*time;
+                found.extend(deleted_predecessors(
+                    reader,
+                    tenant,
+                    authority.as_ref(),
+                    period,
+                    SELECTOR_MATCH_MAX,
+                )?);
             }
             found
         }
@@ -198,7 +206,7 @@ fn credentials_of_device(
 fn with_label(
     reader: &dyn Reader,
     tenant: &TenantName,
-    (mut from, to): (Vec<u8>, Vec<u8>),
+    KeyRange { mut from, to }: KeyRange,
 ) -> Result<Vec<DeviceCredential>, ReadError> {
     let mut found = Vec::new();
     loop {

@@ -50,7 +50,8 @@ fn activate(
     if state.pending != Some(current) {
         return Err(concurrent_rotation());
     }
-    let (previous, rotated) = (Some(state.current), Some(transaction.time));
+    let previous = Some(state.current);
+    let rotated = Some(transaction.time);
     transaction
         .put(cluster::keys::sealing_keys(), &SealingKeys { current, previous, pending: None, rotated });
     if let Some(cluster) = cluster::query::cluster(transaction)? {

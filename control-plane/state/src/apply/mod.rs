@@ -38,7 +38,7 @@ use crate::lifecycle::revocation::{
 use crate::limits::{ACTOR_BYTES_MAX, PRUNE_MAX};
 use crate::recovery::apply::{lost_certificates, restore};
 use crate::tenants::apply::labels;
-use crate::transaction::{AuditEntryDraft, CommandTransaction, OperationResult};
+use crate::transaction::{AuditEntryDraft, CommandTransaction, OperationResult, RevisionTime};
 use crate::{cluster, keys, lifecycle, policies, recovery, sso, tenants, webhooks};
 pub use batch::BatchDryRun;
 
@@ -215,10 +215,10 @@ fn dispatch_state(txn: &mut CommandTransaction<'_>, operation: &Operation) -> Re
     match operation {
         Transition { selector, transition: to, comment } => transitions::change(txn, selector, *to, comment),
         TransitionRange { selector, range, transition: to, comment } => {
-            transitions::change_range(txn, (selector, range), *to, comment)
+            transitions::change_range(txn, selector, range, *to, comment)
         }
         UndoSuspension { tenant, target, change, comment } => {
-            undo::apply(txn, (tenant, target), *change, comment)
+            undo::apply(txn, tenant, target, *change, comment)
         }
         _ => unreachable!("`dispatch` passes only the operations above"),
     }
@@ -271,7 +271,8 @@ fn dispatch_restore(
     use Operation::*;
     match operation {
         Restore { node, replicas, ticket_keys, revision, time, archive } => {
-            restore::restore(txn, node, replicas, ticket_keys, (*revision, *time, *archive))
+            let backup = RevisionTime { revision: *revision, time: *time };
+            restore::restore(txn, node, replicas, ticket_keys, backup, *archive)
         }
         Recall { certificate } => recall::certificate(txn, certificate),
         RestoreCertificate { certificate, issued } => recall::from_record(txn, certificate, *issued),
@@ -327,7 +328,8 @@ fn finish(
         changes: std::mem::take(&mut transaction.changes),
     });
     let OperationResult { changed, unchanged, node, certificate, token, .. } = *done;
-    let (revision, time) = (transaction.revision, transaction.time);
+    let revision = transaction.revision;
+    let time = transaction.time;
     let outcome = Outcome { revision, changed, unchanged, node, certificate, time, token };
     if let Some(once) = &command.idempotency {
         idempotency::store_outcome(&mut transaction, once, outcome)?;

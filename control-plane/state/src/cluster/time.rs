@@ -128,7 +128,8 @@ impl ClusterTime {
             _ => self.update_by_majority(&clocks, majority, readings),
         }
         self.updated = local.monotonic;
-        let (verified, tolerance) = (self.verified, ClockOffset::from(SKEW_TOLERANCE_MS));
+        let verified = self.verified;
+        let tolerance = ClockOffset::from(SKEW_TOLERANCE_MS);
         let skews = || clocks.iter().filter_map(|clock| Some(clock - verified?));
         self.is_confirmed = skews().filter(|skew| *skew <= tolerance).count() >= majority.max(2);
         self.has_majority = skews().filter(|skew| skew.abs() <= tolerance).count() >= majority;
@@ -217,7 +218,8 @@ impl ClusterTime {
         let of_peers = readings.iter().filter_map(|peer| Some(offset(peer.verified?, peer.monotonic)));
         let estimate = self.verified.or_else(|| of_peers.min());
         if clocks.len() >= majority {
-            let (reached, not_passed) = (clocks[clocks.len() - majority], clocks[majority - 1]);
+            let reached = clocks[clocks.len() - majority];
+            let not_passed = clocks[majority - 1];
             self.verify(estimate.or(self.floor).unwrap_or(reached).clamp(reached, not_passed));
         } else if let Some(estimate) = estimate {
             self.verify(estimate);

@@ -81,7 +81,9 @@ pub(crate) fn record_refusal(
     code: &str,
     detail: &str,
 ) -> OperationResult {
-    let (subject, outcome, detail) = (subject.to_owned(), code.to_owned(), detail.to_owned());
+    let subject = subject.to_owned();
+    let outcome = code.to_owned();
+    let detail = detail.to_owned();
     txn.entries.push(AuditEntryDraft { subject, outcome, detail, ..AuditEntryDraft::default() });
     OperationResult::default()
 }

@@ -28,7 +28,8 @@ pub(super) fn may_be_hidden_by_pruning(reader: &dyn Reader) -> Result<bool, Read
     let Some(oldest) = audit::query::audit(reader, 0, 1)?.pop().filter(|oldest| oldest.number > 1) else {
         return Ok(false);
     };
-    let (nodes, fences) = (cluster::query::nodes(reader)?, cluster::query::node_fences(reader)?);
+    let nodes = cluster::query::nodes(reader)?;
+    let fences = cluster::query::node_fences(reader)?;
     let unfenced = nodes
         .iter()
         .filter(|node| node.kind == NodeKind::Broker && fences.iter().all(|row| row.node != node.id));

@@ -30,7 +30,8 @@ pub(super) fn follows_gap(reader: &dyn Reader, entry: &AuditEntry) -> Result<boo
 /// An id above that of every replica that a forced recovery has removed; `None` if no node below it is missing.
 /// Ids only rise, and of any two current replicas, one joined after the recovery.
 fn lost_replica_bound(reader: &dyn Reader) -> Result<Option<NodeId>, ReadError> {
-    let (nodes, next) = (cluster::query::nodes(reader)?, NodeId(counts::counts(reader)?.last_node.0 + 1));
+    let nodes = cluster::query::nodes(reader)?;
+    let next = NodeId(counts::counts(reader)?.last_node.0 + 1);
     let bound =
         nodes.iter().filter(|node| node.kind == NodeKind::Replica).nth(1).map_or(next, |node| node.id);
     let present = nodes.iter().filter(|node| node.id < bound).count() as u64;

@@ -24,7 +24,8 @@ impl EntryDifference {
         listed: &[CrlEntry],
         mode: ImportMode,
     ) -> Result<EntryDifference, ReadError> {
-        let (mut difference, mut listed) = (EntryDifference::default(), listed.iter().copied().peekable());
+        let mut difference = EntryDifference::default();
+        let mut listed = listed.iter().copied().peekable();
         let mut page = crls::entries_after(reader, source.id, None)?;
         while let Some(last) = page.last().copied() {
             for stored in page {

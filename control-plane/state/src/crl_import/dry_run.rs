@@ -9,9 +9,10 @@ use crate::command::{Command, Operation};
 use crate::error::Error;
 use crate::revocation::crl::{CrlEntry, CrlSourceConfig, CrlStep};
 use crate::revocation::query::crls;
+use crate::transaction::RevisionTime;
 
 impl CrlImport {
-    /// Returns the report that the import would have at the revision `applied`, and its denials. `config`
+    /// Returns the report that the import would have at `at.revision`, and its denials. `config`
     /// configures the source first.
     ///
     /// The denials are for counting sessions. A CA certificate on hold appears as a serial number that is
@@ -19,10 +20,10 @@ impl CrlImport {
     pub fn dry_run(
         mut self,
         reader: &dyn Reader,
-        (applied, time): (Revision, Millis),
+        at: RevisionTime,
         config: Option<CrlSourceConfig>,
     ) -> Result<(CrlImportReport, Vec<Change>), Error> {
-        let mut state = self.configured(reader, (applied, time), config)?;
+        let mut state = self.configured(reader, at, config)?;
         let report = loop {
             if let Some(report) = self.plan(&state)? {
                 break report;
@@ -43,14 +44,14 @@ impl CrlImport {
             source.revoked_serials(CrlEntry { serial, reason: Some(RevocationReason::Superseded) })
         });
         state.denials.extend(cut.map(Change::SerialRevoked));
-        Ok((CrlImportReport { revision: applied, ..report }, state.denials))
+        Ok((CrlImportReport { revision: at.revision, ..report }, state.denials))
     }
 
     /// Checks that a source with this configuration would accept the list.
     pub fn check(
         mut self,
         reader: &dyn Reader,
-        at: (Revision, Millis),
+        at: RevisionTime,
         config: Option<CrlSourceConfig>,
     ) -> Result<(), Error> {
         let state = self.configured(reader, at, config)?;
@@ -60,14 +61,14 @@ impl CrlImport {
     fn configured<'a>(
         &self,
         reader: &'a dyn Reader,
-        (applied, time): (Revision, Millis),
+        at: RevisionTime,
         config: Option<CrlSourceConfig>,
     ) -> Result<UncommittedState<'a>, Error> {
         let mut state = UncommittedState {
             reader,
             writes: WriteBuffer::default(),
-            revision: applied,
-            time,
+            revision: at.revision,
+            time: at.time,
             denials: Vec::new(),
         };
         if let Some(config) = config {

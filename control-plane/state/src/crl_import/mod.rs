@@ -183,7 +183,8 @@ impl CrlImport {
         reader: &dyn Reader,
         source: &CrlSource,
     ) -> Result<Option<CrlImportReport>, Error> {
-        let (header, entries) = (*self.list.header(), self.list.entries().len() as u64);
+        let header = *self.list.header();
+        let entries = self.list.entries().len() as u64;
         let Some(mode) = source.admit(&header, entries, &crls::sources(reader, Some(&self.tenant))?)? else {
             let (revision, _) = source.imported.unwrap_or_default();
             return Ok(Some(CrlImportReport { revision, entries: source.entries, ..self.report }));
@@ -207,7 +208,8 @@ impl CrlImport {
         source: &CrlSource,
         mode: ImportMode,
     ) -> Result<(), Error> {
-        let (listed, held) = (self.list.entries(), source.held_issuers.len());
+        let listed = self.list.entries();
+        let held = source.held_issuers.len();
         let limit = held.max(HELD_ISSUERS_PER_CRL_MAX);
         // Few lists have enough holds to need the comparison.
         if held + listed.iter().filter(|entry| entry.is_hold()).count() > limit
@@ -294,7 +296,8 @@ impl CrlImport {
         size: usize,
         effect: Effect,
     ) {
-        let (mut entries, are_issuers) = (entries.into_iter().peekable(), effect == Effect::DenyIssuers);
+        let mut entries = entries.into_iter().peekable();
+        let are_issuers = effect == Effect::DenyIssuers;
         while entries.peek().is_some() {
             let batch = CrlBatch { entries: entries.by_ref().take(size).collect(), are_issuers };
             self.queue_step(CrlStep::Write { begun, batch }, effect);

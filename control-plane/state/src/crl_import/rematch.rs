@@ -35,7 +35,8 @@ pub(super) fn next_step(
         }
     }
     let page = crls::entries_after(reader, source.id, from.after)?;
-    let (mut batch, mut last) = (Vec::new(), page.last().copied());
+    let mut batch = Vec::new();
+    let mut last = page.last().copied();
     for entry in crls::entries_with_certificates(reader, &source.issuer_name, &page)? {
         if is_applied(reader, source, entry)? {
             continue;

@@ -24,8 +24,8 @@ pub(crate) fn apply(
     operation: &BridgeOperation,
 ) -> Result<OperationResult, Error> {
     let BridgeOperation { tenant, name, step } = operation;
-    let (stored, full_name) =
-        (bridges::query::bridge(transaction, tenant, name)?, format!("{tenant}/{name}"));
+    let stored = bridges::query::bridge(transaction, tenant, name)?;
+    let full_name = format!("{tenant}/{name}");
     match step {
         BridgeStep::Create(..) if stored.is_some() => {
             return Err(Refusal::exists("bridge", &full_name, "give another name, or update it").into());
@@ -58,12 +58,14 @@ fn create(
     BridgeOperation { tenant, name, .. }: &BridgeOperation,
 ) -> Result<Bridge, Error> {
     tenants::apply::expect_usable(transaction, tenant)?;
-    let (all, remedy) = (bridges::query::bridges(transaction, None)?, "delete bridges that are not used");
+    let all = bridges::query::bridges(transaction, None)?;
+    let remedy = "delete bridges that are not used";
     let holdings = Holdings::count(Some(tenant), all.iter().map(|bridge| Some(&bridge.tenant)));
     check_limit("bridges_per_tenant_max", holdings.own.unwrap_or(0), BRIDGES_PER_TENANT_MAX, remedy)?;
     let limit = SharedLimit { name: "bridges_max", capacity: BRIDGES_MAX, has_cluster_rows: false, remedy };
     limit.check(transaction, &holdings)?;
-    let (revision, config) = (transaction.revision, BridgeConfig::default());
+    let revision = transaction.revision;
+    let config = BridgeConfig::default();
     Ok(Bridge { tenant: tenant.clone(), name: name.clone(), id: revision, revision, config, device: None })
 }
 

@@ -44,7 +44,8 @@ mod tests {
     #[test]
     fn a_block_with_its_share_of_three_million_ids_tells_them_from_others() {
         let entry = |number: u32| FilterEntry(Fingerprint::of(&number.to_be_bytes()));
-        let (mut block, share) = (Vec::new(), 3_000_000 / u32::from(BLOCKS));
+        let mut block = Vec::new();
+        let share = 3_000_000 / u32::from(BLOCKS);
         assert!(!entry(0).is_in(&block));
         (0..share).for_each(|number| entry(number).add_to(&mut block));
         assert!((0..100_000).filter(|number| entry(*number).is_in(&block)).eq(0..share));

@@ -9,6 +9,7 @@ use super::stability::Transcript;
 use crate::compat::replay;
 use crate::limits::LINKED_PER_AUTHORITY_MAX;
 use crate::plan::MissingLinkScan;
+use crate::read::KeyRange;
 use crate::recovery::{RecoveryStep, epoch, reports};
 use crate::{crl_import, *};
 use revoq_credentials::records::AuditHead;
@@ -46,7 +47,7 @@ pub(super) fn snapshot_changes(store: &MemoryStore) -> impl Iterator<Item = Chan
 fn ended_certificates(store: &MemoryStore, tenant: &TenantName) -> Vec<Fingerprint> {
     let all = certificates::query::rows_of_index(
         store,
-        revoq_rows::prefix(certificates::keys::of_tenant(tenant)),
+        &KeyRange::prefix(certificates::keys::of_tenant(tenant)),
         usize::MAX,
     );
     let mut admissions = query::AdmissionEvaluator::new(store).expect(READ_SUCCEEDS);
@@ -99,7 +100,9 @@ impl ModelCluster {
         };
         let cluster =
             Cluster { name: "model".to_owned(), authority_der: vec![1], sealed_authority_key: vec![2] };
-        let (role, fingerprint, not_after) = (Role::Administrator, Fingerprint([2; 32]), Millis(u64::MAX));
+        let role = Role::Administrator;
+        let fingerprint = Fingerprint([2; 32]);
+        let not_after = Millis(u64::MAX);
         let administrator = Administrator {
             name: "root".parse().expect("a name"),
             role,
@@ -108,10 +111,12 @@ impl ModelCluster {
             tenant: None,
             shows: None,
         };
-        let (node, ticket_keys) = (replica(1), SealedTicketKeys(vec![3]));
+        let node = replica(1);
+        let ticket_keys = SealedTicketKeys(vec![3]);
         new.commit(Operation::Initialize { cluster, node, administrator, ticket_keys })
             .expect("the cluster initializes");
-        let (key, value) = ("client_certificate".to_owned(), Some("optional".to_owned()));
+        let key = "client_certificate".to_owned();
+        let value = Some("optional".to_owned());
         new.commit(Operation::SetSetting { key, value, before: None }).expect("the setting is valid");
         new
     }
@@ -221,7 +226,8 @@ impl ModelCluster {
         }
         if self.reverted != Some(DisabledBugFix::Replay) {
             for certificate in plan::precautions(&self.store, &operation).expect(READ_SUCCEEDS) {
-                let (selector, transition) = (Selector::Id(certificate.id), Transition::Suspend);
+                let selector = Selector::Id(certificate.id);
+                let transition = Transition::Suspend;
                 // The certificate may already be suspended.
                 let _ = self.commit(Operation::Transition { selector, transition, comment: String::new() });
             }
@@ -255,8 +261,8 @@ impl ModelCluster {
     }
 
     fn linked(&self, authority: &Authority) -> Vec<Certificate> {
-        let range = revoq_rows::prefix(authorities::keys::linked(&authority.tenant, &authority.name));
-        certificates::query::rows_of_index(&self.store, range, usize::MAX).expect(READ_SUCCEEDS)
+        let range = KeyRange::prefix(authorities::keys::linked(&authority.tenant, &authority.name));
+        certificates::query::rows_of_index(&self.store, &range, usize::MAX).expect(READ_SUCCEEDS)
     }
 
     /// Goes back to earlier rows. The next command has the first revision of an epoch.
@@ -293,7 +299,8 @@ impl ModelCluster {
     /// denial that failed.
     pub(super) fn replay_denials(&mut self, lost: &MemoryStore) -> bool {
         let pending = epoch::current(&self.store).expect(READ_SUCCEEDS).and_then(|epoch| epoch.lost_log);
-        let (mut last, mut is_complete) = (pending.expect("the recovery was forced").replayed.number, true);
+        let mut last = pending.expect("the recovery was forced").replayed.number;
+        let mut is_complete = true;
         while let Some(entry) = query::audit(lost, last, 1).expect(READ_SUCCEEDS).pop() {
             last = entry.number;
             let is_deletion = entry.action == "delete";
@@ -310,8 +317,10 @@ impl ModelCluster {
     /// Loses all rows, restores `backup`, and replays the audit log in `lost`.
     pub(super) fn restore_with_log(&mut self, backup: &ModelCluster, lost: &MemoryStore) {
         self.rewind(backup);
-        let (revision, time) = (backup.revision, backup.time);
-        let (node, ticket_keys) = (replica(9), SealedTicketKeys(vec![4]));
+        let revision = backup.revision;
+        let time = backup.time;
+        let node = replica(9);
+        let ticket_keys = SealedTicketKeys(vec![4]);
         self.commit(Operation::Restore {
             node,
             replicas: Vec::new(),
@@ -359,9 +368,9 @@ impl ModelCluster {
             Some(name) => certificates::keys::of_authority(&tenant, Some(name)),
             None => certificates::keys::of_tenant(&tenant),
         });
-        let range = (from.clone(), certificates::keys::issued(from, time));
+        let range = KeyRange { from: from.clone(), to: certificates::keys::issued(from, time) };
         for certificate in
-            certificates::query::rows_of_index(&self.store, range, usize::MAX).expect(READ_SUCCEEDS)
+            certificates::query::rows_of_index(&self.store, &range, usize::MAX).expect(READ_SUCCEEDS)
         {
             let selector = Selector::Id(certificate.id);
             // The certificate may already be in that state.

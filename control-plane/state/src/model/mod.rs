@@ -197,7 +197,8 @@ fn a_recovery_restores_a_limited_number_of_intermediates() {
     let mut cluster = cluster::ModelCluster::initialized(None);
     while cluster.upkeep() {}
     let mut announce = |serial| {
-        let (tenant, der) = (Default::default(), pki::reissued(1, serial));
+        let tenant = Default::default();
+        let der = pki::reissued(1, serial);
         cluster.commit(RecoveryStep::Announce(KnownIntermediate { tenant, der }).into())
     };
     let limit = 2 * usize::try_from(ANNOUNCED_INTERMEDIATES_PER_TENANT_MAX).expect("is small");

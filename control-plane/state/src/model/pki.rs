@@ -47,9 +47,11 @@ pub(super) struct GeneratedCertificate {
 
 impl TestPki {
     fn new() -> TestPki {
-        let (mut cas, mut issuers) = (Vec::new(), Vec::<Issuer<'static, KeyPair>>::new());
+        let mut cas = Vec::new();
+        let mut issuers = Vec::<Issuer<'static, KeyPair>>::new();
         for (index, (name, issuer)) in CAS.into_iter().enumerate() {
-            let (mut params, key) = (params(name, 100 + index % 3), 100 + index);
+            let mut params = params(name, 100 + index % 3);
+            let key = 100 + index;
             params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
             let certificate = match issuer {
                 Some(issuer) => params.signed_by(&key_pair(key), &issuers[issuer]),
@@ -61,7 +63,8 @@ impl TestPki {
         let leaf = |(index, issuer): (usize, usize)| {
             // CAs with the same name use the same serial numbers, and the last leaves reuse keys.
             let serial = 1 + LEAVES[..index].iter().filter(|other| **other == issuer).count();
-            let (mut params, key) = (params(&format!("leaf-{index}"), serial), index % 16);
+            let mut params = params(&format!("leaf-{index}"), serial);
+            let key = index % 16;
             if index % 2 == 1 {
                 params.not_after = date_time_ymd(2026, 1, 8);
             }

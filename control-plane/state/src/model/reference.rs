@@ -17,6 +17,13 @@ pub(super) enum ModelCredentialId {
     Token(usize),
 }
 
+/// The numbers of a device and of its tenant.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct ModelDevice {
+    pub(super) tenant: usize,
+    pub(super) device: usize,
+}
+
 /// The target of a transition.
 #[derive(Debug, Clone, Copy)]
 pub(super) enum TransitionTarget {
@@ -171,7 +178,7 @@ impl ReferenceModel {
     pub(super) fn add(
         &mut self,
         proof: ModelCredentialId,
-        (tenant, device): (usize, usize),
+        ModelDevice { tenant, device }: ModelDevice,
         given: usize,
         issued: Millis,
     ) {
@@ -244,7 +251,8 @@ impl ReferenceModel {
                 owned.tenant == tenant && owned.issued < time && authority.is_none_or(is_below)
             }
             (TransitionTarget::Serial(like), ModelCredentialId::Leaf(leaf)) => {
-                let (one, other) = (&PKI.leaves[like].parsed, &PKI.leaves[leaf].parsed);
+                let one = &PKI.leaves[like].parsed;
+                let other = &PKI.leaves[leaf].parsed;
                 (&one.issuer, &one.serial) == (&other.issuer, &other.serial)
             }
             _ => false,

@@ -12,7 +12,8 @@ use super::clocks::{REPLICAS, ReplicaClocks};
 use super::cluster::{ModelCluster, READ_SUCCEEDS};
 use super::pki::{DAY, FIRST_OWN_CA, PKI, START};
 use super::reference::{
-    ModelCredentialId, ReferenceAuthority, ReferenceModel, ReferenceRevokedSerial, TENANTS, TransitionTarget,
+    ModelCredentialId, ModelDevice, ReferenceAuthority, ReferenceModel, ReferenceRevokedSerial, TENANTS,
+    TransitionTarget,
 };
 use super::stability::Transcript;
 use super::{DisabledBugFix, SeededRng};
@@ -61,8 +62,8 @@ fn token_fingerprint(number: usize) -> Fingerprint {
 }
 
 /// Each password and each token belongs to one device.
-fn owner_of_secret(number: usize) -> (usize, usize) {
-    (number % TENANTS, number % DEVICES)
+fn owner_of_secret(number: usize) -> ModelDevice {
+    ModelDevice { tenant: number % TENANTS, device: number % DEVICES }
 }
 
 pub(super) fn labels(device: usize) -> Labels {
@@ -126,7 +127,8 @@ impl ModelTestRun {
         }
         match self.random.below(100) {
             0..10 => {
-                let (ca, has_first_use) = (self.random.below(FIRST_OWN_CA), self.random.one_in(2));
+                let ca = self.random.below(FIRST_OWN_CA);
+                let has_first_use = self.random.one_in(2);
                 self.trust(tenant, ca, has_first_use);
             }
             10..38 => self.add_certificate(tenant)?,
@@ -178,7 +180,7 @@ impl ModelTestRun {
     }
 
     /// Creates a device with its labels, unless it exists.
-    fn create_device(&mut self, (tenant, device): (usize, usize)) {
+    fn create_device(&mut self, ModelDevice { tenant, device }: ModelDevice) {
         let create = Operation::CreateDevice {
             tenant: tenant_name(tenant),
             name: name("d", device),
@@ -189,7 +191,7 @@ impl ModelTestRun {
         }
     }
 
-    fn new_certificate(&self, leaf: usize, (tenant, device): (usize, usize)) -> NewCertificate {
+    fn new_certificate(&self, leaf: usize, ModelDevice { tenant, device }: ModelDevice) -> NewCertificate {
         let id = CertificateId((self.reference.step as u128).to_be_bytes());
         NewCertificate {
             not_before: START,
@@ -198,7 +200,8 @@ impl ModelTestRun {
     }
 
     fn add_certificate(&mut self, tenant: usize) -> CheckResult {
-        let (leaf, device) = (self.random.below(PKI.leaves.len()), self.random.below(DEVICES));
+        let leaf = self.random.below(PKI.leaves.len());
+        let device = self.random.below(DEVICES);
         let is_known = self.reference.credentials.get(&ModelCredentialId::Leaf(leaf));
         if PKI.is_issued_here(leaf) {
             let tenant = PKI.above(leaf)[0] - FIRST_OWN_CA;
@@ -206,12 +209,11 @@ impl ModelTestRun {
             if is_known.is_some() {
                 return Ok(());
             }
-            self.create_device((tenant, device));
-            let new = NewCertificate {
-                authority: Some(name("a", tenant)),
-                ..self.new_certificate(leaf, (tenant, device))
-            };
-            return self.commit_certificate(leaf, new, (tenant, device), 0);
+            let owner = ModelDevice { tenant, device };
+            self.create_device(owner);
+            let new =
+                NewCertificate { authority: Some(name("a", tenant)), ..self.new_certificate(leaf, owner) };
+            return self.commit_certificate(leaf, new, owner, 0);
         }
         // The reference has one record for each leaf, and a successor needs that of its predecessor.
         let is_predecessor = self.reference.lifecycle.predecessors.values().any(|old| *old == leaf);
@@ -241,10 +243,12 @@ impl ModelTestRun {
                 return Err(format!("leaf {leaf} was taken from another tenant"));
             }
         }
-        self.create_device((tenant, device));
-        let (authority, registration) = (placed.authority, Some(placed.registration));
-        let new = NewCertificate { authority, registration, ..self.new_certificate(leaf, (tenant, device)) };
-        self.commit_certificate(leaf, new, (tenant, device), given)
+        let owner = ModelDevice { tenant, device };
+        self.create_device(owner);
+        let authority = placed.authority;
+        let registration = Some(placed.registration);
+        let new = NewCertificate { authority, registration, ..self.new_certificate(leaf, owner) };
+        self.commit_certificate(leaf, new, owner, given)
     }
 
     fn is_exact_or(&self, reverted: DisabledBugFix) -> bool {
@@ -273,10 +277,13 @@ impl ModelTestRun {
             return Ok(());
         }
         // The audit text of earlier releases lacks the labels of such devices.
-        let owner =
-            (usize::from(by.tenant == tenant_name(1)), DEVICES + 1 + 2 * leaf - usize::from(self.is_exact));
-        let taken = Some(Taken { needs_approval: false, labels: labels(owner.1), twin: None });
-        let (authority, registration) = (placed.authority, Some(placed.registration));
+        let owner = ModelDevice {
+            tenant: usize::from(by.tenant == tenant_name(1)),
+            device: DEVICES + 1 + 2 * leaf - usize::from(self.is_exact),
+        };
+        let taken = Some(Taken { needs_approval: false, labels: labels(owner.device), twin: None });
+        let authority = placed.authority;
+        let registration = Some(placed.registration);
         let new = NewCertificate { authority, registration, taken, ..self.new_certificate(leaf, owner) };
         self.commit_certificate(leaf, new, owner, given)?;
         let is_new = self
@@ -291,13 +298,14 @@ impl ModelTestRun {
         &mut self,
         leaf: usize,
         new: NewCertificate,
-        owner: (usize, usize),
+        owner: ModelDevice,
         given: usize,
     ) -> CheckResult {
         if self.reference.lifecycle.dropped.contains(&leaf) {
             return Ok(());
         }
-        let (id, is_first_use) = (new.id, new.taken.is_some());
+        let id = new.id;
+        let is_first_use = new.taken.is_some();
         // The cluster may have added intermediates that were registered with other certificates.
         let companions = new.registration.iter().flat_map(|registration| &registration.companions);
         let heights =
@@ -317,10 +325,10 @@ impl ModelTestRun {
         if is_first_use && self.reference.sources_on_path(leaf).iter().any(|(_, source)| !source.is_loaded) {
             return Err(format!("leaf {leaf} was registered on first use before its list was loaded"));
         }
-        if self.is_exact && self.reference.compromised.contains(&(owner.0, PKI.leaves[leaf].key)) {
+        if self.is_exact && self.reference.compromised.contains(&(owner.tenant, PKI.leaves[leaf].key)) {
             return Err(format!("leaf {leaf} has a compromised key"));
         }
-        if self.is_exact && self.reference.is_below_revoked(leaf, given, owner.0) {
+        if self.is_exact && self.reference.is_below_revoked(leaf, given, owner.tenant) {
             return Err(format!("leaf {leaf} is below a revoked authority"));
         }
         Ok(())
@@ -330,7 +338,8 @@ impl ModelTestRun {
         let number = self.random.below(SECRETS);
         let owner = owner_of_secret(number);
         self.create_device(owner);
-        let (tenant, device) = (tenant_name(owner.0), name("d", owner.1));
+        let tenant = tenant_name(owner.tenant);
+        let device = name("d", owner.device);
         let (proof, operation) = if self.random.one_in(2) {
             let token = NewToken {
                 fingerprint: token_fingerprint(number),
@@ -407,7 +416,8 @@ impl ModelTestRun {
         let is_usable = |one: &ReferenceAuthority| one.tenant == tenant && one.status.state != State::Deleted;
         let authorities = self.reference.authorities.iter().enumerate().filter(|(_, one)| is_usable(one));
         let authority = self.random.pick(&authorities.map(|(index, _)| index).collect::<Vec<_>>());
-        let (named, device) = (tenant_name(tenant), self.random.below(DEVICES));
+        let named = tenant_name(tenant);
+        let device = self.random.below(DEVICES);
         Some(match self.random.below(16) {
             0 => (TransitionTarget::Tenant(tenant), Selector::Tenant(named)),
             1..6 => (
@@ -464,12 +474,15 @@ impl ModelTestRun {
         let Some(issuer) = made.issuer.filter(|_| self.cluster.is_upgraded() && self.is_exact) else {
             return;
         };
-        let (ca, by_key) = (&PKI.cas[issuer], self.random.one_in(2));
-        let (scope, name) = (tenant_name(tenant), Issuer::Text(ca.parsed.subject_text.clone()));
+        let ca = &PKI.cas[issuer];
+        let by_key = self.random.one_in(2);
+        let scope = tenant_name(tenant);
+        let name = Issuer::Text(ca.parsed.subject_text.clone());
         let found =
             plan::serial_issuers(&self.cluster.store, Some(&scope), &name, by_key.then_some(&ca.der[..]));
         let Some(found) = found.expect(READ_SUCCEEDS).pop() else { return };
-        let (serial, reason) = (made.parsed.serial.clone(), RevocationReason::Unspecified);
+        let serial = made.parsed.serial.clone();
+        let reason = RevocationReason::Unspecified;
         let revoked = RevokedSerial {
             tenant: scope,
             issuer: found.name,
@@ -538,7 +551,7 @@ impl ModelTestRun {
             }
             ModelCredentialId::Password(number) => {
                 let password =
-                    query::password(store, &tenant_name(owner_of_secret(number).0), &name("u", number));
+                    query::password(store, &tenant_name(owner_of_secret(number).tenant), &name("u", number));
                 password.expect(READ_SUCCEEDS).map(|password| DeviceCredential::Password(Box::new(password)))
             }
         }
@@ -598,7 +611,9 @@ impl ModelTestRun {
     }
 
     fn check_credential(&mut self, proof: ModelCredentialId) -> CheckResult {
-        let (store, now, row) = (&self.cluster.store, self.clocks.now(), self.row(proof));
+        let store = &self.cluster.store;
+        let now = self.clocks.now();
+        let row = self.row(proof);
         let lookup = std::cell::LazyCell::new(|| {
             let row = row.as_ref()?;
             let mut admissions = AdmissionEvaluator::new(store).expect(READ_SUCCEEDS);

@@ -123,7 +123,8 @@ fn without_label(
 }
 
 fn all_indexed(reader: &dyn Reader, prefix: &[u8]) -> Result<Vec<Certificate>, ReadError> {
-    let (mut all, mut token) = (Vec::new(), None);
+    let mut all = Vec::new();
+    let mut token = None;
     loop {
         let page = certificates::query::indexed(reader, prefix.to_vec(), token.as_ref())?;
         all.extend(page.items);

@@ -39,11 +39,13 @@ pub fn values_to_reseal(reader: &dyn Reader) -> Result<Vec<SealedValue>, ReadErr
     )?);
     values.extend(outdated_bridge_secrets(reader)?);
     values.extend(outdated_values(reader, webhooks::keys::WEBHOOKS, |webhook: Webhook| {
-        let (name, sealed) = (webhook.name.as_str().parse().ok()?, webhook.sealed_authorization?.into());
+        let name = webhook.name.as_str().parse().ok()?;
+        let sealed = webhook.sealed_authorization?.into();
         Some(SealedValue { table: SealedTable::Webhooks, tenant: webhook.tenant, name, sealed })
     })?);
     values.extend(outdated_values(reader, sso::keys::SSO_PROVIDER, |provider: SsoProvider| {
-        let (tenant, name) = (Default::default(), "sso".parse().ok()?);
+        let tenant = Default::default();
+        let name = "sso".parse().ok()?;
         Some(SealedValue { table: SealedTable::SsoProvider, tenant, name, sealed: provider.sealed_secret })
     })?);
     values.extend(outdated_jwt_secrets(reader)?);
@@ -51,9 +53,11 @@ pub fn values_to_reseal(reader: &dyn Reader) -> Result<Vec<SealedValue>, ReadErr
 }
 
 fn outdated_jwt_secrets(reader: &dyn Reader) -> Result<Vec<SealedValue>, ReadError> {
-    let (current, mut values) = (sealing_keys(reader)?.current, Vec::new());
+    let current = sealing_keys(reader)?.current;
+    let mut values = Vec::new();
     for mut issuer in jwt::all_issuers(reader)? {
-        let (tenant, name) = (issuer.tenant.clone(), issuer.name.clone());
+        let tenant = issuer.tenant.clone();
+        let name = issuer.name.clone();
         for sealed in
             issuer.sealed_mut().map(std::mem::take).filter(|sealed| SealingKeyId::of(sealed) != current)
         {
@@ -65,7 +69,8 @@ fn outdated_jwt_secrets(reader: &dyn Reader) -> Result<Vec<SealedValue>, ReadErr
 }
 
 fn outdated_bridge_secrets(reader: &dyn Reader) -> Result<Vec<SealedValue>, ReadError> {
-    let (current, mut values) = (sealing_keys(reader)?.current, Vec::new());
+    let current = sealing_keys(reader)?.current;
+    let mut values = Vec::new();
     for bridge in bridges(reader, None)? {
         let outdated = bridge.config.secrets().filter(|sealed| SealingKeyId::of(sealed) != current);
         values.extend(outdated.map(|sealed| SealedValue {
@@ -84,7 +89,8 @@ fn outdated_values<T: for<'b> Decode<'b, ()>>(
     value_of: impl Fn(T) -> Option<SealedValue>,
 ) -> Result<Vec<SealedValue>, ReadError> {
     let current = sealing_keys(reader)?.current;
-    let (mut values, mut token) = (Vec::new(), None);
+    let mut values = Vec::new();
+    let mut token = None;
     loop {
         let page = page::list(reader, table.to_vec(), PAGE_SIZE_MAX, token.as_ref(), |key, bytes| {
             Ok(value_of(decode_row(key, bytes)?).filter(|value| SealingKeyId::of(&value.sealed) != current))

@@ -61,7 +61,8 @@ fn update_totals(
         check_limit("policies_per_tenant_max", count, limit as u64, remedy)?;
     }
     if has_totals {
-        let (removed, added) = (before.map_or(0, Policy::size), after.map_or(0, Policy::size));
+        let removed = before.map_or(0, Policy::size);
+        let added = after.map_or(0, Policy::size);
         let bytes = (bytes + added).saturating_sub(removed);
         if added > removed && bytes > POLICY_BYTES_PER_TENANT_MAX {
             return Err(

@@ -62,7 +62,8 @@ fn find_attached(
     if sample.len() < SAMPLE_ROWS && !sample.iter().any(is_wanted) {
         return Ok(None);
     }
-    let (of_tenant, all) = (keys::attached(tenant, &Attachment::Tenant), keys::attachments(tenant));
+    let of_tenant = keys::attached(tenant, &Attachment::Tenant);
+    let all = keys::attachments(tenant);
     let mut seen = BTreeSet::new();
     for (prefix, limit) in [(of_tenant, usize::MAX), (all.clone(), SAMPLE_ROWS), (all, usize::MAX)] {
         let attached: Vec<(Attachment, PolicyName)> = rows(reader, prefix, limit)?;

@@ -9,6 +9,21 @@ use revoq_rows::{ReadError, Reader, decode_row};
 pub use page::Page;
 pub(crate) use page::successor;
 
+/// A half-open range of keys.
+#[derive(Default)]
+pub(crate) struct KeyRange {
+    pub(crate) from: Vec<u8>,
+    pub(crate) to: Vec<u8>,
+}
+
+impl KeyRange {
+    /// All keys that start with `prefix`.
+    pub(crate) fn prefix(prefix: Vec<u8>) -> KeyRange {
+        let (from, to) = revoq_rows::prefix(prefix);
+        KeyRange { from, to }
+    }
+}
+
 pub(crate) fn row<T: for<'b> Decode<'b, ()>>(
     reader: &dyn Reader,
     key: &[u8],

@@ -3,6 +3,7 @@
 use revoq_credentials::ids::PageToken;
 use revoq_rows::{ReadError, Reader};
 
+use super::KeyRange;
 use crate::limits::{PAGE_SIZE_MAX, count};
 
 /// The maximum number of page-sized batches that are scanned to fill one page. A filter that matches few rows
@@ -39,13 +40,13 @@ pub(crate) fn list<T>(
     token: Option<&PageToken>,
     item: impl FnMut(&[u8], &[u8]) -> Result<Option<T>, ReadError>,
 ) -> Result<Page<T>, ReadError> {
-    list_range(reader, revoq_rows::prefix(prefix), size, token, item)
+    list_range(reader, KeyRange::prefix(prefix), size, token, item)
 }
 
-/// Like [`list`], for a half-open range of keys.
+/// Like [`list`], for a range of keys.
 pub(crate) fn list_range<T>(
     reader: &dyn Reader,
-    (mut from, to): (Vec<u8>, Vec<u8>),
+    KeyRange { mut from, to }: KeyRange,
     size: usize,
     token: Option<&PageToken>,
     mut item: impl FnMut(&[u8], &[u8]) -> Result<Option<T>, ReadError>,

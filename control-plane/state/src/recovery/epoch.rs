@@ -69,7 +69,7 @@ impl Epoch {
 ///
 /// The second term matters only after a clock error. It still outruns the lost log, and differs between two
 /// recoveries from the same state.
-pub fn first_index((last, then): (u64, Millis), now: Millis) -> u64 {
+pub fn first_index(last: u64, then: Millis, now: Millis) -> u64 {
     let skipped = (now.0.abs_diff(then.0) + 1).saturating_mul(INDEXES_PER_MS);
     now.0.saturating_mul(INDEXES_PER_MS).max(last.saturating_add(skipped))
 }
@@ -78,7 +78,7 @@ pub fn first_index((last, then): (u64, Millis), now: Millis) -> u64 {
 pub fn first_revision(reader: &dyn Reader, last: Revision, now: Millis) -> Result<Revision, ReadError> {
     let number = audit::query::audit_head(reader)?.map_or(0, |head| head.number);
     let then = read::row::<AuditEntry>(reader, &audit::keys::audit(number))?.map_or(now, |entry| entry.time);
-    Ok(Revision(first_index((last.0, then), now)))
+    Ok(Revision(first_index(last.0, then, now)))
 }
 
 fn all(reader: &dyn Reader) -> Result<Vec<Epoch>, ReadError> {

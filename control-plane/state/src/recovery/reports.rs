@@ -51,7 +51,8 @@ pub fn repeat_denial(reader: &dyn Reader, change: &Change) -> Result<Option<Oper
         }
         Change::Device(DeviceDenial { tenant, name, status, .. }) => {
             let own = tenants::query::device(reader, tenant, name)?;
-            let (tenant, name) = (tenant.clone(), name.clone());
+            let tenant = tenant.clone();
+            let name = name.clone();
             match own {
                 Some(own) => {
                     change_state(Selector::Device { tenant, name }, own.status, status.state, status.reason)

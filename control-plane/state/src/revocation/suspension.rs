@@ -3,6 +3,8 @@
 use minicbor::{Decode, Encode};
 use revoq_credentials::{DeviceCredential, DeviceName, Revision, Selector};
 
+use crate::read::KeyRange;
+
 /// The maximum number of overlapping changes that can each be undone for one suspended object. After a further one,
 /// only a reactivation lifts the suspension.
 pub const SUSPENSION_HOLDERS_MAX: usize = 8; // limit: cluster
@@ -112,7 +114,7 @@ impl SelectorRange {
     }
 
     /// Narrows the keys of a whole selection.
-    pub(crate) fn narrow(&self, (from, to): (Vec<u8>, Vec<u8>)) -> (Vec<u8>, Vec<u8>) {
-        (from.max(self.from.clone()), self.to.clone().into_iter().fold(to, Ord::min))
+    pub(crate) fn narrow(&self, KeyRange { from, to }: KeyRange) -> KeyRange {
+        KeyRange { from: from.max(self.from.clone()), to: self.to.clone().into_iter().fold(to, Ord::min) }
     }
 }

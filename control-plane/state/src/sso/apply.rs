@@ -125,10 +125,13 @@ fn sign_in(
             Refusal::precondition("single sign-on", "changed during the sign-in", "sign in again").into()
         );
     }
-    let (mut all, mut own, mut kept) = (query::sso_sessions(txn, None)?, 0, Vec::new());
+    let mut all = query::sso_sessions(txn, None)?;
+    let mut own = 0;
+    let mut kept = Vec::new();
     all.sort_by_key(|one| std::cmp::Reverse(one.used));
     for other in all {
-        let (has_ended, is_own) = (other.has_ended(txn.time), other.person.subject == person.subject);
+        let has_ended = other.has_ended(txn.time);
+        let is_own = other.person.subject == person.subject;
         own += usize::from(is_own && !has_ended);
         if has_ended || (is_own && own >= SSO_SESSIONS_PER_PERSON_MAX) {
             txn.delete(keys::sso_session(&other.cookie));
@@ -152,7 +155,8 @@ fn make_room(
     for session in sessions {
         *counts.entry(session.mapping.tenant.as_ref()).or_default() += 1;
     }
-    let (total, count) = (sessions.len() as u64, |one: &SsoSession| counts[&one.mapping.tenant.as_ref()]);
+    let total = sessions.len() as u64;
+    let count = |one: &SsoSession| counts[&one.mapping.tenant.as_ref()];
     match sessions.iter().max_by_key(|one| count(one)) {
         Some(oldest) if total >= SSO_SESSIONS_MAX && count(oldest) > counts[&scope] => {
             txn.delete(keys::sso_session(&oldest.cookie));
@@ -170,7 +174,8 @@ fn make_room(
 }
 
 fn record_use(txn: &mut CommandTransaction<'_>, cookie: &Fingerprint) -> Result<OperationResult, Error> {
-    let (found, used) = (query::sso_session(txn, cookie, txn.time)?, txn.time);
+    let found = query::sso_session(txn, cookie, txn.time)?;
+    let used = txn.time;
     let Some(session) = found else { return Ok(OperationResult::one_if(false)) };
     txn.put(keys::sso_session(cookie), &SsoSession { used, ..session });
     Ok(OperationResult { changed: 1, ..OperationResult::default() })

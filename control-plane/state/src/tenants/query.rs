@@ -172,7 +172,8 @@ pub fn search_devices(
     size: usize,
     token: Option<&PageToken>,
 ) -> Result<Page<Device>, ReadError> {
-    let (mut first, mut has_more) = (BTreeMap::new(), false);
+    let mut first = BTreeMap::new();
+    let mut has_more = false;
     let mut scanned: Option<PageToken> = None;
     loop {
         let batch = search.next_matches(reader, tenant, scanned.as_ref())?;

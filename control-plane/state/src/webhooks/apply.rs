@@ -22,7 +22,8 @@ pub(crate) fn apply(
     operation: &WebhookOperation,
 ) -> Result<OperationResult, Error> {
     let WebhookOperation { tenant, name, step } = operation;
-    let (stored, full_name) = (query::webhook(transaction, tenant, name)?, format!("{tenant}/{name}"));
+    let stored = query::webhook(transaction, tenant, name)?;
+    let full_name = format!("{tenant}/{name}");
     let detail = match step {
         WebhookStep::Create(..) if stored.is_some() => {
             return Err(Refusal::exists("webhook", &full_name, "give another name, or update it").into());
@@ -51,7 +52,8 @@ fn create(
 ) -> Result<Webhook, Error> {
     tenants::apply::expect_usable(transaction, tenant)?;
     check_length("filter", filter.len(), WEBHOOK_FILTER_BYTES_MAX)?;
-    let (all, remedy) = (query::webhooks(transaction, None)?, "delete webhooks that are not used");
+    let all = query::webhooks(transaction, None)?;
+    let remedy = "delete webhooks that are not used";
     let holdings = Holdings::count(Some(tenant), all.iter().map(|webhook| Some(&webhook.tenant)));
     check_limit("webhooks_per_tenant_max", holdings.own.unwrap_or(0), WEBHOOKS_PER_TENANT_MAX, remedy)?;
     let limit = SharedLimit { name: "webhooks_max", capacity: WEBHOOKS_MAX, has_cluster_rows: false, remedy };

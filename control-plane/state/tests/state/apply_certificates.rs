@@ -94,7 +94,8 @@ fn adding_under_a_denied_authority_or_device() {
 #[test]
 fn first_use_activates_a_certificate() {
     let mut plane = TestControlPlane::new();
-    let (one, two) = (plane.add("d1", 1, Some("ca")), plane.add("d1", 2, None));
+    let one = plane.add("d1", 1, Some("ca"));
+    let two = plane.add("d1", 2, None);
     let usage = |time| Operation::RecordUsage {
         used: vec![one.fingerprint, Fingerprint([9; 32]), two.fingerprint, one.fingerprint],
         time,
@@ -112,7 +113,8 @@ fn first_use_activates_a_certificate() {
         "never later than the report"
     );
     assert_eq!(row.revision, plane.revision);
-    let (entry, activated) = (plane.last_entry(), plane.revision);
+    let entry = plane.last_entry();
+    let activated = plane.revision;
     assert_eq!((&*entry.action, &*entry.before, &*entry.after), ("activate", "inactive", "active"));
     assert!(entry.subject.contains(&two.id.to_string()));
 

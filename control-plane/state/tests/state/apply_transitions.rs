@@ -50,7 +50,8 @@ fn every_pair_for_a_certificate() {
 #[test]
 fn a_device_denies_its_certificates() {
     let mut plane = TestControlPlane::new();
-    let (one, two) = (plane.add("d1", 1, Some("ca")), plane.add("d1", 2, None));
+    let one = plane.add("d1", 1, Some("ca"));
+    let two = plane.add("d1", 2, None);
     let other = plane.add("d2", 3, Some("ca"));
     plane.transition(Selector::Id(two.id), Transition::Suspend).expect("suspends");
     let outcome = plane.transition(device("d1"), Transition::Suspend).expect("suspends");
@@ -77,7 +78,8 @@ fn a_device_denies_its_certificates() {
 fn deleting_a_device_deletes_its_certificates() {
     let mut plane = TestControlPlane::new();
     plane.run(create_device("default", "d1", &[("site", "north")])).expect("creates");
-    let (one, two) = (plane.add("d1", 1, Some("ca")), plane.add("d1", 2, None));
+    let one = plane.add("d1", 1, Some("ca"));
+    let two = plane.add("d1", 2, None);
     plane.transition(Selector::Id(one.id), REVOKE).expect("revokes");
     let outcome = plane.transition(device("d1"), Transition::Delete).expect("deletes");
     assert_eq!(outcome.changed, 2);

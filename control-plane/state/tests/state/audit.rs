@@ -99,7 +99,8 @@ fn entries_say_who_what_and_why() {
     );
     assert_eq!(entry.subject, format!("certificate {} of device default/d1", new.id));
     assert_eq!((entry.revision, entry.time), (plane.revision, plane.time));
-    let (selector, comment) = (Selector::Id(new.id), "lost in the field".to_owned());
+    let selector = Selector::Id(new.id);
+    let comment = "lost in the field".to_owned();
     plane.run(Operation::Transition { selector, transition: REVOKE, comment }).expect("revokes");
     let entry = plane.last_entry();
     assert_eq!((entry.before.as_str(), entry.after.as_str()), ("inactive", "revoked"));

@@ -126,7 +126,8 @@ fn an_update_during_a_key_rotation_brings_back_no_old_ciphertext() {
     let rotate = |plane: &mut TestControlPlane, step| {
         plane.run_unchecked(Operation::RotateKey { step }).expect("the step succeeds").revision
     };
-    let (sealed_password, sealed_key) = (Some(vec![7].into()), Some(vec![8].into()));
+    let sealed_password = Some(vec![7].into());
+    let sealed_key = Some(vec![8].into());
     let old = BridgeConfig { sealed_password, sealed_key, ..config("c", "#") };
     plane.run(create("default", "a", old.clone())).expect("creates");
     let key = SealingKeyId(rotate(&mut plane, KeyRotationStep::Begin).0);
@@ -164,7 +165,8 @@ fn a_replay_deletes_the_previous_token_of_a_bridge() {
         lost.run_unchecked(Operation::Repair {}).expect("enables audit records");
         lost.run(create("default", "a", config("c", "# in"))).expect("creates");
         let token = stored(&lost).device.expect("has a device").token;
-        let (mut restored, mut survivor) = (restore(&lost), copy(&lost));
+        let mut restored = restore(&lost);
+        let mut survivor = copy(&lost);
         let kept = query::audit_head(&lost.store).expect("reads").expect("exists").number;
         let manual_steps = usize::from(step != BridgeStep::Delete);
         lost.run(operation("default", "a", step)).expect("applies");

@@ -26,7 +26,8 @@ fn renew(generation: u8, sealed_with: SealingKeyId) -> AuthorityStep {
 #[test]
 fn late_and_repeated_steps_change_nothing() {
     let plane = &mut TestControlPlane::new();
-    let (key, node) = (SealingKeyId::FIRST, query::nodes(&plane.store).expect("reads")[0].id);
+    let key = SealingKeyId::FIRST;
+    let node = query::nodes(&plane.store).expect("reads")[0].id;
     let retire = |generation| AuthorityStep::Retire { generation, force: true };
     for number in [2, 3] {
         let generation = u32::from(number);

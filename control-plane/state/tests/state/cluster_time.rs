@@ -58,7 +58,8 @@ impl ClockSimulation {
     fn exchange(&mut self, n: usize, reaches: impl Fn(usize) -> bool) {
         let local = self.clocks(n);
         let reading = |peer: usize| {
-            let (clocks, time) = (self.clocks(peer), &self.replicas[peer].time);
+            let clocks = self.clocks(peer);
+            let time = &self.replicas[peer].time;
             let verified = time.is_verified().then(|| time.stamp(clocks));
             PeerClockReading { wall: clocks.wall, verified, monotonic: local.monotonic }
         };

@@ -156,7 +156,8 @@ fn fence_results_are_stored_once_and_only_after_the_feature_is_enabled() {
         fences: fences.to_vec(),
         until: Revision(until),
     };
-    let (first, second) = (fence(since.0 + 1, FenceEnd::Fenced), fence(since.0 + 2, FenceEnd::Confirmed));
+    let first = fence(since.0 + 1, FenceEnd::Fenced);
+    let second = fence(since.0 + 2, FenceEnd::Confirmed);
     let before = fence(since.0, FenceEnd::Confirmed);
     plane.run_unchecked(keep(&[before.clone(), first.clone()], since.0 + 1)).expect("stores");
     // Another leader reports a different result for the first fence.
@@ -174,7 +175,8 @@ fn fence_results_are_stored_once_and_only_after_the_feature_is_enabled() {
 fn the_oldest_fences_are_deleted_at_the_limit_and_a_query_shows_it() {
     let mut plane = TestControlPlane::new();
     plane.run(offer(LINK, START.plus(MINUTE))).expect("offers");
-    let (first, room) = (plane.revision.0 + 1, limits::KEPT_FENCE_NODES_MAX / limits::NODES_MAX);
+    let first = plane.revision.0 + 1;
+    let room = limits::KEPT_FENCE_NODES_MAX / limits::NODES_MAX;
     for revision in first..=first + room {
         let mut fence = fence(revision, FenceEnd::Confirmed);
         fence.nodes = (0..limits::NODES_MAX).map(|_| fence.nodes[0].clone()).collect();

@@ -25,7 +25,8 @@ impl Reader for CountingReader<'_> {
 /// Revokes the authority `old`. Returns its dependents, and the number of row accesses that found them.
 fn revoke_old(plane: &mut TestControlPlane) -> (Vec<Fingerprint>, usize) {
     plane.transition(authority_selector("old"), REVOKE).expect("revokes");
-    let (reader, changes) = (CountingReader(&plane.store, Cell::new(0)), plane.changes());
+    let reader = CountingReader(&plane.store, Cell::new(0));
+    let changes = plane.changes();
     let tenant = dependents::tenant(&changes[0]).expect("the change ends sessions");
     let found = dependents::certificates(&reader, tenant, changes).expect("reads");
     (found.expect("the indexes are complete"), reader.1.get())

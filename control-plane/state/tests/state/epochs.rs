@@ -47,9 +47,9 @@ pub(crate) fn report(survivor: &mut TestControlPlane, view: &View, later: &Chang
 fn each_recovery_from_the_same_state_starts_higher() {
     // The last two states are from a recovered cluster, whose clock was correct or a year ahead.
     for last in [100, START.0 * epoch::INDEXES_PER_MS, START.plus(365 * DAY).0 * epoch::INDEXES_PER_MS] {
-        let [first, second] = [1_000, 2_000].map(|ms| epoch::first_index((last, START), START.plus(ms)));
+        let [first, second] = [1_000, 2_000].map(|ms| epoch::first_index(last, START, START.plus(ms)));
         assert!(first > last + 50_000 && second > first + 50_000, "{last}, {first}, {second}");
-        assert!(epoch::first_index((last, START), Millis(0)) > last + 50_000, "the clock was reset");
+        assert!(epoch::first_index(last, START, Millis(0)) > last + 50_000, "the clock was reset");
     }
 }
 
@@ -58,8 +58,8 @@ fn lost_revisions_stay_lost_through_later_recoveries() {
     let mut plane = migrated();
     let kept = plane.revision;
     force(&mut plane);
-    let (first, lost_log) =
-        (plane.revision, epoch::current(&plane.store).expect("reads").expect("began").lost_log);
+    let first = plane.revision;
+    let lost_log = epoch::current(&plane.store).expect("reads").expect("began").lost_log;
     force(&mut plane);
     let is_lost = |revision| epoch::lost_by(&plane.store, Revision(revision)).expect("reads").is_some();
     assert_eq!([kept.0, kept.0 + 1, first.0, first.0 + 1].map(is_lost), [false, true, false, true]);
@@ -79,7 +79,8 @@ fn every_denial_in_a_view_is_repeated() {
         Selector::Tenant(name("default")),
     ] {
         for transition in [Transition::Suspend, REVOKE, Transition::Delete] {
-            let (mut lost, mut survivor) = (copy(&before), copy(&before));
+            let mut lost = copy(&before);
+            let mut survivor = copy(&before);
             // The default tenant cannot be deleted.
             _ = lost.transition(selector.clone(), transition);
             force(&mut survivor);
@@ -113,7 +114,8 @@ fn a_late_report_does_not_undo_a_reactivation() {
     for name in ["pump", "valve"] {
         lost.transition(device(name), Transition::Suspend).expect("suspends");
     }
-    let (mut survivor, mut later) = (copy(&lost), ChangesSinceRecovery::default());
+    let mut survivor = copy(&lost);
+    let mut later = ChangesSinceRecovery::default();
     lost.transition(device("valve"), REVOKE).expect("revokes");
     force(&mut survivor);
     for name in ["pump", "valve"] {
@@ -132,7 +134,8 @@ fn a_lost_suspension_outlasts_an_unrelated_one() {
     {
         let mut lost = migrated();
         let pump = lost.add("pump", 1, None);
-        let (mut survivor, mut later) = (copy(&lost), ChangesSinceRecovery::default());
+        let mut survivor = copy(&lost);
+        let mut later = ChangesSinceRecovery::default();
         let selector = if is_of_device { device("pump") } else { Selector::Id(pump.id) };
         lost.transition(selector.clone(), Transition::Suspend).expect("suspends");
         force(&mut survivor);
@@ -151,7 +154,8 @@ fn a_lost_suspension_outlasts_an_unrelated_one() {
 fn a_second_report_does_not_undo_the_reactivation_of_the_first() {
     let mut lost = migrated();
     let pump = lost.add("pump", 1, None);
-    let (mut survivor, mut later) = (copy(&lost), ChangesSinceRecovery::default());
+    let mut survivor = copy(&lost);
+    let mut later = ChangesSinceRecovery::default();
     lost.transition(device("pump"), Transition::Suspend).expect("suspends");
     force(&mut survivor);
     report(&mut survivor, &lost.view, &later);
@@ -164,7 +168,8 @@ fn a_second_report_does_not_undo_the_reactivation_of_the_first() {
 
 #[test]
 fn no_reactivation_lifts_a_lost_deletion() {
-    let (mut lost, mut survivor) = (migrated(), migrated());
+    let mut lost = migrated();
+    let mut survivor = migrated();
     let leaf = lost.add("valve", 1, None);
     let token = lost.run(tokens::add(1, "valve", None)).expect("adds").token.expect("has an id");
     lost.transition(device("valve"), Transition::Delete).expect("deletes");
@@ -231,7 +236,8 @@ fn a_saved_log_revokes_a_certificate_by_its_lost_id() {
 
 #[test]
 fn the_denial_of_a_lost_external_authority_fails_visibly() {
-    let (mut lost, mut survivor) = (migrated(), migrated());
+    let mut lost = migrated();
+    let mut survivor = migrated();
     let authority = Authority { sealed_key: None, ..authority("default", "plant") };
     lost.run(Operation::CreateAuthority { authority }).expect("trusts");
     lost.transition(authority_selector("plant"), REVOKE).expect("revokes");
@@ -275,10 +281,12 @@ fn earlier_lease_settings_survive_the_migration_and_pruning() {
 #[test]
 fn a_saved_log_may_follow_an_entry_that_the_survivor_did_not_know_to_be_committed() {
     let mut lost = migrated();
-    let (kept, mut diverged) = (lost.revision, copy(&lost));
+    let kept = lost.revision;
+    let mut diverged = copy(&lost);
     diverged.run(create_device("default", "other", &[])).expect("creates");
     lost.run(create_device("default", "shared", &[])).expect("creates");
-    let (shared, mut survivor) = (lost.last_entry(), copy(&lost));
+    let shared = lost.last_entry();
+    let mut survivor = copy(&lost);
     lost.run(create_device("default", "lost", &[])).expect("creates");
     survivor.run(RecoveryStep::Force { kept }.into()).expect("recovers");
     let found = [survivor, diverged].map(|plane| {

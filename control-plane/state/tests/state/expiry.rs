@@ -68,7 +68,8 @@ fn only_certificates_that_a_device_depends_on_need_renewal() {
     plane.run(Operation::CreateTenant { name: name("other") }).expect("creates");
     plane.run(create_authority("other", "ca")).expect("creates");
     add(&mut plane, "other/valve", 20);
-    let (old, new) = (add(&mut plane, "pump", 10), add(&mut plane, "pump", 300));
+    let old = add(&mut plane, "pump", 10);
+    let new = add(&mut plane, "pump", 300);
     let expiring = |plane: &TestControlPlane| scan(&plane.store, START).expiring;
     assert_eq!(scan(&plane.store, START).first, Some((old.not_after, "default/pump".to_owned())));
     assert_eq!(expiring(&plane), 2, "the device may not have its new certificate");

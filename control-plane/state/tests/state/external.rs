@@ -23,7 +23,7 @@ fn params(common_name: &str) -> CertificateParams {
 fn signer(common_name: &str, above: Option<&TestAuthority>) -> TestAuthority {
     let mut params = params(common_name);
     params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
-    let key = KeyPair::generate().expect("a key");
+    let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).expect("a key");
     let certificate = match above {
         Some(above) => params.signed_by(&key, &above.issuer),
         None => params.self_signed(&key),
@@ -34,7 +34,7 @@ fn signer(common_name: &str, above: Option<&TestAuthority>) -> TestAuthority {
 fn leaf(by: &TestAuthority, change: impl FnOnce(&mut CertificateParams)) -> UnregisteredCertificate {
     let mut params = params("pump 7");
     change(&mut params);
-    let key = KeyPair::generate().expect("a key");
+    let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).expect("a key");
     let leaf = params.signed_by(&key, &by.issuer).expect("signs").der().to_vec();
     UnregisteredCertificate { leaf, intermediates: Vec::new() }
 }
@@ -167,7 +167,7 @@ fn each_refusal_has_its_cause() {
 #[test]
 fn an_intermediate_that_is_not_a_ca_is_rejected() {
     let root = signer("Root", None);
-    let key = KeyPair::generate().expect("a key");
+    let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).expect("a key");
     let device = params("Device");
     let der = device.signed_by(&key, &root.issuer).expect("signs").der().to_vec();
     let device = TestAuthority { der, issuer: Issuer::new(device, key) };

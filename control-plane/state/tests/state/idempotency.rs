@@ -31,7 +31,8 @@ fn stored_rows(plane: &TestControlPlane) -> usize {
 fn a_retry_changes_nothing_and_returns_the_first_outcome() {
     let mut plane = TestControlPlane::new();
     let first = run(&mut plane, create_device("default", "d1", &[]), REQUEST).expect("creates");
-    let (rows, entry) = (plane.store.clone(), plane.last_entry());
+    let rows = plane.store.clone();
+    let entry = plane.last_entry();
     // The outcome does not depend on later changes to the device.
     for operation in [create_device("default", "d1", &[]), create_device("default", "d2", &[])] {
         assert_eq!(run(&mut plane, operation, REQUEST), Ok(first));

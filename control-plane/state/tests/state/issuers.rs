@@ -34,7 +34,11 @@ impl Ca {
     }
 
     fn with(params: CertificateParams, parent: Option<&Ca>) -> Ca {
-        let ca = Ca { der: Vec::new(), params, key: KeyPair::generate().expect("a key") };
+        let ca = Ca {
+            der: Vec::new(),
+            params,
+            key: KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).expect("a key"),
+        };
         Ca { der: parent.unwrap_or(&ca).certify(&ca), ..ca }
     }
 
@@ -84,8 +88,8 @@ fn list(
     scope: Option<Fingerprint>,
     entries: &[(u8, RevocationReason)],
 ) -> Arc<RevocationList> {
-    let (digest, number) =
-        (Fingerprint::of(&number.to_be_bytes()), CrlNumber::from_bytes(&number.to_be_bytes()));
+    let digest = Fingerprint::of(&number.to_be_bytes());
+    let number = CrlNumber::from_bytes(&number.to_be_bytes());
     let header = CrlHeader {
         digest,
         signer: Fingerprint::of(&ca.der),
@@ -257,7 +261,8 @@ fn names_are_compared_after_string_preparation() {
     let id = |rdns: &[&[u8]]| {
         x509::name_id(&element(0x30, &rdns.iter().flat_map(|rdn| element(0x31, rdn)).collect::<Vec<_>>()))
     };
-    let (plain, unit) = (value(3, 12, b"Mass K"), value(11, 12, b"x"));
+    let plain = value(3, 12, b"Mass K");
+    let unit = value(11, 12, b"x");
     for (tag, text) in
         [(19, " MASS   k "), (30, "\0M\0a\0s\0s\0\t\0K"), (12, "\u{ff2d}a\u{ad}ß\u{a0}\u{212a}")]
     {
@@ -278,8 +283,8 @@ fn names_are_compared_after_string_preparation() {
 #[test]
 fn denials_reach_other_encodings_and_unverifiable_signatures_also_after_an_upgrade() {
     for (deny, is_upgrade) in DENIALS.into_iter().flat_map(|deny| [(deny, false), (deny, true)]) {
-        let (mut site, ca) =
-            (if is_upgrade { Site::format_3() } else { Site::new() }, Ca::new("Plant CA", 9, None));
+        let mut site = if is_upgrade { Site::format_3() } else { Site::new() };
+        let ca = Ca::new("Plant CA", 9, None);
         let sessions = ca.odd_leaves().map(|leaf| site.register(&leaf, &[]));
         let namesake = site.register(&Ca::new("Plant CA", 9, None).leaf(1), &[]);
         site.trust("plant", &ca.der);
@@ -297,7 +302,9 @@ fn denials_reach_other_encodings_and_unverifiable_signatures_also_after_an_upgra
 
 #[test]
 fn a_list_covers_the_other_keys_below_its_anchor() {
-    let (mut site, root, foreign) = (Site::new(), Ca::new("Root", 9, None), Ca::new("Root", 9, None));
+    let mut site = Site::new();
+    let root = Ca::new("Root", 9, None);
+    let foreign = Ca::new("Root", 9, None);
     let [old, older, new, namesake] = [&root, &root, &root, &foreign].map(|by| Ca::new("Plant", 8, Some(by)));
     let line = Ca::new("Line", 3, Some(&old));
     site.trust("root", &root.der);
@@ -315,14 +322,16 @@ fn a_list_covers_the_other_keys_below_its_anchor() {
 
 #[test]
 fn a_new_root_key_causes_a_warning_until_a_link_certificate_is_known() {
-    let (mut site, old, new) = (Site::new(), Ca::new("Root", 100, None), Ca::new("Root", 101, None));
+    let mut site = Site::new();
+    let old = Ca::new("Root", 100, None);
+    let new = Ca::new("Root", 101, None);
     site.trust("old", &old.der);
     let sessions: Vec<_> = (1..=25).map(|serial| site.register(&old.leaf(serial), &[])).collect();
     let entries: Vec<_> =
         (1..=25).map(|serial| (serial, if serial == 2 { CertificateHold } else { KeyCompromise })).collect();
     let list = list(&new, 1, None, &entries);
     let warnings = |site: &Site| {
-        plan::import_warnings(&site.0.store, (&tenant(), &name("new")), &config(&new), (&list, None), START)
+        plan::import_warnings(&site.0.store, &tenant(), &name("new"), &config(&new), &list, None, START)
             .expect("reads")
             .concat()
     };
@@ -340,9 +349,11 @@ fn a_new_root_key_causes_a_warning_until_a_link_certificate_is_known() {
 
 #[test]
 fn a_key_that_only_a_leaf_has_certified_revokes_nothing() {
-    let (mut site, root) = (Site::new(), Ca::new("Root", 9, None));
+    let mut site = Site::new();
+    let root = Ca::new("Root", 9, None);
     site.trust("root", &root.der);
-    let (session, device) = (site.register(&root.leaf(1), &[]), Ca::with(params("device", 2), Some(&root)));
+    let session = site.register(&root.leaf(1), &[]);
+    let device = Ca::with(params("device", 2), Some(&root));
     let claimant = Ca::new("Root", 3, Some(&device));
     site.register(&claimant.leaf(4), &[&claimant, &device]);
     site.import("claimant", &claimant, &[(1, KeyCompromise)]);
@@ -360,8 +371,8 @@ fn first_use_stores_no_unverifiable_intermediate() {
 #[test]
 fn denials_pass_through_an_intermediate_that_only_a_source_names() {
     for (deny, order) in DENIALS.into_iter().flat_map(|deny| (0..3).map(move |order| (deny, order))) {
-        let (mut site, root) =
-            (if order == 2 { Site::format_3() } else { Site::new() }, Ca::new("Root", 9, None));
+        let mut site = if order == 2 { Site::format_3() } else { Site::new() };
+        let root = Ca::new("Root", 9, None);
         let line = Ca::new("Line", 1, Some(&root));
         site.trust("plant", &root.der);
         let session = site.register(&line.leaf(5), &[]);
@@ -403,7 +414,8 @@ fn partitions_must_cover_every_certificate_and_reason() {
     for scopes in
         [[point(b"urn:1"), point(b"urn:2")], [only(0x82), only(0x81)], [reasons(0x60), reasons(0x1f)]]
     {
-        let (mut site, ca) = (Site::new(), Ca::new("Plant", 9, None));
+        let mut site = Site::new();
+        let ca = Ca::new("Plant", 9, None);
         for serial in [1, 2] {
             let mut params = params("leaf", serial);
             params.crl_distribution_points =
@@ -485,7 +497,9 @@ fn a_denial_by_time_reaches_a_registration_that_a_new_ca_has_overtaken() {
 #[test]
 fn a_forced_recovery_keeps_the_intermediates_that_a_broker_node_knows() {
     let root = Ca::new("Root", 9, None);
-    let (line, mut lost, mut survivor) = (Ca::new("Line", 1, Some(&root)), Site::new(), Site::new());
+    let line = Ca::new("Line", 1, Some(&root));
+    let mut lost = Site::new();
+    let mut survivor = Site::new();
     let session = survivor.register(&line.leaf(5), &[]);
     lost.import("line", &line, &[]);
     lost.import("root", &root, &[(1, KeyCompromise)]);
@@ -500,7 +514,9 @@ fn a_forced_recovery_keeps_the_intermediates_that_a_broker_node_knows() {
 fn a_forced_recovery_keeps_the_only_link_to_a_revoked_root() {
     for (is_trusted, is_reported) in [(true, true), (true, false), (false, true), (false, false)] {
         let root = Ca::new("Root", 9, None);
-        let (line, mut lost, mut survivor) = (Ca::new("Line", 1, Some(&root)), Site::new(), Site::new());
+        let line = Ca::new("Line", 1, Some(&root));
+        let mut lost = Site::new();
+        let mut survivor = Site::new();
         let leaf = line.leaf(5);
         let [_, session] = [&mut lost, &mut survivor].map(|site| {
             site.trust("root", &root.der);
@@ -536,7 +552,8 @@ fn a_lost_registration_restores_its_chain_in_any_order_unless_a_device_made_it_u
     let plant = Ca::new("Plant", 8, Some(&root));
     let line = Ca::new("Line", 1, Some(&plant));
     for (is_first_use, trusts_root, restored) in [(false, false, 2), (true, true, 2), (true, false, 0)] {
-        let (mut lost, mut survivor) = (Site::new(), Site::new());
+        let mut lost = Site::new();
+        let mut survivor = Site::new();
         lost.trust("root", &root.der);
         if trusts_root {
             survivor.trust("root", &root.der);

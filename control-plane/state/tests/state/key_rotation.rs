@@ -45,12 +45,14 @@ fn sealed_with(key: SealingKeyId) -> [Operation; 3] {
 #[test]
 fn only_one_of_two_concurrent_rotations_succeeds() {
     let mut plane = TestControlPlane::new();
-    let (first, second) = (begin(&mut plane), begin(&mut plane));
+    let first = begin(&mut plane);
+    let second = begin(&mut plane);
     activate(&mut plane, first).expect_err("abandoned");
     activate(&mut plane, second).expect("pending");
     step(&mut plane, KeyRotationStep::Finish(first)).expect("has no effect");
     step(&mut plane, KeyRotationStep::Begin).expect_err("the previous key is still needed");
-    let (keys, applied) = (query::sealing_keys(&plane.store).expect("reads"), plane.revision.0);
+    let keys = query::sealing_keys(&plane.store).expect("reads");
+    let applied = plane.revision.0;
     let ids = [SealingKeyId::FIRST, first, second, SealingKeyId(applied + 1)];
     assert_eq!(ids.map(|id| keys.is_obsolete(id, applied)), [false, true, false, false]);
 }
@@ -88,7 +90,8 @@ fn resealing_covers_every_table_and_restores_no_deleted_key() {
 fn a_periodic_rotation_cannot_bring_back_discarded_ticket_keys() {
     let mut plane = migrated();
     for (new, read, expected) in [(4, None, 4), (5, Some(3), 4), (6, Some(4), 6)] {
-        let (keys, replaces) = (SealedTicketKeys(vec![new]), read.map(|read| Fingerprint::of(&[read])));
+        let keys = SealedTicketKeys(vec![new]);
+        let replaces = read.map(|read| Fingerprint::of(&[read]));
         plane.run_unchecked(Operation::RotateTicketKeys { keys, replaces }).expect("applies");
         assert_eq!(query::ticket_keys(&plane.store).expect("reads"), Some(SealedTicketKeys(vec![expected])));
     }

@@ -149,10 +149,13 @@ fn matches_of_a_selector() {
 }
 
 fn suspend_and_undo_in_ranges(plane: &TestControlPlane, selector: &Selector) {
-    let (mut plane, mut changed) = (crate::replay::copy(plane), 0);
+    let mut plane = crate::replay::copy(plane);
+    let mut changed = 0;
     undo::use_format_7(&mut plane);
     for range in query::selector_ranges(&plane.store, selector).expect("reads") {
-        let (selector, transition, comment) = (selector.clone(), Transition::Suspend, String::new());
+        let selector = selector.clone();
+        let transition = Transition::Suspend;
+        let comment = String::new();
         let operation = Operation::TransitionRange { selector, range, transition, comment };
         let outcome = plane.run_unchecked(undo::part(vec![operation], 7)).expect("suspends");
         assert_eq!(outcome.unchanged, 0, "the ranges overlap");
@@ -166,7 +169,8 @@ fn suspend_and_undo_in_ranges(plane: &TestControlPlane, selector: &Selector) {
 #[test]
 fn the_device_quota_refuses_a_whole_batch_but_no_restored_certificate() {
     let mut plane = TestControlPlane::new();
-    let (key, value) = ("quota_devices".to_owned(), Some("2".to_owned()));
+    let key = "quota_devices".to_owned();
+    let value = Some("2".to_owned());
     plane
         .run(Operation::ChangeSetting(cluster::SettingChange { tenant: None, key, value, before: None }))
         .expect("sets");

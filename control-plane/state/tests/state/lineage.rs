@@ -314,7 +314,8 @@ fn denying_a_device_reaches_a_certificate_that_a_wrong_clock_placed_outside_the_
 fn denials_reach_lost_certificates_although_the_recovering_replica_has_a_slow_clock() {
     let label = Selector::Label { tenant: TenantName::default(), key: name("hall"), value: name("3") };
     for (backup, old) in [start(), start_in_format_3()] {
-        let (new, now) = (signed(&backup, lost(&backup, "pump", 100), Some(&old)), backup.time.plus(2 * DAY));
+        let new = signed(&backup, lost(&backup, "pump", 100), Some(&old));
+        let now = backup.time.plus(2 * DAY);
         let unrelated = signed(&backup, lost(&backup, "valve", 101), None);
         for selector in [Selector::Id(old.id), label.clone(), issued_before(None, now)] {
             for slow in [backup.time.minus(DAY), backup.time.plus(DAY / 2)] {
@@ -369,7 +370,8 @@ fn denials_reach_lost_certificates_although_cluster_time_was_wrong() {
         .run(renewal::RenewalCommand::SetPolicy { tenant: TenantName::default(), policy }.into())
         .expect("sets");
     let label = Selector::Label { tenant: TenantName::default(), key: name("hall"), value: name("3") };
-    let (early, late) = (backup.time.minus(5 * DAY), backup.time.plus(5 * DAY));
+    let early = backup.time.minus(5 * DAY);
+    let late = backup.time.plus(5 * DAY);
     let issued = |time| certificate("default", "pump", 100, Some("ca"), time);
     // An earlier restore from the same backup began an epoch, which is lost too.
     let other = restore(&TestControlPlane { time: late, ..copy(&backup) });
@@ -426,7 +428,8 @@ fn suspend_by_time(plane: &mut TestControlPlane, cutoff: Millis, now: Millis) ->
 #[test]
 fn a_date_beyond_the_clock_tolerance_needs_a_repeat_only_of_denials_before_format_5() {
     let (mut plane, _) = start();
-    let (early, date) = (START.plus(1), START.plus(DAY));
+    let early = START.plus(1);
+    let date = START.plus(DAY);
     plane.time = date;
     let misdated = plane.add("valve", 100, Some("ca"));
     let tolerated = date.minus(2 * limits::SKEW_TOLERANCE_MS);
@@ -501,12 +504,13 @@ fn a_full_page_of_revoked_certificates_may_hide_another_future_date() {
 #[test]
 fn a_cutoff_is_in_doubt_if_it_misses_a_lost_certificate_because_the_recovery_has_a_future_date() {
     let (backup, _) = start();
-    let (now, late) = (backup.time.plus(1), backup.time.plus(5 * DAY));
+    let now = backup.time.plus(1);
+    let late = backup.time.plus(5 * DAY);
     let new = signed(&backup, certificate("default", "new", 100, Some("ca"), late), None);
     let recovered = recover(&backup, &backup);
     for (cutoff, is_missed) in [(now, true), (recovered.time, true), (recovered.time.plus(1), false)] {
-        let (mut plane, by_time) =
-            (TestControlPlane { time: now, ..copy(&recovered) }, issued_before(None, cutoff));
+        let mut plane = TestControlPlane { time: now, ..copy(&recovered) };
+        let by_time = issued_before(None, cutoff);
         let revision = plane.transition(by_time, REVOKE).expect("revokes").revision;
         plane.time = late;
         assert_eq!(

@@ -44,7 +44,8 @@ fn admitted_before(new: &NewCertificate) -> Principal {
 fn an_authority_that_is_trusted_later_denies_by_fingerprint() {
     for transition in [Transition::Suspend, REVOKE, Transition::Delete] {
         let mut plane = TestControlPlane::new();
-        let (mine, other) = (plane.add("d1", 1, None), plane.add("d2", 2, None));
+        let mine = plane.add("d1", 1, None);
+        let other = plane.add("d2", 2, None);
         trust(&mut plane, "factory");
         let outcome = link(&mut plane, "factory", &[&mine]).expect("links");
         assert_eq!((outcome.changed, outcome.unchanged), (1, 0));
@@ -83,7 +84,8 @@ fn linking_to_a_denied_authority_denies_the_certificate() {
 #[test]
 fn reactivating_an_authority_restores_each_certificates_own_state() {
     let mut plane = TestControlPlane::new();
-    let (good, bad) = (plane.add("d1", 1, None), plane.add("d2", 2, None));
+    let good = plane.add("d1", 1, None);
+    let bad = plane.add("d2", 2, None);
     trust(&mut plane, "factory");
     link(&mut plane, "factory", &[&good, &bad]).expect("links");
     plane.transition(Selector::Id(bad.id), Transition::Suspend).expect("suspends one");
@@ -155,7 +157,8 @@ fn too_many_at_once_are_refused() {
     let mut plane = TestControlPlane::new();
     trust(&mut plane, "factory");
     let certificates = vec![CertificateId([7; 16]); limits::LINK_MAX + 1];
-    let (tenant, authority) = (TenantName::default(), name("factory"));
+    let tenant = TenantName::default();
+    let authority = name("factory");
     let refusal =
         plane.run(Operation::LinkCertificates { tenant, authority, certificates }).expect_err("too many");
     assert!(refusal.to_string().contains("link_max"), "{refusal}");

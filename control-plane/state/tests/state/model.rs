@@ -281,7 +281,8 @@ fn step(
         prop_assert_eq!(expected.unwrap_or(outcome.changed), outcome.changed, "{:?}", operation);
     }
     for owned in model.certificates.values() {
-        let (principal, new) = (principal(&owned.new), &owned.new);
+        let principal = principal(&owned.new);
+        let new = &owned.new;
         let verdict = plane.view.verdict(&principal, plane.time);
         let expected = model.verdicts(owned, plane.time);
         prop_assert!(expected.contains(&verdict), "{verdict:?} is none of {expected:?} for {new:?}");
@@ -311,7 +312,8 @@ proptest! {
     /// After each command, [`TestControlPlane::run`] also compares the view with one built from a snapshot.
     #[test]
     fn the_view_agrees_with_a_naive_model(steps in prop::collection::vec((any::<RandomCommand>(), 0..8_u64), 1..80)) {
-        let (mut plane, mut model) = (TestControlPlane::new(), CredentialModel::new());
+        let mut plane = TestControlPlane::new();
+        let mut model = CredentialModel::new();
         for (number, (parts, days)) in (100..).zip(steps) {
             plane.time = plane.time.plus(days * DAY);
             step(&mut plane, &mut model, parts, number)?;
@@ -323,7 +325,8 @@ proptest! {
     /// Replicas that apply the same commands write the same bytes.
     #[test]
     fn equal_commands_give_equal_bytes(steps in prop::collection::vec(any::<RandomCommand>(), 1..40)) {
-        let (mut one, mut two) = (TestControlPlane::new(), TestControlPlane::new());
+        let mut one = TestControlPlane::new();
+        let mut two = TestControlPlane::new();
         let mut model = CredentialModel::new();
         for (number, parts) in (100..).zip(steps) {
             let operation = operation(parts, &model, number, one.time);

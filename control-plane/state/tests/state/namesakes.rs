@@ -36,7 +36,8 @@ struct Signed {
 }
 
 fn sign(common_name: &str, is_ca: bool, parent: Option<&Signed>, ids: KeyIds) -> Signed {
-    let (mut params, key) = (CertificateParams::default(), KeyPair::generate().expect("a key"));
+    let mut params = CertificateParams::default();
+    let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).expect("a key");
     params.distinguished_name.push(DnType::CommonName, common_name);
     params.is_ca = if is_ca { IsCa::Ca(BasicConstraints::Unconstrained) } else { IsCa::NoCa };
     let id = digest(&SHA1_FOR_LEGACY_USE_ONLY, key.der_bytes());
@@ -80,7 +81,8 @@ impl Site {
     /// Does what `authority trust` does for a tenant's administrator. Returns whether that crosses tenants, and
     /// the links to the authority.
     fn trust(&mut self, tenant: &str, named: &str, ca: &Signed) -> (bool, Vec<plan::MissingAuthorityLink>) {
-        let (der, fingerprint) = (ca.der.clone(), Fingerprint::of(&ca.der));
+        let der = ca.der.clone();
+        let fingerprint = Fingerprint::of(&ca.der);
         let authority = Authority { der, fingerprint, sealed_key: None, ..authority(tenant, named) };
         let crosses = self.read(|reader| plan::crosses_tenants(reader, &authority));
         self.run(Operation::CreateAuthority { authority: authority.clone() });
@@ -128,7 +130,8 @@ impl Site {
 
     /// Adds a tenant with a device, and returns the number of signature checks for trusting its two CAs.
     fn add_tenant(&mut self, number: usize, ids: KeyIds) -> u64 {
-        let (tenant, [root, intermediate, leaf]) = (format!("tenant-{number}"), hierarchy(ids));
+        let tenant = format!("tenant-{number}");
+        let [root, intermediate, leaf] = hierarchy(ids);
         self.run(Operation::CreateTenant { name: name(&tenant) });
         self.register(&tenant, &leaf, &[]);
         let before = x509::signature_checks();

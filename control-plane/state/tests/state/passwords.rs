@@ -355,7 +355,8 @@ proptest! {
     /// After each command, [`TestControlPlane::run`] also compares the view with one built from a snapshot.
     #[test]
     fn the_view_agrees_with_a_naive_model(steps in prop::collection::vec(any::<[u8; 4]>(), 1..60)) {
-        let (mut plane, mut model) = (plane(), PasswordModel::default());
+        let mut plane = plane();
+        let mut model = PasswordModel::default();
         for parts in steps {
             step(&mut plane, &mut model, parts)?;
         }
@@ -364,8 +365,10 @@ proptest! {
     /// Replicas that apply the same commands write the same bytes.
     #[test]
     fn equal_commands_give_equal_bytes(steps in prop::collection::vec(any::<[u8; 4]>(), 1..30)) {
-        let (mut one, mut two) = (plane(), plane());
-        let (mut of_one, mut of_two) = (PasswordModel::default(), PasswordModel::default());
+        let mut one = plane();
+        let mut two = plane();
+        let mut of_one = PasswordModel::default();
+        let mut of_two = PasswordModel::default();
         for parts in steps {
             step(&mut one, &mut of_one, parts)?;
             step(&mut two, &mut of_two, parts)?;

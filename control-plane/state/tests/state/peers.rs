@@ -34,7 +34,8 @@ fn peers(plane: &TestControlPlane) -> Vec<(u64, &str, &str)> {
 #[test]
 fn a_broker_is_a_peer_while_it_has_an_address() {
     let mut plane = with_join_token();
-    let (first, second) = (join(&mut plane, "b1", 11), join(&mut plane, "b2", 12));
+    let first = join(&mut plane, "b1", 11);
+    let second = join(&mut plane, "b2", 12);
     assert_eq!(peers(&plane), [], "no node has an address yet");
 
     set(&mut plane, first, "b1.example:7001").expect("sets");

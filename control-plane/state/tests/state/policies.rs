@@ -74,15 +74,16 @@ fn the_policies_of_one_client_are_read_without_those_of_others() {
     }
     assert!(read(&plane, &site("c")).are_in_force());
     plane.run(apply("all", "deny connect", Some(Attachment::Tenant))).expect("applies");
-    let (part, whole) =
-        (read(&plane, &site("b")), plane.view.policies(&TenantName::default()).expect("exist"));
+    let part = read(&plane, &site("b"));
+    let whole = plane.view.policies(&TenantName::default()).expect("exist");
     assert_eq!(part.of(None, &site("b")), whole.of(None, &site("b")));
     assert_eq!(part.of(None, &site("a")).len(), 1, "only the policy of the whole tenant");
 }
 
 #[test]
 fn limits_need_format_5_and_do_not_put_policies_in_force() {
-    let (mut plane, tenant) = (crate::epochs::finalized(), TenantName::default());
+    let mut plane = crate::epochs::finalized();
+    let tenant = TenantName::default();
     // More attachments than a search samples.
     for site in 0..10 {
         let clients = Attachment::Label(name(&format!("site{site}")), None);
@@ -172,9 +173,11 @@ proptest! {
         plane.run(create_device("default", "d1", &[])).expect("creates");
         let label = |value: Option<&str>| Attachment::Label(name("site"), value.map(name));
         let clients = [Attachment::Device(name("d1")), label(None), label(Some("")), Attachment::Tenant];
-        let (mut there, mut pairs) = ([false; 3], Vec::new());
+        let mut there = [false; 3];
+        let mut pairs = Vec::new();
         for (kind, which, of) in steps {
-            let (policy, attachment) = (["a", "b", "c"][which], clients[of].clone());
+            let policy = ["a", "b", "c"][which];
+            let attachment = clients[of].clone();
             let result = match kind {
                 0 => plane.run(apply(policy, "allow connect", Some(attachment.clone()))),
                 1 => plane.run(delete(policy)),

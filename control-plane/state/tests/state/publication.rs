@@ -81,10 +81,12 @@ fn a_crl_is_reissued_halfway_and_its_number_never_falls() -> Result<(), Error> {
 
 #[test]
 fn authority_requests_are_limited_and_deleted_with_their_tenant() -> Result<(), Error> {
-    let (mut plane, tenant): (_, TenantName) = (TestControlPlane::new(), name("acme"));
+    let mut plane = TestControlPlane::new();
+    let tenant: TenantName = name("acme");
     plane.run(Operation::CreateTenant { name: tenant.clone() })?;
     let mut request = |number: u64| {
-        let (tenant, name) = (tenant.clone(), name(&format!("a{number}")));
+        let tenant = tenant.clone();
+        let name = name(&format!("a{number}"));
         let request = AuthorityRequest {
             tenant,
             name,

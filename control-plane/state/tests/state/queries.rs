@@ -12,7 +12,8 @@ use crate::support::*;
 
 /// Collects the items from all pages of a list.
 pub(crate) fn all<T>(mut page: impl FnMut(Option<&PageToken>) -> Page<T>) -> Vec<T> {
-    let (mut items, mut token) = (Vec::new(), None);
+    let mut items = Vec::new();
+    let mut token = None;
     loop {
         let Page { items: more, next } = page(token.as_ref());
         items.extend(more);
@@ -94,7 +95,8 @@ fn tenants_devices_and_authorities() {
         plane.run(create_device("t1", &format!("d{number}"), &[("site", site)])).expect("creates");
     }
     plane.run(create_device("t1", "d", &[("site", "north-2")])).expect("creates");
-    let (key, value): (LabelKey, LabelValue) = (name("site"), name("north"));
+    let key: LabelKey = name("site");
+    let value: LabelValue = name("north");
     let devices = |label| {
         all(|token| query::list_devices(&plane.store, &name("t1"), label, 2, token).expect("reads")).len()
     };
@@ -171,7 +173,8 @@ impl Reader for CountingReader<'_> {
 
 #[test]
 fn the_rows_read_for_a_page_do_not_depend_on_the_fleet() {
-    let (mut plane, tenant) = (TestControlPlane::new(), TenantName::default());
+    let mut plane = TestControlPlane::new();
+    let tenant = TenantName::default();
     for number in 0..3_000 {
         let new = certificate("default", &format!("d{number}"), number, Some("ca"), START);
         plane.run_unchecked(Operation::AddCertificate { certificate: Box::new(new) }).expect("adds");

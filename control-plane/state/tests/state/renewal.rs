@@ -58,7 +58,9 @@ pub(crate) fn renew_and_connect(plane: &mut TestControlPlane, old: &NewCertifica
 }
 
 fn create_token(plane: &mut TestControlPlane) {
-    let (tenant, device, not_after) = (TenantName::default(), name("pump"), plane.time.plus(DAY));
+    let tenant = TenantName::default();
+    let device = name("pump");
+    let not_after = plane.time.plus(DAY);
     plane
         .run(RenewalCommand::CreateToken { tenant, device, fingerprint: TOKEN, not_after }.into())
         .expect("creates");

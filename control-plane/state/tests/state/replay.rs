@@ -14,7 +14,8 @@ const REVISION: u64 = 1_000_000_000;
 
 /// Restores a cluster from a backup of `backup` at its latest revision.
 pub(crate) fn restore(backup: &TestControlPlane) -> TestControlPlane {
-    let (store, revision) = (backup.store.clone(), backup.revision.max(Revision(REVISION)));
+    let store = backup.store.clone();
+    let revision = backup.revision.max(Revision(REVISION));
     let view = snapshot_view(&store, revision);
     let mut plane =
         TestControlPlane { store, view, revision, time: backup.time, event: None, affected: Vec::new() };
@@ -27,8 +28,10 @@ pub(crate) fn restore(backup: &TestControlPlane) -> TestControlPlane {
         joined: backup.time,
         revision: None,
     };
-    let (replicas, ticket_keys) = (Vec::new(), SealedTicketKeys(vec![4]));
-    let (revision, time) = (backup.revision, backup.time);
+    let replicas = Vec::new();
+    let ticket_keys = SealedTicketKeys(vec![4]);
+    let revision = backup.revision;
+    let time = backup.time;
     plane
         .run(Operation::Restore { node, replicas, ticket_keys, revision, time, archive: None })
         .expect("restores");
@@ -94,7 +97,8 @@ fn bulk_batches_are_atomic_and_replayed_entry_by_entry() {
     lost.run(batch(&new.clone().map(|new| Operation::AddCertificate { certificate: Box::new(new) })))
         .expect("adds");
     lost.run(batch(&[revoke("c"), revoke("absent")])).expect_err("one refusal refuses all");
-    let (tenant, reason) = (name("default"), RevocationReason::Unspecified);
+    let tenant = name("default");
+    let reason = RevocationReason::Unspecified;
     let serial =
         RevokedSerial { tenant, issuer: vec![0x30, 0], serial: name("0x77"), issuer_key: Vec::new(), reason };
     let unseen = Operation::RevokeUnseenSerial { serial, comment: String::new() };

@@ -115,7 +115,8 @@ fn setting_and_resetting() {
 /// A replica of release 0.5.0 proposes any key with `SetSetting`, and all replicas must refuse it alike.
 #[test]
 fn topic_token_changes_only_with_its_own_operation() {
-    let (mut plane, pattern) = (TestControlPlane::new(), "a/{token}");
+    let mut plane = TestControlPlane::new();
+    let pattern = "a/{token}";
     let released = set_setting("topic_token", Some(pattern));
     assert_eq!(released.features().count(), 0);
     let refusal = plane.run(released).expect_err("an unknown key").to_string();
@@ -223,8 +224,8 @@ fn quota_values() {
         ("quota_overflow", "reject", Some("reject")),
         ("quota_overflow", "drop", None),
     ] {
-        let (mut settings, definition) =
-            (quota::QuotaSettings::default(), quota::definition(key).expect("a key"));
+        let mut settings = quota::QuotaSettings::default();
+        let definition = quota::definition(key).expect("a key");
         let result = settings.set(definition, Some(value)).map(|()| settings.show(definition));
         assert_eq!(result.ok().as_deref(), shown, "{key} = {value}");
     }

@@ -28,7 +28,8 @@ impl TestControlPlane {
     }
 
     pub(crate) fn empty() -> TestControlPlane {
-        let (store, view) = (MemoryStore::new(), View::new());
+        let store = MemoryStore::new();
+        let view = View::new();
         TestControlPlane {
             store,
             view,

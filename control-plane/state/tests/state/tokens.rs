@@ -10,7 +10,8 @@ fn fingerprint(number: u8) -> Fingerprint {
 }
 
 pub(crate) fn add(number: u8, device: &str, not_after: Option<Millis>) -> Operation {
-    let (tenant, device) = (TenantName::default(), name(device));
+    let tenant = TenantName::default();
+    let device = name(device);
     let token = NewToken { fingerprint: fingerprint(number), tenant, device, not_after };
     Operation::AddToken { token: Box::new(token) }
 }

@@ -22,7 +22,8 @@ pub(crate) fn use_format_7(plane: &mut TestControlPlane) {
 pub(crate) fn undo(plane: &mut TestControlPlane, revision: Revision) -> u64 {
     let tenant = TenantName::default();
     let change = suspensions::change_at(&plane.store, &tenant, revision).expect("reads");
-    let (mut token, mut lifted) = (None, 0);
+    let mut token = None;
+    let mut lifted = 0;
     loop {
         let page = suspensions::held_by(&plane.store, &tenant, change, token.as_ref()).expect("reads");
         let undo = |target| Operation::UndoSuspension {
@@ -59,7 +60,8 @@ fn fleet() -> (TestControlPlane, Vec<NewCertificate>) {
     let mut plane = TestControlPlane::new();
     use_format_7(&mut plane);
     let add = |number: u32| {
-        let (device, site) = (format!("d{number}"), (number % 2).to_string());
+        let device = format!("d{number}");
+        let site = (number % 2).to_string();
         plane.run(create_device("default", &device, &[("site", &site)])).expect("creates");
         plane.time = START.plus(number.into());
         plane.add(&device, number, Some("ca"))
@@ -160,7 +162,8 @@ fn random_histories_match_the_reference() {
     let check = |steps: Vec<(usize, u8, u8, usize)>| {
         let (mut plane, certificates) = fleet();
         // The certificates, and then the devices.
-        let (mut holders, mut made) = (vec![BTreeSet::new(); 12], Vec::new());
+        let mut holders = vec![BTreeSet::new(); 12];
+        let mut made = Vec::new();
         for (id, (n, kind, action, earlier)) in (1..).zip(steps) {
             let tenant = TenantName::default();
             let (selectors, reached): (Vec<_>, Vec<_>) = match kind {

@@ -13,7 +13,8 @@ fn operation(tenant: &str, webhook: &str, step: WebhookStep) -> Operation {
 }
 
 fn create(filter_bytes: usize, batch_size: u32) -> WebhookStep {
-    let (url, sealed_secret) = (Some("https://hooks.example/a".to_owned()), Some(vec![1].into()));
+    let url = Some("https://hooks.example/a".to_owned());
+    let sealed_secret = Some(vec![1].into());
     WebhookStep::Create(
         "f".repeat(filter_bytes),
         WebhookOptions { url, sealed_secret, batch_size: Some(batch_size), sealed_authorization: None },
@@ -35,7 +36,8 @@ fn webhooks_are_limited_and_end_with_their_tenant() {
     }
     let largest = operation("default", "a", create(WEBHOOK_FILTER_BYTES_MAX, WEBHOOK_BATCH_MAX));
     assert_eq!(plane.run(largest.clone()).expect_err("the cluster is full").code(), "limit");
-    let (selector, transition) = (Selector::Tenant(name("t0")), Transition::Delete);
+    let selector = Selector::Tenant(name("t0"));
+    let transition = Transition::Delete;
     plane.run(change_state(selector, transition)).expect("deletes");
     plane.run(largest).expect("there is room");
 }
@@ -66,7 +68,8 @@ fn an_authorization_header_stays_with_its_origin() {
         ("https://third.example/", Some(Vec::new()), true, None),
         ("https://hooks.example/a", None, true, None),
     ] {
-        let (needs_feature, sealed_authorization) = (given.is_some(), given.map(Into::into));
+        let needs_feature = given.is_some();
+        let sealed_authorization = given.map(Into::into);
         let options =
             WebhookOptions { url: Some(url.to_owned()), sealed_authorization, ..Default::default() };
         let update = operation("default", "a", WebhookStep::Update(options));

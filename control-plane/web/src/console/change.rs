@@ -73,7 +73,8 @@ impl TransitionTargetKind {
         tenant: &str,
         name: &str,
     ) -> String {
-        let (verb, kind) = (transition.verb().to_lowercase(), self.to_string());
+        let verb = transition.verb().to_lowercase();
+        let kind = self.to_string();
         link::with("/change", &[("transition", &verb), ("kind", &kind), ("tenant", tenant), ("name", name)])
     }
 
@@ -128,7 +129,8 @@ impl CredentialTransitionKind {
 
 impl ChangeQuery {
     fn selector(&self) -> Result<Selector, Problem> {
-        let (tenant, name) = (self.tenant.trim().to_owned(), self.name.clone());
+        let tenant = self.tenant.trim().to_owned();
+        let name = self.name.clone();
         Ok(match self.kind {
             TransitionTargetKind::Device => Selector::Device(v1::DeviceName { tenant, name }),
             TransitionTargetKind::Certificate => Selector::CertificateId(name),
@@ -271,7 +273,8 @@ fn effect(browser: &ConsoleSession, change: &ChangeQuery, preview: v1::Transitio
 async fn render_delay_notice(browser: &ConsoleSession) -> Result<Markup, Problem> {
     let settings = browser.settings().await?;
     let value = |key: &str| settings.iter().find(|one| one.key == key).map_or("", |one| one.value.as_str());
-    let (lease, grace) = (value("lease"), value("stale_grace"));
+    let lease = value("lease");
+    let grace = value("stale_grace");
     Ok(html! {
         p {
             "The change normally takes effect within milliseconds. An unreachable broker node "

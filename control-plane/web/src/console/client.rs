@@ -167,7 +167,8 @@ fn details(live: Option<&v1::SessionActivity>, stored: Option<&v1::KeptSession>)
     }
     let rows =
         backlog.subscriptions.iter().map(|(filter, qos)| [html! { code { (filter) } }, parts::cell(qos)]);
-    let (shown, all) = (rows.len() as u64, backlog.subscriptions_count);
+    let shown = rows.len() as u64;
+    let all = backlog.subscriptions_count;
     html! {
         (parts::facts(&facts))
         @if all == 0 { (parts::empty("This client has no subscriptions.", "")) }

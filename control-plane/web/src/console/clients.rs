@@ -39,7 +39,8 @@ pub(super) async fn page(
     ConsoleQueryExtractor(query): ConsoleQueryExtractor<ClientsQuery>,
 ) -> HtmlResult {
     let tenant = browser.tenant(&query.tenant);
-    let (caller, text) = (browser.caller_in(&tenant)?, query.text.trim());
+    let caller = browser.caller_in(&tenant)?;
+    let text = query.text.trim();
     let sort = if query.sort.is_empty() { ORDERS[0].0 } else { query.sort.as_str() };
     let order = SessionOrder::named(sort)
         .ok_or_else(|| ApiError::invalid("sort", sort, "select an order from the list"))?;

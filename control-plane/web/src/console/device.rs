@@ -23,7 +23,7 @@ pub(super) async fn page(
     browser: ConsoleSession,
     ConsolePathExtractor((tenant, name)): ConsolePathExtractor<(String, String)>,
 ) -> HtmlResult {
-    let now = device(&browser, (&tenant, &name), live::INITIAL_RENDER_TIMEOUT).await?;
+    let now = device(&browser, &tenant, &name, live::INITIAL_RENDER_TIMEOUT).await?;
     let follow = format!("/live{}", link::device(&tenant, &name));
     browser.page(MenuItem::Devices, &name, html! { div data-live=(follow) { (now) } })
 }
@@ -33,14 +33,16 @@ pub(super) async fn live(
     ConsolePathExtractor((tenant, name)): ConsolePathExtractor<(String, String)>,
 ) -> Response {
     live::stream_fragment(browser, move |browser| {
-        let (tenant, name) = (tenant.clone(), name.clone());
-        async move { Ok((device(&browser, (&tenant, &name), live::NO_TIMEOUT).await?, true)) }
+        let tenant = tenant.clone();
+        let name = name.clone();
+        async move { Ok((device(&browser, &tenant, &name, live::NO_TIMEOUT).await?, true)) }
     })
 }
 
 async fn device(
     browser: &ConsoleSession,
-    (tenant, name): (&str, &str),
+    tenant: &str,
+    name: &str,
     timeout: Duration,
 ) -> Result<Markup, Problem> {
     let named = v1::DeviceName { tenant: tenant.to_owned(), name: name.to_owned() };
@@ -61,7 +63,8 @@ async fn device(
             // A failed diagnosis must not hide the button that suspends the device.
             Err(problem) => (problem.render_fragment(), Markup::default()),
         };
-    let (of, named) = (tenant.parse().map_err(ApiError::from)?, name.parse().map_err(ApiError::from)?);
+    let of = tenant.parse().map_err(ApiError::from)?;
+    let named = name.parse().map_err(ApiError::from)?;
     let verdicts = browser.api().device_verdicts(&browser.caller(), of, named).await?;
     Ok(html! {
         (summary)

@@ -10,10 +10,7 @@ use super::response::{HtmlResult, html_response};
 use super::signed_in::ConsoleSession;
 use super::{Problem, link};
 
-pub(super) async fn load(
-    browser: &ConsoleSession,
-    (tenant, name): (String, String),
-) -> Result<Device, Problem> {
+pub(super) async fn load(browser: &ConsoleSession, tenant: String, name: String) -> Result<Device, Problem> {
     let found = browser.api().show_device(browser.caller(), v1::DeviceName { tenant, name }).await?;
     found
         .device

@@ -24,10 +24,10 @@ pub(super) struct PasswordForm {
 
 pub(super) async fn page(
     browser: ConsoleSession,
-    ConsolePathExtractor(path): ConsolePathExtractor<(String, String)>,
+    ConsolePathExtractor((tenant, name)): ConsolePathExtractor<(String, String)>,
 ) -> HtmlResult {
     browser.require(AdminAction::SetPassword)?;
-    let device = device_form::load(&browser, path).await?;
+    let device = device_form::load(&browser, tenant, name).await?;
     let own = link::about_device("password", &device.tenant, &device.name);
     let content = html! {
         p { "The device sends these as its MQTT username and password. If the username exists, its password is replaced." }
@@ -85,7 +85,7 @@ pub(super) async fn set(
             p .actions { (root) }
         }
         (step)
-        (connect::instructions(&browser, (&stored.tenant, &stored.device), credential, done.revision).await)
+        (connect::instructions(&browser, &stored.tenant, &stored.device, credential, done.revision).await)
     };
     device_form::result(&browser, &headers, "Password set", content)
 }

@@ -25,10 +25,10 @@ pub(super) struct TokenForm {
 
 pub(super) async fn page(
     browser: ConsoleSession,
-    ConsolePathExtractor(path): ConsolePathExtractor<(String, String)>,
+    ConsolePathExtractor((tenant, name)): ConsolePathExtractor<(String, String)>,
 ) -> HtmlResult {
     browser.require(AdminAction::CreateToken)?;
-    let device = device_form::load(&browser, path).await?;
+    let device = device_form::load(&browser, tenant, name).await?;
     let own = link::about_device("token", &device.tenant, &device.name);
     let content = html! {
         p { "The device sends the token as its MQTT username, and needs no certificate of its own." }
@@ -53,13 +53,14 @@ pub(super) async fn create(
         0 => 0,
         ttl => browser.api().now().plus(ttl).0,
     };
-    let (root, chosen) = (connect::root_download(&browser).await?, form.token.trim());
+    let root = connect::root_download(&browser).await?;
+    let chosen = form.token.trim();
     parse_optional::<TokenText>("token", chosen).map_err(ApiError::from)?;
     let step = prerequisites::for_tokens(&browser, "").await?;
     let message = v1::CreateTokenRequest { tenant, device, not_after_ms, text: chosen.to_owned() };
     let created = browser.api().create_token(browser.caller(), message).await?;
-    let (token, text) =
-        (created.token.unwrap_or_default(), if chosen.is_empty() { &created.text } else { chosen });
+    let token = created.token.unwrap_or_default();
+    let text = if chosen.is_empty() { &created.text } else { chosen };
     let credential = ClientCredential::Token(text);
     let content = html! {
         section .issued {
@@ -71,7 +72,7 @@ pub(super) async fn create(
             p .actions { (root) }
         }
         (step)
-        (connect::instructions(&browser, (&token.tenant, &token.device), credential, created.revision).await)
+        (connect::instructions(&browser, &token.tenant, &token.device, credential, created.revision).await)
     };
     device_form::result(&browser, &headers, "Token created", content)
 }

@@ -31,7 +31,8 @@ pub(super) async fn anonymous_page(
     ConsoleQueryExtractor(DiagnosisQuery { tenant, id }): ConsoleQueryExtractor<DiagnosisQuery>,
 ) -> HtmlResult {
     let tenant = browser.tenant(&tenant);
-    let (title, trace) = (format!("Anonymous client {id}"), link::trace(&tenant, "client_id", &id));
+    let title = format!("Anonymous client {id}");
+    let trace = link::trace(&tenant, "client_id", &id);
     let request = v1::DiagnoseRequest { tenant, client_id: id, ..Default::default() };
     let found = browser.api().diagnose(browser.caller(), request).await?;
     let device = found.client.as_ref().filter(|client| !client.device.is_empty());
@@ -136,7 +137,8 @@ fn connections(found: &v1::Diagnosis) -> Markup {
         "Queued",
         "Dropped",
     ];
-    let (shown, all) = (found.connections.len() as u64, found.connections_count);
+    let shown = found.connections.len() as u64;
+    let all = found.connections_count;
     html! {
         (parts::table("Connections", heads, rows))
         @if shown < all { p { "Showing the newest " (shown) " of " (parts::counted(all, "connection")) "." } }

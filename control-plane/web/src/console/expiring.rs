@@ -77,7 +77,8 @@ async fn list(
     let started = Instant::now();
     let mut found = v1::ListCertificatesResponse { next_page_token: cursor, ..Default::default() };
     loop {
-        let (tenant, page_token) = (tenant.to_owned(), found.next_page_token);
+        let tenant = tenant.to_owned();
+        let page_token = found.next_page_token;
         let list =
             Some(v1::ListCertificatesRequest { tenant, page_size: ROWS, page_token, ..Default::default() });
         let message =

@@ -94,7 +94,8 @@ async fn fence(browser: &ConsoleSession, revision: u64) -> Result<(Markup, bool)
 }
 
 fn sentence(fence: &Fence, is_in_progress: bool) -> String {
-    let (nodes, unsettled) = (fence.nodes.len() as u64, fence.unsettled() as u64);
+    let nodes = fence.nodes.len() as u64;
+    let unsettled = fence.unsettled() as u64;
     let cut = fence.nodes.iter().map(|node| node.sessions_cut).sum::<u64>();
     match (nodes, unsettled) {
         (0, _) => "Effective: the cluster has no broker nodes.".to_owned(),

@@ -107,7 +107,9 @@ pub(super) async fn devices(
 
 pub(super) fn card(browser: &ConsoleSession, finding: &v1::Finding) -> Markup {
     let Some(name) = &finding.client else { return html! {} };
-    let (tenant, device, target) = (&name.tenant, &name.device, TransitionTargetKind::Device);
+    let tenant = &name.tenant;
+    let device = &name.device;
+    let target = TransitionTargetKind::Device;
     let may_suspend = !finding.suspend_command.is_empty() && target.is_changeable_by(browser);
     let may_mark = !device.is_empty() && browser.may(AdminAction::SetLabels);
     html! {

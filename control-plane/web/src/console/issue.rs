@@ -118,7 +118,8 @@ pub(super) async fn issue(
 
 async fn files(browser: &ConsoleSession, form: IssueForm) -> Result<Markup, Problem> {
     let IssueForm { tenant, device, common_name, authority, valid_for, csr, password } = form;
-    let (device, common_name) = (device.trim().to_owned(), common_name.trim().to_owned());
+    let device = device.trim().to_owned();
+    let common_name = common_name.trim().to_owned();
     check(&csr, &password)?;
     let ttl_ms = ttl(&valid_for)?;
     let root = connect::root_download(browser).await?;
@@ -153,8 +154,9 @@ async fn files(browser: &ConsoleSession, form: IssueForm) -> Result<Markup, Prob
     let issued = IssuedCertificateView::new(response)
         .ok_or_else(|| Problem::new(StatusCode::INTERNAL_SERVER_ERROR, "The response has no certificate."))?;
     let credential = if bundle.is_some() { ClientCredential::Pkcs12 } else { ClientCredential::PemFiles };
-    let owner = (issued.certificate.tenant.as_str(), issued.certificate.device.as_str());
-    let instructions = connect::instructions(browser, owner, credential, revision).await;
+    let certificate = &issued.certificate;
+    let instructions =
+        connect::instructions(browser, &certificate.tenant, &certificate.device, credential, revision).await;
     Ok(html! { (result(&issued, &root, bundle.as_deref())) (instructions) })
 }
 

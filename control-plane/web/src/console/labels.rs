@@ -24,31 +24,35 @@ pub(super) struct LabelsForm {
 
 pub(super) async fn page(
     browser: ConsoleSession,
-    ConsolePathExtractor(path): ConsolePathExtractor<(String, String)>,
+    ConsolePathExtractor((tenant, name)): ConsolePathExtractor<(String, String)>,
 ) -> HtmlResult {
-    let device = device_form::load(&browser, path.clone()).await?;
+    let device = device_form::load(&browser, tenant.clone(), name.clone()).await?;
     let labels = texts(&device).collect::<Vec<_>>().join("\n");
-    render(&browser, &path, &LabelsForm { before: labels.clone(), labels }, None)
+    render(&browser, &tenant, &name, &LabelsForm { before: labels.clone(), labels }, None)
 }
 
 pub(super) async fn save(
     browser: ConsoleSession,
-    ConsolePathExtractor(path): ConsolePathExtractor<(String, String)>,
+    ConsolePathExtractor((tenant, name)): ConsolePathExtractor<(String, String)>,
     ConsoleFormExtractor(form): ConsoleFormExtractor<LabelsForm>,
 ) -> Result<Response, Problem> {
-    Ok(match apply(&browser, path.clone(), &form).await {
+    Ok(match apply(&browser, tenant.clone(), name.clone(), &form).await {
         Ok(next) => Redirect::to(&next).into_response(),
-        Err(problem) => (problem.status, render(&browser, &path, &form, Some(&problem))?).into_response(),
+        Err(problem) => {
+            (problem.status, render(&browser, &tenant, &name, &form, Some(&problem))?).into_response()
+        }
     })
 }
 
 /// Returns the URL of the change's fence, or of the device if nothing changed.
 async fn apply(
     browser: &ConsoleSession,
-    (tenant, name): (String, String),
+    tenant: String,
+    name: String,
     form: &LabelsForm,
 ) -> Result<String, Problem> {
-    let (before, mut set) = (parse(&form.before)?, parse(&form.labels)?);
+    let before = parse(&form.before)?;
+    let mut set = parse(&form.labels)?;
     let keys = before.iter().map(|label| label.key.clone());
     let remove: Vec<_> = keys.filter(|key| set.iter().all(|label| label.key != *key)).collect();
     set.retain(|label| !before.contains(label));
@@ -64,7 +68,8 @@ async fn apply(
 
 fn render(
     browser: &ConsoleSession,
-    (tenant, name): &(String, String),
+    tenant: &str,
+    name: &str,
     form: &LabelsForm,
     problem: Option<&Problem>,
 ) -> HtmlResult {

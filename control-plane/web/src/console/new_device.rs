@@ -37,7 +37,8 @@ pub(super) async fn create(
 }
 
 async fn create_device(browser: &ConsoleSession, form: &DeviceForm) -> Result<v1::Device, Problem> {
-    let (tenant, name) = (form.tenant.trim().to_owned(), form.name.clone());
+    let tenant = form.tenant.trim().to_owned();
+    let name = form.name.clone();
     let message = v1::CreateDeviceRequest { tenant, name, labels: labels::parse(&form.labels)? };
     Ok(browser.api().create_device(browser.caller(), message).await?.device.unwrap_or_default())
 }

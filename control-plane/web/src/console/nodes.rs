@@ -16,7 +16,8 @@ pub(super) async fn page(browser: ConsoleSession) -> HtmlResult {
     let (mut status, shedding) = status(&browser).await?;
     status.nodes.sort_by(|a, b| a.name.cmp(&b.name));
     let of_kind = |kind: NodeKind| status.nodes.iter().filter(|node| node.kind == kind).collect::<Vec<_>>();
-    let (brokers, replicas) = (of_kind(NodeKind::Broker), of_kind(NodeKind::Replica));
+    let brokers = of_kind(NodeKind::Broker);
+    let replicas = of_kind(NodeKind::Replica);
     let state = |node: &ClusterNodeView| {
         let (tone, drain) =
             if node.sessions == 0 { (Tone::Plain, "drained") } else { (Tone::Open, "draining") };
@@ -74,7 +75,8 @@ pub(super) async fn page(browser: ConsoleSession) -> HtmlResult {
 
 /// Returns the cluster's status with its archive, and the IDs of the broker nodes that shed load.
 pub(super) async fn status(browser: &ConsoleSession) -> Result<(ClusterStatusView, Vec<u64>), Problem> {
-    let (api, caller) = (browser.api(), browser.caller());
+    let api = browser.api();
+    let caller = browser.caller();
     let (status, archive, shedding) = tokio::try_join!(
         api.show_cluster(browser.caller(), v1::ClusterStatusRequest {}),
         api.show_archive(browser.caller(), v1::ShowArchiveRequest {}),

@@ -187,7 +187,8 @@ mod tests {
             ("/backup", 0, 0, "", ">Unknown<"),
             ("/backup", 7, 90_000, "full", ">1m 30s</strong> backup lag, failing"),
         ] {
-            let (location, error) = (location.to_owned(), error.to_owned());
+            let location = location.to_owned();
+            let error = error.to_owned();
             let archive =
                 ArchiveStatus::new(v1::ArchiveStatus { location, revision, lag_ms, error, base_time_ms: 0 });
             let shown = backup_lag(archive.as_ref()).into_string();

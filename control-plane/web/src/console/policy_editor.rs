@@ -41,7 +41,8 @@ impl PolicyForm {
     }
 
     fn change(&self) -> Result<PolicyChange, Problem> {
-        let (v1::PolicyName { tenant, name }, clients) = (self.policy_name(), self.attachment()?);
+        let v1::PolicyName { tenant, name } = self.policy_name();
+        let clients = self.attachment()?;
         Ok(match self.removal.as_str() {
             "" => {
                 let policy = Some(v1::Policy { tenant, name, text: self.text.clone() });
@@ -152,7 +153,8 @@ pub(super) async fn apply(
 
 /// Renders the effect of a change, and a form that applies exactly that change.
 async fn render_preview(browser: &ConsoleSession, form: &PolicyForm) -> Result<Markup, Problem> {
-    let (caller, change) = (browser.caller(), form.change()?);
+    let caller = browser.caller();
+    let change = form.change()?;
     let preview = browser.api().preview_policies(&caller, change.clone()).await?;
     let PolicyForm { tenant, name, removal, text, clients, target, test } = form;
     let fields = [

@@ -35,7 +35,8 @@ impl PolicyTestForm {
             v1::PolicyAction::Connect => (String::new(), 0),
             _ => (self.topic.clone(), self.qos.parse().unwrap_or(u32::MAX)),
         };
-        let (device, client_id) = (self.device.trim().to_owned(), self.client_id.clone());
+        let device = self.device.trim().to_owned();
+        let client_id = self.client_id.clone();
         let subject = Some(v1::PolicySubject { tenant: tenant.to_owned(), device, client_id });
         let request = v1::TestPolicyRequest {
             subject,

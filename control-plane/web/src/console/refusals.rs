@@ -43,7 +43,8 @@ struct Row<'a> {
 }
 
 pub(super) fn table(browser: &ConsoleSession, refusals: &[Refusal]) -> Markup {
-    let (rows, now) = (by_cause(refusals), browser.api().now());
+    let rows = by_cause(refusals);
+    let now = browser.api().now();
     if rows.is_empty() {
         return parts::empty("No clients were refused recently.", "");
     }

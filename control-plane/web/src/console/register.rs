@@ -20,10 +20,10 @@ const SELF_SIGN: &str = "openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve
 
 pub(super) async fn page(
     browser: ConsoleSession,
-    ConsolePathExtractor(path): ConsolePathExtractor<(String, String)>,
+    ConsolePathExtractor((tenant, name)): ConsolePathExtractor<(String, String)>,
 ) -> HtmlResult {
     browser.require(AdminAction::RegisterCertificate)?;
-    let device = device_form::load(&browser, path).await?;
+    let device = device_form::load(&browser, tenant, name).await?;
     render(&browser, &device.tenant, &device.name, &link::device(&device.tenant, &device.name)).await
 }
 
@@ -96,7 +96,7 @@ pub(super) async fn register(
             p { "Download the CA certificate with which the device verifies the broker:" }
             p .actions { (root) }
         }
-        (connect::instructions(&browser, (&one.tenant, &one.device), ClientCredential::PemFiles, done.revision).await)
+        (connect::instructions(&browser, &one.tenant, &one.device, ClientCredential::PemFiles, done.revision).await)
     };
     device_form::result(&browser, &headers, "Certificate registered", content)
 }

@@ -83,11 +83,14 @@ impl Selection {
         let invalid = |text: &str| Problem::new(StatusCode::BAD_REQUEST, text);
         let action = Action::ALL.into_iter().find(|action| action.verb() == one("verb"));
         let action = action.ok_or_else(|| invalid("Select an action."))?;
-        let (devices, label) = (all("device"), one("label"));
+        let devices = all("device");
+        let label = one("label");
         if action == Action::Label && labels::parse(&label)?.len() != 1 {
             return Err(invalid("Enter one label as key=value."));
         }
-        let (tenant, certificates, comment) = (one("tenant"), all("certificate"), one("comment"));
+        let tenant = one("tenant");
+        let certificates = all("certificate");
+        let comment = one("comment");
         let matching = all("matching").pop_first();
         let selection = Selection { tenant, action, devices, matching, certificates, label, comment };
         selection.check_count().map(|()| selection)
@@ -315,7 +318,9 @@ pub(super) async fn preview(
         return change.preview(&browser, html! { (selected) (selection.confirmation()) }).await;
     }
     selection.list_matching(&browser).await?;
-    let (started, mut rows, mut total) = (Instant::now(), Vec::new(), Effect::default());
+    let started = Instant::now();
+    let mut rows = Vec::new();
+    let mut total = Effect::default();
     for name in &selection.devices {
         let effect = if started.elapsed() > DRY_RUN_TIME {
             total.warnings.push("the dry run took too long, so its counts omit some devices".to_owned());
@@ -366,7 +371,9 @@ pub(super) async fn apply(
         return change.apply(&browser).await;
     }
     selection.list_matching(&browser).await?;
-    let (mut revisions, mut warnings, mut failures) = (Vec::new(), Vec::new(), Vec::new());
+    let mut revisions = Vec::new();
+    let mut warnings = Vec::new();
+    let mut failures = Vec::new();
     let mut is_available = true;
     for name in &selection.devices {
         let device = parts::device(&selection.tenant, name);

@@ -118,7 +118,8 @@ pub(super) fn set_cookie(
     cookies: impl IntoIterator<Item = String>,
     is_plain_loopback: bool,
 ) -> Result<HeaderMap, Problem> {
-    let (mut headers, secure) = (HeaderMap::new(), if is_plain_loopback { "" } else { "; Secure" });
+    let mut headers = HeaderMap::new();
+    let secure = if is_plain_loopback { "" } else { "; Secure" };
     for cookie in cookies {
         let mut value = HeaderValue::try_from(format!("{cookie}; Path=/; HttpOnly; SameSite=Lax{secure}"))
             .map_err(|error| Problem::new(StatusCode::SERVICE_UNAVAILABLE, error.to_string()))?;

@@ -79,7 +79,8 @@ pub(super) async fn live(
 type Updates = ResponseStream<v1::TraceUpdate>;
 
 async fn start(browser: &ConsoleSession, query: TraceQuery) -> Result<Updates, ApiError> {
-    let (tenant, duration_ms) = (query.tenant.trim().to_owned(), u64::from(query.minutes) * 60_000);
+    let tenant = query.tenant.trim().to_owned();
+    let duration_ms = u64::from(query.minutes) * 60_000;
     let mut request = v1::TraceRequest { tenant, duration_ms, ..Default::default() };
     match query.by.as_str() {
         "device" => request.device = query.target,

@@ -13,17 +13,26 @@ const SPAN_STEP_S: u64 = 180;
 /// A line's name, and its values, newest first.
 type Series = (&'static str, Vec<u64>);
 
+/// The unit of a chart's axis.
+#[derive(Clone, Copy)]
+struct Unit {
+    name: &'static str,
+    /// Converts a value to this unit.
+    divisor: u64,
+}
+
 pub(super) fn charts(Traffic { samples, quota_drops, missing }: &Traffic, tenant: &str) -> Markup {
     let length = samples.len().max(quota_drops.len()).min(TRAFFIC_SAMPLES);
     let line = |value: fn(&TrafficSample) -> u64| samples.iter().take(length).map(value).collect::<Vec<_>>();
     let mut quota_drops = quota_drops.clone();
     quota_drops.resize(length, 0);
     let span_s = (length.saturating_sub(1) as u64 * TRAFFIC_INTERVAL_S).max(1).next_multiple_of(SPAN_STEP_S);
-    let rate = ("messages/s", TRAFFIC_INTERVAL_S);
+    let clients = Unit { name: "clients", divisor: 1 };
+    let rate = Unit { name: "messages/s", divisor: TRAFFIC_INTERVAL_S };
     html! {
         (parts::missing_nodes(missing))
         div .charts {
-            (chart("Connections", ("clients", 1), &[("Connected", line(|of| of.connections))], span_s))
+            (chart("Connections", clients, &[("Connected", line(|of| of.connections))], span_s))
             (chart("Message rate", rate, &[("Received", line(|of| of.received)), ("Sent", line(|of| of.sent))], span_s))
             (chart("Drops", rate, &[("Slow clients", line(|of| of.dropped)), ("Quotas", quota_drops)], span_s))
         }
@@ -31,8 +40,7 @@ pub(super) fn charts(Traffic { samples, quota_drops, missing }: &Traffic, tenant
     }
 }
 
-/// The values are divided by `divisor` to get `unit`.
-fn chart(title: &str, (unit, divisor): (&str, u64), series: &[Series], span_s: u64) -> Markup {
+fn chart(title: &str, Unit { name: unit, divisor }: Unit, series: &[Series], span_s: u64) -> Markup {
     let highest = series.iter().flat_map(|(_, values)| values).copied().max().unwrap_or(0);
     let top = axis_top(highest.div_ceil(divisor));
     let point = |(age, value): (u64, u64)| {

@@ -59,7 +59,8 @@ pub(super) async fn create_access(
     ApiClient { api, caller, .. }: ApiClient,
     JsonBodyExtractor(NewApiTokenBody { name: AdministratorText(name), role, tenant, ttl: Ttl(ttl_ms) }): JsonBodyExtractor<NewApiTokenBody>,
 ) -> Result<Created<ApiTokenCreated>, Problem> {
-    let (role, tenant) = (role as i32, tenant.unwrap_or_default().0);
+    let role = role as i32;
+    let tenant = tenant.unwrap_or_default().0;
     let message = v1::CreateAccessRequest { name, role, tenant, ttl_ms };
     Ok(Created(api.create_access(caller, message).await?.into()))
 }

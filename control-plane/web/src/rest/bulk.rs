@@ -173,7 +173,8 @@ pub(super) async fn bulk_revoke(
     }
     let issuer = issuer(&body.issuer)?;
     let issuers = vec![revoke::Issuer { name: issuer.text, certificate: issuer.certificate.into() }];
-    let (reason, comment) = (body.reason as i32, body.comment);
+    let reason = body.reason as i32;
+    let comment = body.comment;
     let request =
         v1::BulkRevokeRequest { tenant, entries, issuers, reason, comment, dry_run, validate_only: false };
     let response = api.with_expected_count(body.expected_count).bulk_revoke(caller, request).await?;

@@ -78,7 +78,8 @@ pub(super) async fn set_password(
     JsonBodyExtractor(new): JsonBodyExtractor<NewPassword>,
 ) -> Result<Created<SetPasswordResult>, Problem> {
     let NewPassword { username, device, password, client_id, iterations } = new;
-    let (UsernameText(username), DeviceText(device)) = (username, device);
+    let UsernameText(username) = username;
+    let DeviceText(device) = device;
     let of = v1::PasswordName { tenant: tenant.clone(), username: username.clone() };
     let (verifier, text) = api.new_verifier(&caller, &of, password, iterations).await?;
     let verifier = Some(v1::Verifier::from(&verifier));

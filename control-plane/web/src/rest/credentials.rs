@@ -211,7 +211,8 @@ pub(super) async fn passwords(
     ApiClient { api, caller, tenant }: ApiClient,
     RestQueryExtractor(CredentialsQuery { device, state, limit, cursor: PageCursor(cursor) }): RestQueryExtractor<CredentialsQuery>,
 ) -> JsonResult<Page<Password>> {
-    let (state, device) = (number(state), device.unwrap_or_default().0);
+    let state = number(state);
+    let device = device.unwrap_or_default().0;
     let message = v1::ListPasswordsRequest { tenant, device, state, page_size: limit.0, page_token: cursor };
     let answer = api.list_passwords(caller, message).await?;
     Ok(Json(Page::new(answer.revision, answer.passwords, answer.next_page_token)))
@@ -223,7 +224,8 @@ pub(super) async fn tokens(
     ApiClient { api, caller, tenant }: ApiClient,
     RestQueryExtractor(CredentialsQuery { device, state, limit, cursor: PageCursor(cursor) }): RestQueryExtractor<CredentialsQuery>,
 ) -> JsonResult<Page<Token>> {
-    let (state, device) = (number(state), device.unwrap_or_default().0);
+    let state = number(state);
+    let device = device.unwrap_or_default().0;
     let message = v1::ListTokensRequest { tenant, device, state, page_size: limit.0, page_token: cursor };
     let answer = api.list_tokens(caller, message).await?;
     Ok(Json(Page::new(answer.revision, answer.tokens, answer.next_page_token)))

@@ -82,7 +82,8 @@ pub(super) async fn device_presence(
     RestQueryExtractor(PresenceQuery { state, presence, offline_for }): RestQueryExtractor<PresenceQuery>,
 ) -> JsonResult<PresencePage> {
     let v1::ListDevicesRequest { tenant, label, page_size, page_token } = devices.into_request(tenant)?;
-    let (state, presence) = (number(state), presence.unwrap_or_default());
+    let state = number(state);
+    let presence = presence.unwrap_or_default();
     let Ttl(offline_ms) = offline_for.unwrap_or_default();
     let request =
         v1::ListPresenceRequest { tenant, label, state, presence, offline_ms, page_size, page_token };

@@ -48,7 +48,8 @@ pub(super) async fn issue_certificate(
         ttl: Ttl(ttl_ms),
         names,
     } = new;
-    let (authority, subject_alternative_names) = (authority.unwrap_or_default().0, names);
+    let authority = authority.unwrap_or_default().0;
+    let subject_alternative_names = names;
     let done = match csr {
         None => {
             let message = v1::IssueCertificateRequest {

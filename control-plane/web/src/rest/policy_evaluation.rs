@@ -65,7 +65,8 @@ pub(super) async fn test_policies(
     RestQueryExtractor(client): RestQueryExtractor<ClientQuery>,
     RestQueryExtractor(ActionQuery { action, topic, qos, retain }): RestQueryExtractor<ActionQuery>,
 ) -> JsonResult<PolicyTestResult> {
-    let (subject, action) = (client.subject(tenant), action as i32);
+    let subject = client.subject(tenant);
+    let action = action as i32;
     let message = v1::TestPolicyRequest { subject, action, topic, qos: qos.0, retain };
     Ok(Json(api.test_policies(caller, message).await?.into()))
 }

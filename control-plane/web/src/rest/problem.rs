@@ -77,7 +77,8 @@ impl Problem {
 
     /// Returns a 400 for an invalid field.
     pub(super) fn invalid_field(field: &str, remedy: impl Into<String>) -> Problem {
-        let (field, remedy) = (field.to_owned(), remedy.into());
+        let field = field.to_owned();
+        let remedy = remedy.into();
         let detail = format!("{field} is not valid: {remedy}");
         Problem {
             field: Some(field),

@@ -47,7 +47,8 @@ fn as_one_object(schemas: &Value, schema: &Value) -> Option<Value> {
         return Some(schema.clone());
     }
     let is_choice = schema["oneOf"].is_array();
-    let (mut properties, mut required) = (Map::new(), Vec::new());
+    let mut properties = Map::new();
+    let mut required = Vec::new();
     for part in schema[if is_choice { "oneOf" } else { "allOf" }].as_array()? {
         let object = if is_choice { part.clone() } else { as_one_object(schemas, part)? };
         let fields = object["properties"].as_object().filter(|fields| !is_choice || fields.len() == 1)?;

@@ -3,7 +3,8 @@
 /// Whether `name` is `word` in another case or with other punctuation, a typo of it, or a longer form such as
 /// `device_id`. The expiry of a message also has shorter names.
 pub(super) fn resembles(name: &str, word: &str) -> bool {
-    let (name, word) = (letters(name), letters(word));
+    let name = letters(name);
+    let word = letters(word);
     // `amp;` is left over from an HTML-escaped URL.
     let is_like = |name: &str| is_typo(name, &word) || (word.len() > 2 && name.starts_with(&word));
     is_like(&name)

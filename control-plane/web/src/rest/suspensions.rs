@@ -98,7 +98,8 @@ pub(super) async fn change_suspensions(
             );
         }
     };
-    let (action, comment) = (Some(action), body.comment);
+    let action = Some(action);
+    let comment = body.comment;
     let request = v1::ChangeSuspensionsRequest { tenant, action, comment, dry_run, change_id: 0 };
     let response = api.change_suspensions(caller, request.clone()).await?;
     Ok(Json(SuspensionsChanged::new(&request, response)))

@@ -39,7 +39,9 @@ struct ClientState {
 
 impl SiteClient {
     pub(super) fn new(name: &str, tls: Arc<ClientConfig>, filter: String, topics: Vec<String>) -> SiteClient {
-        let (name, acknowledged, received) = (name.to_owned(), Mutex::default(), Mutex::default());
+        let name = name.to_owned();
+        let acknowledged = Mutex::default();
+        let received = Mutex::default();
         let state = Arc::new(ClientState { name, tls, filter, topics, acknowledged, received });
         SiteClient { state, task: JoinSet::new() }
     }
@@ -47,7 +49,8 @@ impl SiteClient {
     /// Drops the connection, and tries these brokers in turn from now on. Returns once the client is served.
     pub(super) async fn move_to(&mut self, brokers: &[SocketAddr]) -> Result<()> {
         self.go_offline().await;
-        let (state, brokers) = (Arc::clone(&self.state), brokers.to_vec());
+        let state = Arc::clone(&self.state);
+        let brokers = brokers.to_vec();
         self.task.spawn(async move {
             for turn in 0..usize::MAX {
                 _ = state.run(brokers[turn % brokers.len()]).await;
@@ -97,7 +100,8 @@ impl SiteClient {
 
 impl ClientState {
     async fn connect(&self, broker: SocketAddr) -> Result<MqttTestClient> {
-        let (topic, properties) = (format!("status/{}", self.name).parse()?, PublishProperties::default());
+        let topic = format!("status/{}", self.name).parse()?;
+        let properties = PublishProperties::default();
         let will = Will {
             qos: QoS::AtLeastOnce,
             retain: true,

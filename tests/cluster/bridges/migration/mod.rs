@@ -67,10 +67,15 @@ impl Migration {
     async fn start(login: Login) -> Result<Migration> {
         let site = Site::start(&[&PUMPS[..], &["backend"]].concat(), login).await?;
         let commands = PUMPS.map(|name| format!("commands/{name}"));
-        let mut backend = site.client(("backend", 10), "telemetry/#".to_owned(), commands.to_vec())?;
+        let mut backend = site.client("backend", 10, "telemetry/#".to_owned(), commands.to_vec())?;
         let mut pumps = Vec::new();
-        for pump @ (name, _) in PUMPS.into_iter().zip(11..) {
-            pumps.push(site.client(pump, format!("commands/{name}"), vec![format!("telemetry/{name}")])?);
+        for (name, serial) in PUMPS.into_iter().zip(11..) {
+            pumps.push(site.client(
+                name,
+                serial,
+                format!("commands/{name}"),
+                vec![format!("telemetry/{name}")],
+            )?);
         }
         site.run("mosquitto_sub $OLD $BACKEND -i backend -c -t 'telemetry/#' -E").await?;
         for client in pumps.iter_mut().chain([&mut backend]) {
@@ -105,7 +110,8 @@ impl Migration {
 
     /// Moves a device while mosquitto has commands queued for it, and has yet to publish its will.
     async fn move_pump(&mut self, n: usize, deliver: &str) -> Result<()> {
-        let (pump, name) = (&mut self.pumps[n], PUMPS[n]);
+        let pump = &mut self.pumps[n];
+        let name = PUMPS[n];
         let abandoned = pump.abandon_connection(self.site.old()[0]).await?;
         self.backend.wait_for_progress().await?;
         pump.move_to(self.site.nodes()).await?;

@@ -49,7 +49,8 @@ impl Site {
             write_leaf(fleet.directory(), name, &mosquitto.root.leaf(name, serial)?)?;
         }
         std::fs::write(fleet.directory().join("bridge.password"), "")?;
-        let (first, second) = (reserve_port().await?, reserve_port().await?);
+        let first = reserve_port().await?;
+        let second = reserve_port().await?;
         let new = [first.0, second.0];
         Ok(Site { mosquitto, nodes: Vec::new(), fleet, login, old, new, _ports: [first.1, second.1] })
     }
@@ -57,11 +58,13 @@ impl Site {
     /// Returns a client with its credentials.
     pub(super) fn client(
         &self,
-        (name, serial): (&str, u64),
+        name: &str,
+        serial: u64,
         filter: String,
         topics: Vec<String>,
     ) -> Result<SiteClient> {
-        let (root, has_certificate) = (&self.mosquitto.root, self.login == Login::Certificate);
+        let root = &self.mosquitto.root;
+        let has_certificate = self.login == Login::Certificate;
         let leaf = has_certificate.then(|| root.leaf(name, serial)).transpose()?;
         Ok(SiteClient::new(
             name,
@@ -84,7 +87,8 @@ impl Site {
         let directory = self.fleet.directory();
         let written = std::fs::read_to_string(directory.join("broker.toml"))?;
         for (n, address) in self.new.iter().enumerate() {
-            let (name, file) = (format!("node-{n}"), format!("node-{n}.toml"));
+            let name = format!("node-{n}");
+            let file = format!("node-{n}.toml");
             let adapted = written.replace(&self.old.to_string(), &address.to_string());
             std::fs::write(directory.join(&file), adapted)?;
             let mut command = Command::new(binary("revoq-broker")?);
@@ -104,7 +108,8 @@ impl Site {
 
     /// Runs commands in bash, and returns their output.
     pub(super) async fn run(&self, commands: &str) -> Result<String> {
-        let (old, new) = (self.old.port(), self.new[1].port());
+        let old = self.old.port();
+        let new = self.new[1].port();
         let variables = blocks()[1..=2 - usize::from(self.login == Login::Password)].concat();
         let script = format!("set -eo pipefail\nPATH=$BINARIES:$PATH\n{variables}{commands}")
             .replace("old.example.com -p 8883", &format!("localhost -p {old}"))

@@ -35,7 +35,8 @@ async fn an_upload_completes_after_the_leader_is_killed() -> Result<()> {
     let root = ExternalAuthority::root("Plant")?;
     trust(&fleet, "plant", &root.pem()).await?;
     write(&fleet, "ca.crl", large_crl(&root)?)?;
-    let (client, leader) = (session(&fleet, &root.leaf("pump", 7)?).await?, fleet.leader().await?);
+    let client = session(&fleet, &root.leaf("pump", 7)?).await?;
+    let leader = fleet.leader().await?;
     let kill = async {
         client.ended().await?;
         fleet.replica_process(leader).kill().await
@@ -53,7 +54,8 @@ async fn an_upload_that_loses_the_quorum_has_an_unknown_outcome() -> Result<()> 
     let root = ExternalAuthority::root("Plant")?;
     trust(&fleet, "plant", &root.pem()).await?;
     write(&fleet, "ca.crl", large_crl(&root)?)?;
-    let (client, leader) = (session(&fleet, &root.leaf("pump", 7)?).await?, fleet.leader().await?);
+    let client = session(&fleet, &root.leaf("pump", 7)?).await?;
+    let leader = fleet.leader().await?;
     let kill = async {
         client.ended().await?;
         let [first, second] = [1, 2].map(|offset| fleet.replica_process((leader + offset) % 3));
@@ -68,7 +70,8 @@ async fn a_new_leader_takes_over_polling_and_the_import() -> Result<()> {
     let mut lab = InProcessTestCluster::start(3, 1).await?;
     let root = ExternalAuthority::root("Plant")?;
     trust(&lab, "plant", &root.pem()).await?;
-    let (server, large) = (FileServer::start(&root.crl(1, [])?).await?, large_crl(&root)?);
+    let server = FileServer::start(&root.crl(1, [])?).await?;
+    let large = large_crl(&root)?;
     ctl(&lab, "setting set outbound_allow 127.0.0.1").await?;
     ctl(&lab, &format!("crl follow plant {} --interval 1s", server.url)).await?;
     let client = session(&lab, &root.leaf("pump", 7)?).await?;

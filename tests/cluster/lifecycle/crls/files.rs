@@ -20,10 +20,13 @@ async fn import(lab: &ClusterAccess, source: &str, crl: &[u8]) -> Result<Value> 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn holds_are_lifted_only_by_their_partition_and_revocations_never() -> Result<()> {
     let lab = InProcessTestCluster::start(1, 1).await?;
-    let (namesake, root) = (ExternalAuthority::root("Plant")?, ExternalAuthority::root("Plant")?);
+    let namesake = ExternalAuthority::root("Plant")?;
+    let root = ExternalAuthority::root("Plant")?;
     trust(&lab, "namesake", &namesake.pem()).await?;
     trust(&lab, "plant", &root.pem()).await?;
-    let (held, revoked, unseen) = (root.leaf("a", 1)?, root.leaf("b", 2)?, root.leaf("c", 3)?);
+    let held = root.leaf("a", 1)?;
+    let revoked = root.leaf("b", 2)?;
+    let unseen = root.leaf("c", 3)?;
     let sessions = [session(&lab, &held).await?, session(&lab, &revoked).await?];
     let mut bystander = session(&lab, &namesake.leaf("d", 2)?).await?;
     let partition = |name: &str, number, entries: &[_]| {

@@ -33,7 +33,7 @@ const ODD_CAS: [(&str, &str); 3] = [
     ("brainpool", "KEY='ec -pkeyopt ec_paramgen_curve:brainpoolP256r1'"),
 ];
 
-async fn create_ca(lab: &ClusterAccess, (name, options): (&str, &str)) -> Result<()> {
+async fn create_ca(lab: &ClusterAccess, name: &str, options: &str) -> Result<()> {
     write(lab, "ca.cnf", OPENSSL_CONFIG)?;
     shell(lab, &format!("NAME={name} MASK=utf8only; {options}{OPENSSL_CA}")).await.map(drop)
 }
@@ -52,8 +52,8 @@ async fn import(lab: &ClusterAccess, source: &str, issuer: &ExternalAuthority, c
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn lists_serials_and_authorities_cut_leaves_that_do_not_match_exactly() -> Result<()> {
     let lab = InProcessTestCluster::start(1, 1).await?;
-    for ca @ (name, _) in ODD_CAS {
-        create_ca(&lab, ca).await?;
+    for (name, options) in ODD_CAS {
+        create_ca(&lab, name, options).await?;
         ctl(&lab, &format!("authority trust {name} --certificate ca.pem --registration on-first-use"))
             .await?;
         let revoke = format!("authority revoke {name} --yes");
@@ -84,10 +84,11 @@ async fn lists_serials_and_authorities_cut_leaves_that_do_not_match_exactly() ->
 async fn the_list_of_a_new_key_applies_once_both_keys_share_an_anchor() -> Result<()> {
     let lab = InProcessTestCluster::start(1, 1).await?;
     let root = ExternalAuthority::root("Root")?;
-    let (old, new) = (root.intermediate("Plant")?, root.intermediate("Plant")?);
+    let old = root.intermediate("Plant")?;
+    let new = root.intermediate("Plant")?;
     trust(&lab, "old", &old.pem()).await?;
-    let (first, second) =
-        (session(&lab, &old.leaf("a", 1)?).await?, session(&lab, &old.leaf("b", 2)?).await?);
+    let first = session(&lab, &old.leaf("a", 1)?).await?;
+    let second = session(&lab, &old.leaf("b", 2)?).await?;
     let done = import(&lab, "plant", &new, &new.crl(1, [(1, KeyCompromise)])?).await?;
     ensure!(done["revoked"] == 0 && done["warnings"].to_string().contains("CN=a (serial"), "{done}");
     ensure!(ctl(&lab, "crl status plant").await?["problems"] == json!(["partial"]));
@@ -108,7 +109,8 @@ async fn a_root_lists_intermediates_that_only_sources_name() -> Result<()> {
     let line = |serial: u64| {
         root.intermediate_with(&format!("Line {serial}"), |params| params.serial_number = Some(serial.into()))
     };
-    let (early, late) = (line(1)?, line(2)?);
+    let early = line(1)?;
+    let late = line(2)?;
     import(&lab, "early", &early, &early.crl(1, [])?).await?;
     let listing = root.crl(1, [(1, CaCompromise), (2, CaCompromise)])?;
     for (ca, source, signer, crl) in
@@ -166,8 +168,8 @@ async fn a_missed_denial_is_applied_after_an_upgrade_with_releases() -> Result<(
     let binaries = old.binaries(0..1, 0..1);
     let fleet = ProcessFleet::start(FleetConfig { binaries, ..FleetConfig::sized(1, 1) }).await?;
     let mut listed = Vec::new();
-    for (n, ca @ (name, _)) in ODD_CAS.into_iter().take(2).enumerate() {
-        create_ca(&fleet, ca).await?;
+    for (n, (name, options)) in ODD_CAS.into_iter().take(2).enumerate() {
+        create_ca(&fleet, name, options).await?;
         ctl(&fleet, &format!("authority trust {name} --certificate ca.pem")).await?;
         listed.push(read_leaf(&fleet, 1)?);
         fleet.register(name, &listed[n].chain[0]).await?;

@@ -44,7 +44,9 @@ async fn revocations_after_the_backup_stay_and_the_list_must_be_reloaded() -> Re
     let fleet = ProcessFleet::start(config).await?;
     let root = ExternalAuthority::root("Plant")?;
     let line = root.intermediate_with("Line", |params| params.serial_number = Some(7.into()))?;
-    let (valid, revoked, mut below) = (root.leaf("a", 1)?, root.leaf("b", 2)?, line.leaf("c", 1)?);
+    let valid = root.leaf("a", 1)?;
+    let revoked = root.leaf("b", 2)?;
+    let mut below = line.leaf("c", 1)?;
     below.chain.push(line.chain[0].clone());
     write(&fleet, "1.crl", root.crl(1, [])?)?;
     write(&fleet, "2.crl", root.crl(2, [(2, KeyCompromise), (7, CaCompromise)])?)?;

@@ -20,7 +20,8 @@ async fn bad_lists_change_nothing_and_polling_recovers() -> Result<()> {
     let lab = InProcessTestCluster::start(1, 1).await?;
     let root = ExternalAuthority::root("Plant")?;
     trust(&lab, "plant", &root.pem()).await?;
-    let (held, valid) = (root.leaf("a", 1)?, root.leaf("b", 2)?);
+    let held = root.leaf("a", 1)?;
+    let valid = root.leaf("b", 2)?;
     session(&lab, &held).await?;
     let mut client = session(&lab, &valid).await?;
     let server = FileServer::start(&root.crl(5, [(1, CertificateHold)])?).await?;
@@ -77,7 +78,8 @@ async fn bad_lists_change_nothing_and_polling_recovers() -> Result<()> {
 async fn distribution_points_of_verified_certificates_are_followed_on_request() -> Result<()> {
     const LDAP: &str = "ldap:///CN=Plant";
     let lab = InProcessTestCluster::start(1, 1).await?;
-    let (root, legacy) = (ExternalAuthority::root("Plant")?, ExternalAuthority::root("Legacy")?);
+    let root = ExternalAuthority::root("Plant")?;
+    let legacy = ExternalAuthority::root("Legacy")?;
     trust(&lab, "plant", &root.pem()).await?;
     trust(&lab, "legacy", &legacy.pem()).await?;
     ctl(&lab, "setting set outbound_allow 127.0.0.1").await?;

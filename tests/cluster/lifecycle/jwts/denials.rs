@@ -64,8 +64,8 @@ async fn a_claim_names_the_device_and_sessions_end_at_expiry() -> Result<()> {
     lab.wait_linked().await?;
     lasting.clients[0].subscribe("telemetry").await?;
     write(&lab, "root.pem", &lab.bundle().authority)?;
-    let (port, root) =
-        (lab.broker(0).port().to_string(), lab.directory().join("root.pem").display().to_string());
+    let port = lab.broker(0).port().to_string();
+    let root = lab.directory().join("root.pem").display().to_string();
     let arguments = "-h localhost -u jwt -t telemetry -m 21.5 -q 1".split(' ');
     let done =
         run("mosquitto_pub", arguments.chain(["-p", &port, "--cafile", &root, "-P", &lasting.jwt])).await?;
@@ -91,7 +91,8 @@ async fn a_claim_names_the_device_and_sessions_end_at_expiry() -> Result<()> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn denials_after_a_backup_survive_the_restore() -> Result<()> {
     let config = FleetConfig { settings: Vec::new(), has_static_peers: true, ..FleetConfig::sized(1, 1) };
-    let (fleet, provider) = (ProcessFleet::start(config).await?, Provider::start("ES256-a,ES256-b").await?);
+    let fleet = ProcessFleet::start(config).await?;
+    let provider = Provider::start("ES256-a,ES256-b").await?;
     allow_jwts(&fleet).await?;
     // A replica in its own network namespace cannot reach the provider.
     write(&fleet, "jwks.json", provider.jwks().await?)?;
@@ -139,11 +140,11 @@ async fn denials_after_a_backup_survive_the_restore() -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn denials_reach_a_later_issuer_and_a_key_that_returns() -> Result<()> {
-    let (lab, provider) =
-        (InProcessTestCluster::start(1, 1).await?, Provider::start("ES256-a,ES256-b").await?);
+    let lab = InProcessTestCluster::start(1, 1).await?;
+    let provider = Provider::start("ES256-a,ES256-b").await?;
     allow_jwts(&lab).await?;
-    let (deleted, leaked) =
-        (provider.token("pump", "ES256-a").await?, provider.token("valve", "ES256-b").await?);
+    let deleted = provider.token("pump", "ES256-a").await?;
+    let leaked = provider.token("valve", "ES256-b").await?;
     ctl(&lab, "device create pump").await?;
     let trust = format!("{} --create-devices", provider.trust_command());
     for line in ["device revoke pump", "device delete pump", &trust] {

@@ -32,7 +32,8 @@ async fn keys_rotate_without_an_administrator_also_under_a_new_leader() -> Resul
         .await?;
 
     provider.publish("ES256-b,ES256-a").await?;
-    let (jwt, started) = (provider.token("pump", "ES256-b").await?, Instant::now());
+    let jwt = provider.token("pump", "ES256-b").await?;
+    let started = Instant::now();
     // A login waits only 2 s for the fetch, which a slow machine can exceed.
     let is_accepted = log_in(&lab, 1, &jwt).await?.is_ok();
     ensure!(is_accepted || started.elapsed() > Duration::from_secs(1), "the first login must fetch the key");
@@ -43,7 +44,8 @@ async fn keys_rotate_without_an_administrator_also_under_a_new_leader() -> Resul
     provider.publish("ES256-b").await?;
     first.ended(&lab, "key").await?;
     second.ping().await?;
-    let (before, fetches) = (ctl(&lab, "jwt show sso").await?, provider.fetches().await?);
+    let before = ctl(&lab, "jwt show sso").await?;
+    let fetches = provider.fetches().await?;
     until("further polls", TIMEOUT, async || Ok((provider.fetches().await? >= fetches + 2).then_some(())))
         .await?;
     ensure!(ctl(&lab, "jwt show sso").await? == before, "an unchanged JWKS changed the issuer");
@@ -102,7 +104,8 @@ async fn unknown_key_ids_on_all_nodes_cause_one_fetch_in_ten_seconds() -> Result
         ensure!(log_in(&lab, n % 3, &format!("{header}.{rest}")).await?.is_err());
         Ok(())
     };
-    let (started, before) = (Instant::now(), provider.fetches().await?);
+    let started = Instant::now();
+    let before = provider.fetches().await?;
     for round in 0..8 {
         try_join_all((round * 15..(round + 1) * 15).map(&attempt)).await?;
     }
@@ -111,7 +114,8 @@ async fn unknown_key_ids_on_all_nodes_cause_one_fetch_in_ten_seconds() -> Result
     JwtSessions::open_eventually(&lab, provider.token("pump", "ES256-b").await?).await?;
 
     // The leader's first poll may count too.
-    let (fetches, seconds) = (provider.fetches().await? - before, started.elapsed().as_secs());
+    let fetches = provider.fetches().await? - before;
+    let seconds = started.elapsed().as_secs();
     ensure!(fetches <= 2 + seconds / 10, "{fetches} fetches in {seconds} s");
     lab.cluster.shutdown().await;
     Ok(())
@@ -119,8 +123,8 @@ async fn unknown_key_ids_on_all_nodes_cause_one_fetch_in_ten_seconds() -> Result
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_url_is_stored_only_if_it_is_allowed_trusted_and_has_keys() -> Result<()> {
-    let (lab, provider) =
-        (InProcessTestCluster::start(1, 1).await?, Provider::start("ES256-a,ES256-b").await?);
+    let lab = InProcessTestCluster::start(1, 1).await?;
+    let provider = Provider::start("ES256-a,ES256-b").await?;
     let trust = format!("{} --create-devices", provider.trust_command());
     fails(&lab, &trust, "outbound_allow").await?;
     ensure!(provider.fetches().await? == 0);
@@ -158,7 +162,8 @@ async fn a_url_is_stored_only_if_it_is_allowed_trusted_and_has_keys() -> Result<
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_self_signed_server_must_be_trusted_current_and_name_the_host() -> Result<()> {
-    let (lab, provider) = (InProcessTestCluster::start(1, 1).await?, Provider::start("ES256-a").await?);
+    let lab = InProcessTestCluster::start(1, 1).await?;
+    let provider = Provider::start("ES256-a").await?;
     allow_jwts(&lab).await?;
     change(&lab, &provider.trust_command()).await?;
     let serve = async |certificate: &str, key: &str| {
@@ -183,8 +188,8 @@ async fn a_self_signed_server_must_be_trusted_current_and_name_the_host() -> Res
             false => fails(&lab, &line, "not valid for name").await?,
         }
     }
-    let (mut params, key) =
-        (rcgen::CertificateParams::new(["127.0.0.1".to_owned()])?, rcgen::KeyPair::generate()?);
+    let mut params = rcgen::CertificateParams::new(["127.0.0.1".to_owned()])?;
+    let key = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?;
     params.not_after = rcgen::date_time_ymd(2020, 1, 1);
     fails(&lab, &serve(&params.self_signed(&key)?.pem(), &key.serialize_pem()).await?, "Expired").await?;
     lab.cluster.shutdown().await;

@@ -9,7 +9,8 @@ use super::{JwtSessions, Provider, allow_jwts, change, ctl, expect_rejected, fai
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn every_key_type_verifies_from_a_jwks_and_from_pem() -> Result<()> {
     const KEYS: &str = "RS256-a,PS256-b,ES256-c,ES384-d,EdDSA-e";
-    let (lab, provider) = (InProcessTestCluster::start(1, 1).await?, Provider::start(KEYS).await?);
+    let lab = InProcessTestCluster::start(1, 1).await?;
+    let provider = Provider::start(KEYS).await?;
     allow_jwts(&lab).await?;
     change(&lab, &format!("{} --create-devices", provider.trust_command())).await?;
     for key in KEYS.split(',') {

@@ -23,7 +23,8 @@ const TIMEOUT: Duration = Duration::from_secs(90);
 
 /// Starts three replicas and three broker nodes that trust a provider with these keys, as the issuer `sso`.
 async fn start(keys: &str, options: &str) -> Result<(InProcessTestCluster, Provider)> {
-    let (lab, provider) = (InProcessTestCluster::start(3, 3).await?, Provider::start(keys).await?);
+    let lab = InProcessTestCluster::start(3, 3).await?;
+    let provider = Provider::start(keys).await?;
     allow_jwts(&lab).await?;
     change(&lab, &format!("{} {options}", provider.trust_command())).await?;
     Ok((lab, provider))

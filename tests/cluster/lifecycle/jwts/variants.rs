@@ -17,7 +17,8 @@ async fn sign(provider: &Provider, key: &str, mut claims: Value) -> Result<Strin
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn svids_are_verified_against_a_spiffe_bundle_and_cut() -> Result<()> {
-    let (lab, provider) = (InProcessTestCluster::start(1, 2).await?, Provider::start("ES256-a").await?);
+    let lab = InProcessTestCluster::start(1, 2).await?;
+    let provider = Provider::start("ES256-a").await?;
     allow_jwts(&lab).await?;
     let url = format!("http://{}/test/bundle", provider.address);
     let trust = format!("jwt trust spire --issuer spiffe://example.org --audience mqtt --jwks-url {url}");
@@ -28,7 +29,9 @@ async fn svids_are_verified_against_a_spiffe_bundle_and_cut() -> Result<()> {
     expect_rejected(&lab, &sign(&provider, "RS256-x509-svid", claims("a/pump")).await?, "key").await?;
     let open =
         async |path| JwtSessions::open(&lab, sign(&provider, "RS256-jwt-svid", claims(path)).await?).await;
-    let (first, second, third) = (open("a/pump").await?, open("b/pump").await?, open("c/pump").await?);
+    let first = open("a/pump").await?;
+    let second = open("b/pump").await?;
+    let third = open("c/pump").await?;
 
     let revoked = first.cut_by(&lab, "device revoke example.org:a:pump", "revoked").await?;
     write(&lab, "token.jwt", &second.jwt)?;
@@ -44,7 +47,8 @@ async fn svids_are_verified_against_a_spiffe_bundle_and_cut() -> Result<()> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_audience_claim_and_integer_devices_survive_a_restore() -> Result<()> {
     let config = FleetConfig { settings: Vec::new(), has_static_peers: true, ..FleetConfig::sized(1, 1) };
-    let (fleet, provider) = (ProcessFleet::start(config).await?, Provider::start("RS256-a").await?);
+    let fleet = ProcessFleet::start(config).await?;
+    let provider = Provider::start("RS256-a").await?;
     allow_jwts(&fleet).await?;
     write(&fleet, "jwks.json", provider.jwks().await?)?;
     change(&fleet, "jwt trust pool --issuer pool --audience app --key jwks.json").await?;
@@ -53,14 +57,16 @@ async fn an_audience_claim_and_integer_devices_survive_a_restore() -> Result<()>
         sign(&provider, "RS256-a", claims).await
     };
     // These are equal as floating-point numbers.
-    let (kept, revoked) = (token(1 << 53).await?, token((1 << 53) + 1).await?);
+    let kept = token(1 << 53).await?;
+    let revoked = token((1 << 53) + 1).await?;
     expect_rejected(&fleet, &kept, "audience claim `aud`").await?;
     change(&fleet, "jwt set pool --audience-claim client_id").await?;
     expect_rejected(&fleet, &kept, "device format").await?;
     fleet.revoqctl_ok(&["cluster", "backup", "old.backup"]).await?;
     change(&fleet, "jwt set pool --device-format integer").await?;
     change(&fleet, "jwt set pool --create-devices").await?;
-    let (kept, revoked) = (JwtSessions::open(&fleet, kept).await?, JwtSessions::open(&fleet, revoked).await?);
+    let kept = JwtSessions::open(&fleet, kept).await?;
+    let revoked = JwtSessions::open(&fleet, revoked).await?;
     let revoked = revoked.cut_by(&fleet, "device revoke 9007199254740993", "revoked").await?;
     drop(kept.clients);
 

@@ -71,10 +71,12 @@ async fn strongswan_enrols_and_renews_as_in_the_manual() -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_certificate_renews_although_a_used_token_is_sent() -> Result<()> {
-    let (est, first) = (EstCluster::start().await?, new_csr()?);
+    let est = EstCluster::start().await?;
+    let first = new_csr()?;
     ctl(&est.lab, "renewal enable").await?;
     let login = format!("--user pump:{}", ctl(&est.lab, "renewal token create pump").await?.trim());
-    let (both, mut seen) = (format!("{login} --cert current.pem"), Vec::new());
+    let both = format!("{login} --cert current.pem");
+    let mut seen = Vec::new();
     for ((key, csr), options) in [(&first, &login), (&first, &both), (&first, &both), (&new_csr()?, &both)] {
         let response = est.post("simpleenroll", csr, options).await?;
         let issued = fingerprint(&LeafCertificate::from_pem(&response, key)?);
@@ -94,7 +96,8 @@ async fn a_certificate_renews_although_a_used_token_is_sent() -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_token_enrols_one_key_in_its_own_tenant() -> Result<()> {
-    let (est, (key, csr)) = (EstCluster::start().await?, new_csr()?);
+    let est = EstCluster::start().await?;
+    let (key, csr) = new_csr()?;
     for line in ["tenant create acme", "authority create plant --tenant acme", "renewal enable --tenant acme"]
     {
         ctl(&est.lab, line).await?;
@@ -102,7 +105,8 @@ async fn a_token_enrols_one_key_in_its_own_tenant() -> Result<()> {
     expect_text(&est.curl("cacerts", "").await?, "403 denied: tenant default has renewal disabled")?;
     expect_text(&est.curl("acme/cacerts", "").await?, "plant")?;
     let create = "renewal token create pump --tenant acme";
-    let (replaced, token) = (ctl(&est.lab, create).await?, ctl(&est.lab, create).await?);
+    let replaced = ctl(&est.lab, create).await?;
+    let token = ctl(&est.lab, create).await?;
     let [replaced, login] = [&replaced, &token].map(|token| format!("--user pump:{}", token.trim()));
     for (path, body, options, expected) in [
         ("simpleenroll", &*csr, "", "401 "),
@@ -130,8 +134,10 @@ async fn a_token_enrols_one_key_in_its_own_tenant() -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_manufacturers_certificate_enrols_and_its_denials_reach_the_successor() -> Result<()> {
-    let (est, (key, csr)) = (EstCluster::start().await?, new_csr()?);
-    let (lab, maker) = (&est.lab, ExternalAuthority::root("Maker")?);
+    let est = EstCluster::start().await?;
+    let (key, csr) = new_csr()?;
+    let lab = &est.lab;
+    let maker = ExternalAuthority::root("Maker")?;
     let birth = maker.leaf("pump", 7)?;
     est.write("maker.pem", &maker.pem())?;
     let birth_key = pem::encode(pem::PRIVATE_KEY, birth.key.secret_der());
@@ -193,7 +199,8 @@ async fn a_crl_revokes_the_successors_of_a_leaf_and_of_an_intermediate() -> Resu
         let old = est.shell(&format!("cat {name}.pem {name}.key")).await?;
         wait_until_superseded(&est.lab, &LeafCertificate::from_pem(&old, &old)?).await.map(|()| session)
     };
-    let (pump, mut valve) = (exchange("pump").await?, exchange("valve").await?);
+    let pump = exchange("pump").await?;
+    let mut valve = exchange("valve").await?;
     ctl(&est.lab, "crl import line line.crl --wait").await?;
     pump.ended().await?;
     valve.ping().await?;

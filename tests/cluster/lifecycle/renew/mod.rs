@@ -24,7 +24,7 @@ fn example(text: &str) -> Result<&'static str> {
 
 /// Returns a new key and its CSR in PEM. The CSR asks for names that no device has.
 fn new_csr() -> Result<(String, String)> {
-    let key = KeyPair::generate()?;
+    let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?;
     let csr = CertificateParams::new(["other.invalid".to_owned()])?.serialize_request(&key)?;
     Ok((key.serialize_pem(), csr.pem()?))
 }

@@ -72,8 +72,8 @@ async fn a_renewal_is_private_repeatable_and_keeps_the_names() -> Result<()> {
     let lab = InProcessTestCluster::start(1, 1).await?;
     ctl(&lab, "certificate issue pump --out pump --common-name P7 --san URI:plant:7").await?;
     let read = |name| std::fs::read_to_string(lab.directory().join(name));
-    let (old, (key, csr)) =
-        (LeafCertificate::from_pem(&read("pump/chain.pem")?, &read("pump/key.pem")?)?, new_csr()?);
+    let old = LeafCertificate::from_pem(&read("pump/chain.pem")?, &read("pump/key.pem")?)?;
+    let (key, csr) = new_csr()?;
     let mut client = connect(&lab, &old).await?.context("rejected")?;
     let mut other = lab.connect(0, &lab.issue("other").await?, "other").await?;
     other.subscribe("$revoq/#").await?;
@@ -127,7 +127,8 @@ async fn no_renewal_outlives_the_fence_that_it_races_with() -> Result<()> {
     ctl(&lab, "renewal enable").await?;
     let mut delay = Duration::from_millis(4);
     for round in 0..30 {
-        let (old, (key, csr)) = (lab.issue(&format!("pump-{round}")).await?, new_csr()?);
+        let old = lab.issue(&format!("pump-{round}")).await?;
+        let (key, csr) = new_csr()?;
         let mut client = lab.connect(0, &old, "pump").await?;
         client.send(&message(RENEW, &csr, None)?).await?;
         tokio::time::sleep(delay).await;

@@ -80,8 +80,8 @@ async fn counts(cluster: &ClusterAccess, command: &str) -> Result<(u64, u64)> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn denying_a_manufacturer_cuts_the_successors_of_its_certificates() -> Result<()> {
     let lab = start().await?;
-    let (maker, other) =
-        (Manufacturer::exchanged(&lab, "maker").await?, Manufacturer::new(&lab, "other").await?);
+    let maker = Manufacturer::exchanged(&lab, "maker").await?;
+    let other = Manufacturer::new(&lab, "other").await?;
     let mut unrelated = session(&lab, &other.successor).await?;
     for (noun, selector) in [("authority", "maker"), ("certificate", "--authority maker --issued-before now")]
     {
@@ -90,8 +90,8 @@ async fn denying_a_manufacturer_cuts_the_successors_of_its_certificates() -> Res
         expect_text(&why.out, "predecessor")?;
         ctl(&lab, &format!("{noun} reactivate {selector} --yes --wait")).await?;
     }
-    let (_live, revoke) =
-        (session(&lab, &maker.successor).await?, "authority revoke maker --reason ca-compromise");
+    let _live = session(&lab, &maker.successor).await?;
+    let revoke = "authority revoke maker --reason ca-compromise";
     assert_eq!(counts(&lab, revoke).await?, (2, 1));
     assert_eq!(counts(&lab, "authority revoke maker --reason superseded").await?, (1, 0));
     cuts(&lab, &maker.successor, &format!("{revoke} --yes")).await?;
@@ -137,7 +137,8 @@ async fn a_crl_reaches_the_successor_of_a_deleted_certificate() -> Result<()> {
 async fn no_denial_of_a_held_certificate_frees_its_successor() -> Result<()> {
     let lab = start().await?;
     let maker = Manufacturer::new(&lab, "maker").await?;
-    let (birth, import) = (fingerprint(&maker.birth), "crl import maker list.crl --wait");
+    let birth = fingerprint(&maker.birth);
+    let import = "crl import maker list.crl --wait";
     let stays_denied = async |command: &str| {
         ctl(&lab, command).await?;
         ensure!(connect(&lab, &maker.successor).await?.is_none(), "accepted after {command}");

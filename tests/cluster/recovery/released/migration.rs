@@ -38,7 +38,8 @@ async fn reapply_log(commit: &str) -> Result<()> {
         let entries = log["items"].as_array().context("no entries")?.iter();
         entries.map(|entry| entry.get("hash").cloned().context("no hash")).collect::<Result<Vec<_>>>()
     };
-    let (honest, stolen) = (fleet.issue("honest").await?, fleet.issue("stolen").await?);
+    let honest = fleet.issue("honest").await?;
+    let stolen = fleet.issue("stolen").await?;
     let partner = ExternalAuthority::root("partner")?;
     write(fleet, "partner.pem", partner.pem())?;
     write_leaf(fleet, "gateway.pem", &partner.leaf("gateway", 1)?)?;
@@ -81,7 +82,8 @@ async fn a_hold_or_an_older_replica_prevents_the_migration() -> Result<()> {
     let release = UnpackedRelease::find(THIRD)?;
     for (replicas, variables, cause) in [(1, vec![HOLD], HOLD.0), (3, vec![], "runs an earlier release")] {
         let fleet = &start(&release, patient(FleetConfig::sized(replicas, 1))).await?;
-        let (device, replica) = (fleet.issue("meter").await?, fleet.replica_process(0));
+        let device = fleet.issue("meter").await?;
+        let replica = fleet.replica_process(0);
         replica.terminate(TIMEOUT).await?;
         replica.replace_binary(binary("revoq-control")?).await;
         fleet.start_replica_with(0, &variables).await?;
@@ -119,7 +121,8 @@ async fn an_older_broker_node_gets_no_lease() -> Result<()> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_cluster_that_pruned_its_audit_log_confirms_a_revocation() -> Result<()> {
     let fleet = &start(&UnpackedRelease::find(THIRD)?, patient(single_replica_plan())).await?;
-    let (device, clock) = (fleet.issue("meter").await?, FakeClock::new(fleet, 0)?);
+    let device = fleet.issue("meter").await?;
+    let clock = FakeClock::new(fleet, 0)?;
     clock.restart(fleet, 0).await?;
     clock.set(150)?;
     until("the audit log is pruned", TIMEOUT, || async {

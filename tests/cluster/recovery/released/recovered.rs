@@ -84,7 +84,8 @@ async fn a_recovered_cluster_rejects_the_same_certificates_before_and_after_its_
     let config =
         FleetConfig { has_static_peers: true, replica_environment: vec![HOLD], ..FleetConfig::default() };
     let fleet = &start(&UnpackedRelease::find(FOURTH)?, patient(config)).await?;
-    let (authorities, serial) = (&recover(fleet).await?, &mut 1);
+    let authorities = &recover(fleet).await?;
+    let serial = &mut 1;
     check(fleet, authorities, serial).await?;
     fleet.broker_process(0).terminate(TIMEOUT).await?;
     // These apply their logs again, and must reach the digest of the replica that shuts down.

@@ -55,32 +55,38 @@ impl LibrarySubscribers {
     pub(super) async fn start(fleet: &ProcessFleet) -> Result<LibrarySubscribers> {
         let mut all = LibrarySubscribers::default();
         let sources = Path::new(env!("CARGO_MANIFEST_DIR")).join("clients");
-        let (root, paho_c) = (fleet.directory().join("root.pem"), fleet.directory().join("paho-c"));
+        let root = fleet.directory().join("root.pem");
+        let paho_c = fleet.directory().join("paho-c");
         std::fs::write(&root, &fleet.bundle().authority)?;
         let mut compiler = Command::new("cc");
         compiler.arg(sources.join("subscriber.c")).args(["-lpaho-mqtt3as", "-o"]).arg(&paho_c);
         let compiled = run_with(&mut compiler).await?;
         ensure!(compiled.code == 0, "{compiled:?}");
         let port = |kind| fleet.broker_at(0, kind).port().to_string();
-        let (tls, wss) = (fleet.broker(0).port().to_string(), port(ListenerKind::SecureWebSocket));
+        let tls = fleet.broker(0).port().to_string();
+        let wss = port(ListenerKind::SecureWebSocket);
         for (version, level) in [("311", "4"), ("5", "5")] {
-            let (id, mut command) = (format!("mosquitto_sub-{version}"), Command::new("mosquitto_sub"));
+            let id = format!("mosquitto_sub-{version}");
+            let mut command = Command::new("mosquitto_sub");
             command.args(["-V", version, "-h", "localhost", "-p", &tls, "--cafile"]).arg(&root);
             all.run(&id, command.args(["-i", &id, "-c", "-q", "1", "-v", "-t", FILTER]))?;
 
             for (paho, port, transport) in [("1.6.1", &tls, "tcp"), ("2.1.0", &wss, "websockets")] {
-                let (id, mut command) = (format!("paho-{paho}-{version}"), Command::new(python(paho)?));
+                let id = format!("paho-{paho}-{version}");
+                let mut command = Command::new(python(paho)?);
                 command.arg(sources.join("subscriber.py")).arg(port).arg(&root);
                 all.run(&id, command.args([version, &id, FILTER, transport]))?;
             }
 
-            let (id, mut command) = (format!("paho-c-{version}"), Command::new(&paho_c));
+            let id = format!("paho-c-{version}");
+            let mut command = Command::new(&paho_c);
             all.run(
                 &id,
                 command.arg(format!("ssl://localhost:{tls}")).arg(&root).args([level, &id, FILTER]),
             )?;
 
-            let (id, mut command) = (format!("mqtt.js-{version}"), node()?);
+            let id = format!("mqtt.js-{version}");
+            let mut command = node()?;
             command.arg(sources.join("subscriber.js")).arg(format!("wss://localhost:{wss}/mqtt"));
             all.run(&id, command.args([FILTER, "--version", level, "--id", &id, "--ca"]).arg(&root))?;
         }
@@ -125,7 +131,8 @@ impl LibrarySubscribers {
     where
         F: Future<Output = Result<()>> + Send + 'static,
     {
-        let (name, (counts, received)) = (name.to_owned(), watch::channel(TopicCounts::new()));
+        let name = name.to_owned();
+        let (counts, received) = watch::channel(TopicCounts::new());
         self.received.push((name.clone(), received));
         let following = follow(counts);
         self.tasks.spawn(async move { following.await.context(name) });

@@ -57,7 +57,9 @@ async fn publish(
     device: DeviceWithCertificate,
     end: watch::Receiver<bool>,
 ) -> Result<u64> {
-    let (mut node, mut acknowledged, topic) = (n, 0, TOPICS[n]);
+    let mut node = n;
+    let mut acknowledged = 0;
+    let topic = TOPICS[n];
     while !*end.borrow() {
         let mut client = connect_to_any_node(&fleet, &mut node, &device).await?;
         while !*end.borrow() && publish_batch(&mut client, topic, &mut acknowledged).await.is_ok() {
@@ -107,7 +109,8 @@ async fn receive(
     device: DeviceWithCertificate,
     mut published: watch::Receiver<Option<TopicCounts>>,
 ) -> Result<()> {
-    let (mut node, mut counts) = (n, TopicCounts::new());
+    let mut node = n;
+    let mut counts = TopicCounts::new();
     loop {
         let mut client = connect_to_any_node(&fleet, &mut node, &device).await?;
         loop {

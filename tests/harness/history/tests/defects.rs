@@ -53,10 +53,7 @@ fn passes(history: &OperationHistory, log: &[AuditLogEntry]) {
 
 /// Suspended at 10 and reactivated at 20, one after the other.
 fn pair() -> Vec<OperationRecord> {
-    vec![
-        change(0, StateChange::Suspend, (1, 2), done(10)),
-        change(0, StateChange::Reactivate, (3, 4), done(20)),
-    ]
+    vec![change(0, StateChange::Suspend, 1..2, done(10)), change(0, StateChange::Reactivate, 3..4, done(20))]
 }
 
 #[test]
@@ -66,18 +63,18 @@ fn a_lost_change_is_detected() {
     assert_eq!(violated_rules(&history(records), &log(&[(SUSPEND, 0)])), [HistoryRule::Effect]);
     // Detectable from the responses alone: an acknowledged change is accepted a second time.
     let twice = vec![
-        change(0, StateChange::Suspend, (1, 2), done(10)),
-        change(1, StateChange::Suspend, (3, 4), done(20)),
+        change(0, StateChange::Suspend, 1..2, done(10)),
+        change(1, StateChange::Suspend, 3..4, done(20)),
     ];
     assert_eq!(linearizable(&history(twice)).len(), 1);
 }
 
 #[test]
 fn a_change_applied_twice_is_detected() {
-    let records = vec![change(0, StateChange::Suspend, (1, 2), done(10))];
+    let records = vec![change(0, StateChange::Suspend, 1..2, done(10))];
     let twice = log(&[(SUSPEND, 0), (REACTIVATE, 1), (SUSPEND, 0)]);
     let mut records_of_both = records.clone();
-    records_of_both.push(change(1, StateChange::Reactivate, (3, 4), done(20)));
+    records_of_both.push(change(1, StateChange::Reactivate, 3..4, done(20)));
     assert_eq!(violated_rules(&history(records_of_both), &twice), [HistoryRule::Effect]);
 }
 
@@ -85,14 +82,12 @@ fn a_change_applied_twice_is_detected() {
 fn an_acknowledgement_with_the_wrong_revision_or_change_is_detected() {
     let log = log(&[(SUSPEND, 0), (REACTIVATE, 1)]);
     let at_another_revision = vec![
-        change(0, StateChange::Suspend, (1, 2), done(11)),
-        change(0, StateChange::Reactivate, (3, 4), done(20)),
+        change(0, StateChange::Suspend, 1..2, done(11)),
+        change(0, StateChange::Reactivate, 3..4, done(20)),
     ];
     assert_eq!(violated_rules(&history(at_another_revision), &log), [HistoryRule::Effect]);
-    let of_another_kind = vec![
-        change(0, StateChange::Suspend, (1, 2), done(10)),
-        change(1, StateChange::Revoke, (1, 4), done(20)),
-    ];
+    let of_another_kind =
+        vec![change(0, StateChange::Suspend, 1..2, done(10)), change(1, StateChange::Revoke, 1..4, done(20))];
     assert_eq!(violated_rules(&history(of_another_kind), &log), [HistoryRule::Effect]);
 }
 
@@ -102,7 +97,7 @@ fn an_acknowledged_change_that_was_never_applied_is_detected() {
     records.push(record(
         1,
         OperationRequest::StateChange(StateChange::Suspend),
-        (5, None),
+        5..NEVER,
         OperationOutcome::Unknown,
     ));
     let log = log(&[(SUSPEND, 0), (REACTIVATE, 1)]);
@@ -117,7 +112,7 @@ fn an_applied_change_reported_as_failed_is_detected() {
     for outcome in
         [OperationOutcome::NotDone, OperationOutcome::Refused { state: CredentialState::Suspended }]
     {
-        let records = vec![change(0, StateChange::Suspend, (1, 2), outcome)];
+        let records = vec![change(0, StateChange::Suspend, 1..2, outcome)];
         assert!(violated_rules(&history(records), &log).contains(&HistoryRule::Effect), "{outcome:?}");
     }
 }
@@ -152,7 +147,7 @@ fn an_inconsistent_log_is_detected() {
 fn revisions_that_contradict_real_time_are_detected() {
     // Use two credentials, so that each register stays consistent.
     let mut records = pair();
-    records[1] = change(1, StateChange::Suspend, (3, 4), done(5));
+    records[1] = change(1, StateChange::Suspend, 3..4, done(5));
     records[1].credential = 1;
     let mut log = log(&[(SUSPEND, 0)]);
     let of_other = |entry: &AuditLogEntry| AuditLogEntry {
@@ -189,24 +184,24 @@ fn a_stale_read_is_detected() {
         history(records)
     };
     let suspended = |changed, at| OperationOutcome::Seen { state: CredentialState::Suspended, changed, at };
-    passes(&with((3, 5), suspended(10, 12)), &log);
+    passes(&with(3..5, suspended(10, 12)), &log);
     passes(
-        &with((5, 6), OperationOutcome::Seen { state: CredentialState::Inactive, changed: 20, at: 25 }),
+        &with(5..6, OperationOutcome::Seen { state: CredentialState::Inactive, changed: 20, at: 25 }),
         &log,
     );
     // Detected from the responses alone, then from the revisions.
-    assert_eq!(linearizable(&with((5, 6), seen(CredentialState::Suspended))).len(), 1);
+    assert_eq!(linearizable(&with(5..6, seen(CredentialState::Suspended))).len(), 1);
     assert_eq!(
-        violated_rules(&with((5, 6), suspended(10, 0)), &log),
+        violated_rules(&with(5..6, suspended(10, 0)), &log),
         [HistoryRule::Linearizable, HistoryRule::Read]
     );
     assert_eq!(
-        violated_rules(&with((5, 6), suspended(10, 15)), &log),
+        violated_rules(&with(5..6, suspended(10, 15)), &log),
         [HistoryRule::Linearizable, HistoryRule::Read]
     );
     // The value is correct, but the revision is stale.
     let old = OperationOutcome::Seen { state: CredentialState::Inactive, changed: 1, at: 9 };
-    assert_eq!(violated_rules(&with((5, 6), old), &log), [HistoryRule::Read]);
+    assert_eq!(violated_rules(&with(5..6, old), &log), [HistoryRule::Read]);
 }
 
 #[test]
@@ -218,12 +213,7 @@ fn a_read_that_disagrees_with_the_log_is_detected() {
         (CredentialState::Suspended, 9, 12),
     ] {
         let mut records = pair();
-        records.push(record(
-            1,
-            OperationRequest::Read,
-            (1, 6),
-            OperationOutcome::Seen { state, changed, at },
-        ));
+        records.push(record(1, OperationRequest::Read, 1..6, OperationOutcome::Seen { state, changed, at }));
         assert_eq!(violated_rules(&history(records), &log), [HistoryRule::Read], "{state} {changed} {at}");
     }
 }
@@ -233,10 +223,10 @@ fn a_change_older_than_an_earlier_read_is_detected() {
     let mut records = vec![record(
         1,
         OperationRequest::Read,
-        (1, 2),
+        1..2,
         OperationOutcome::Seen { state: CredentialState::Inactive, changed: 1, at: 15 },
     )];
-    records.push(change(0, StateChange::Suspend, (3, 4), done(10)));
+    records.push(change(0, StateChange::Suspend, 3..4, done(10)));
     let log = log(&[(SUSPEND, 1)]);
     assert_eq!(violated_rules(&history(records.clone()), &log), [HistoryRule::Order, HistoryRule::Read]);
     // The read observes the change itself before it was requested.
@@ -247,30 +237,29 @@ fn a_change_older_than_an_earlier_read_is_detected() {
 #[test]
 fn a_change_with_unknown_outcome_takes_effect_at_most_once() {
     let unknown =
-        record(0, OperationRequest::StateChange(StateChange::Suspend), (1, None), OperationOutcome::Unknown);
+        record(0, OperationRequest::StateChange(StateChange::Suspend), 1..NEVER, OperationOutcome::Unknown);
     let read = |times, state| record(1, OperationRequest::Read, times, seen(state));
     for states in [
         [CredentialState::Inactive, CredentialState::Inactive],
         [CredentialState::Inactive, CredentialState::Suspended],
         [CredentialState::Suspended; 2],
     ] {
-        let records = vec![unknown, read((2, 3), states[0]), read((10, 11), states[1])];
+        let records = vec![unknown, read(2..3, states[0]), read(10..11, states[1])];
         assert_eq!(linearizable(&history(records)), [], "{states:?}");
     }
-    let back =
-        vec![unknown, read((2, 3), CredentialState::Suspended), read((4, 5), CredentialState::Inactive)];
+    let back = vec![unknown, read(2..3, CredentialState::Suspended), read(4..5, CredentialState::Inactive)];
     assert_eq!(linearizable(&history(back)).len(), 1);
     let before_it_was_asked = vec![
         OperationRecord { invoked: HistoryTime(9_000), ..unknown },
-        read((2, 3), CredentialState::Suspended),
+        read(2..3, CredentialState::Suspended),
     ];
     assert_eq!(linearizable(&history(before_it_was_asked)).len(), 1);
 }
 
 #[test]
 fn a_refusal_constrains_the_state() {
-    let refused = |state| change(1, StateChange::Reactivate, (3, 4), OperationOutcome::Refused { state });
-    let suspended = change(0, StateChange::Suspend, (1, 2), done(10));
+    let refused = |state| change(1, StateChange::Reactivate, 3..4, OperationOutcome::Refused { state });
+    let suspended = change(0, StateChange::Suspend, 1..2, done(10));
     assert_eq!(linearizable(&history(vec![refused(CredentialState::Inactive)])), []);
     assert_eq!(linearizable(&history(vec![suspended, refused(CredentialState::Inactive)])).len(), 1);
     // Reactivating a suspended credential is never refused.
@@ -279,15 +268,15 @@ fn a_refusal_constrains_the_state() {
 
 #[test]
 fn first_use_requires_a_connect() {
-    let connect = record(2, OperationRequest::Connect { broker: 0 }, (1, 2), OperationOutcome::Served);
-    let read = record(1, OperationRequest::Read, (3, 4), seen(CredentialState::Active));
+    let connect = record(2, OperationRequest::Connect { broker: 0 }, 1..2, OperationOutcome::Served);
+    let read = record(1, OperationRequest::Read, 3..4, seen(CredentialState::Active));
     assert_eq!(linearizable(&history(vec![connect, read])), []);
     assert_eq!(linearizable(&history(vec![read])).len(), 1);
     // A first use reported after the suspension becomes visible after the reactivation.
     let suspended = [
-        change(0, StateChange::Suspend, (3, 4), done(10)),
-        change(0, StateChange::Reactivate, (5, 6), done(20)),
-        record(1, OperationRequest::Read, (7, 8), seen(CredentialState::Active)),
+        change(0, StateChange::Suspend, 3..4, done(10)),
+        change(0, StateChange::Reactivate, 5..6, done(20)),
+        record(1, OperationRequest::Read, 7..8, seen(CredentialState::Active)),
     ];
     assert_eq!(linearizable(&history([&[connect][..], &suspended].concat())), []);
     assert_eq!(linearizable(&history(suspended.to_vec())).len(), 1);
@@ -298,9 +287,9 @@ fn first_use_requires_a_connect() {
 /// A suspension whose fence completes at time 5, and a reactivation requested at time 20.
 fn fenced() -> (Vec<OperationRecord>, Vec<AuditLogEntry>) {
     let records = vec![
-        change(0, StateChange::Suspend, (1, 2), done(10)),
-        record(0, OperationRequest::Fence { revision: 10 }, (3, 5), OperationOutcome::CONFIRMED),
-        change(0, StateChange::Reactivate, (20, 25), done(20)),
+        change(0, StateChange::Suspend, 1..2, done(10)),
+        record(0, OperationRequest::Fence { revision: 10 }, 3..5, OperationOutcome::CONFIRMED),
+        change(0, StateChange::Reactivate, 20..25, done(20)),
     ];
     (records, log(&[(SUSPEND, 0), (REACTIVATE, 2)]))
 }
@@ -319,21 +308,21 @@ fn service_after_a_completed_fence_is_detected() {
             records.push(record(3, action, times, outcome));
             violated_rules(&history(records), &log)
         };
-        assert_eq!(violations((6, 7), OperationOutcome::Served), [HistoryRule::Serve], "{action:?}");
-        assert_eq!(violations((6, 19), OperationOutcome::Served), [HistoryRule::Serve], "{action:?}");
-        assert_eq!(violations((6, 7), OperationOutcome::Denied), [], "{action:?}");
+        assert_eq!(violations(6..7, OperationOutcome::Served), [HistoryRule::Serve], "{action:?}");
+        assert_eq!(violations(6..19, OperationOutcome::Served), [HistoryRule::Serve], "{action:?}");
+        assert_eq!(violations(6..7, OperationOutcome::Denied), [], "{action:?}");
         // Invoked before the fence was complete.
-        assert_eq!(violations((4, 19), OperationOutcome::Served), [], "{action:?}");
+        assert_eq!(violations(4..19, OperationOutcome::Served), [], "{action:?}");
         // Completed after the reactivation was requested.
-        assert_eq!(violations((6, 21), OperationOutcome::Served), [], "{action:?}");
-        assert_eq!(violations((30, 31), OperationOutcome::Served), [], "{action:?}");
+        assert_eq!(violations(6..21, OperationOutcome::Served), [], "{action:?}");
+        assert_eq!(violations(30..31, OperationOutcome::Served), [], "{action:?}");
     }
 }
 
 #[test]
 fn a_reactivation_before_the_fence_allows_service() {
     let (mut records, log) = fenced();
-    records.push(record(3, OperationRequest::Connect { broker: 1 }, (26, 27), OperationOutcome::Served));
+    records.push(record(3, OperationRequest::Connect { broker: 1 }, 26..27, OperationOutcome::Served));
     (records[1].invoked, records[1].responded) = (HistoryTime(21_000), HistoryTime(25_000));
     passes(&history(records), &log);
 }
@@ -343,7 +332,7 @@ fn an_incomplete_or_unconfirmed_fence_guarantees_nothing() {
     let violations = |outcome| {
         let (mut records, log) = fenced();
         records[1].outcome = outcome;
-        records.push(record(3, OperationRequest::Connect { broker: 1 }, (6, 7), OperationOutcome::Served));
+        records.push(record(3, OperationRequest::Connect { broker: 1 }, 6..7, OperationOutcome::Served));
         violated_rules(&history(records), &log)
     };
     assert_eq!(violations(OperationOutcome::Incomplete), []);
@@ -367,16 +356,16 @@ fn a_later_fence_covers_earlier_denials() {
     // The fence is for another credential's change, which follows this credential's suspension.
     records[1] =
         OperationRecord { credential: 1, action: OperationRequest::Fence { revision: 15 }, ..records[1] };
-    records.push(record(3, OperationRequest::Connect { broker: 1 }, (6, 7), OperationOutcome::Served));
+    records.push(record(3, OperationRequest::Connect { broker: 1 }, 6..7, OperationOutcome::Served));
     assert_eq!(violated_rules(&history(records), &log), [HistoryRule::Serve]);
 }
 
 #[test]
 fn revocation_is_permanent() {
     let records = vec![
-        change(0, StateChange::Revoke, (1, 2), done(10)),
-        record(0, OperationRequest::Fence { revision: 10 }, (3, 5), OperationOutcome::CONFIRMED),
-        record(3, OperationRequest::Connect { broker: 0 }, (1_000_000, 1_000_001), OperationOutcome::Served),
+        change(0, StateChange::Revoke, 1..2, done(10)),
+        record(0, OperationRequest::Fence { revision: 10 }, 3..5, OperationOutcome::CONFIRMED),
+        record(3, OperationRequest::Connect { broker: 0 }, 1_000_000..1_000_001, OperationOutcome::Served),
     ];
     assert_eq!(violated_rules(&history(records), &log(&[(REVOKE, 0)])), [HistoryRule::Serve]);
 }
@@ -390,7 +379,7 @@ fn lease_and_grace_bound_service_without_a_fence() {
             .into_iter()
             .map(|entry| AuditLogEntry { operation: entry.operation.map(|number| number.min(1)), ..entry })
             .collect();
-        records.push(record(3, action, (invoked, invoked + 1), OperationOutcome::Served));
+        records.push(record(3, action, invoked..invoked + 1, OperationOutcome::Served));
         let bounds = Some(StalenessBounds { admit: 5_000, serve: 10_000 });
         violated_rules(&OperationHistory { records, bounds }, &log)
     };
@@ -404,7 +393,7 @@ fn lease_and_grace_bound_service_without_a_fence() {
 #[test]
 fn a_violation_shows_its_records() {
     let (mut records, log) = fenced();
-    records.push(record(3, OperationRequest::Connect { broker: 1 }, (6, 7), OperationOutcome::Served));
+    records.push(record(3, OperationRequest::Connect { broker: 1 }, 6..7, OperationOutcome::Served));
     let history = history(records);
     let violations = check(&history, &log);
     let text = violations[0].show(&history).to_string();
@@ -421,19 +410,19 @@ fn a_long_history_with_unknown_changes_is_decided() {
     let mut records = Vec::new();
     for n in 0..20_000_u64 {
         let kind = if n % 2 == 0 { StateChange::Suspend } else { StateChange::Reactivate };
-        records.push(change(0, kind, (10 * n, 10 * n + 5), done(n + 10)));
+        records.push(change(0, kind, 10 * n..10 * n + 5, done(n + 10)));
         if n % 20 == 0 {
             let kind = if n % 40 == 0 { kind } else { StateChange::Reactivate };
             records.push(record(
                 1,
                 OperationRequest::StateChange(kind),
-                (10 * n + 1, None),
+                10 * n + 1..NEVER,
                 OperationOutcome::Unknown,
             ));
         }
     }
     assert_eq!(linearizable(&history(records.clone())), []);
     let end = 10 * 20_000;
-    records.push(record(2, OperationRequest::Read, (end, end + 1), seen(CredentialState::Revoked)));
+    records.push(record(2, OperationRequest::Read, end..end + 1, seen(CredentialState::Revoked)));
     assert_eq!(linearizable(&history(records)).len(), 1);
 }

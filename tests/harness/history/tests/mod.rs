@@ -5,21 +5,26 @@ mod oracle;
 mod properties;
 mod simulated;
 
+use std::ops::Range;
+
 use super::*;
 
-/// Builds a record. Times are in microseconds, and a response time of `None` means unknown.
+/// The response time of an operation whose outcome is unknown.
+const NEVER: u64 = u64::MAX;
+
+/// Builds a record. `times` runs from the invocation to the response, in microseconds.
 fn record(
     process: u32,
     action: OperationRequest,
-    (invoked, responded): (u64, impl Into<Option<u64>>),
+    times: Range<u64>,
     outcome: OperationOutcome,
 ) -> OperationRecord {
-    let responded = responded.into().map_or(HistoryTime::NEVER, |time: u64| HistoryTime(time * 1_000));
+    let responded = if times.end == NEVER { HistoryTime::NEVER } else { HistoryTime(times.end * 1_000) };
     OperationRecord {
         process,
         credential: 0,
         action,
-        invoked: HistoryTime(invoked * 1_000),
+        invoked: HistoryTime(times.start * 1_000),
         responded,
         outcome,
     }
@@ -28,7 +33,7 @@ fn record(
 fn change(
     process: u32,
     change: StateChange,
-    times: (u64, u64),
+    times: Range<u64>,
     outcome: OperationOutcome,
 ) -> OperationRecord {
     record(process, OperationRequest::StateChange(change), times, outcome)

@@ -51,18 +51,18 @@ fn records() -> impl Strategy<Value = Vec<OperationRecord>> {
     let state = prop::sample::select(&CredentialState::ALL[..]);
     let one =
         (kind, state, 0..8_u8, 0..24_u64, 0..10_u64).prop_map(|(kind, state, which, invoked, lasts)| {
-            let times = (invoked, invoked + lasts);
+            let times = invoked..invoked + lasts;
             match which {
                 0..=2 => change(0, kind, times, done(1)),
                 3 => change(0, kind, times, OperationOutcome::Refused { state }),
                 4 => {
-                    record(0, OperationRequest::StateChange(kind), (invoked, None), OperationOutcome::Unknown)
+                    record(0, OperationRequest::StateChange(kind), invoked..NEVER, OperationOutcome::Unknown)
                 }
                 // The search assumes that a first use is reported at any later time, or never.
                 5 => record(
                     0,
                     OperationRequest::Connect { broker: 0 },
-                    (invoked, None),
+                    invoked..NEVER,
                     OperationOutcome::Unknown,
                 ),
                 _ => record(0, OperationRequest::Read, times, seen(state)),

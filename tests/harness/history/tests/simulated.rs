@@ -96,7 +96,7 @@ pub(super) fn run(seed: u64, operations: usize, lossy: bool) -> SimulatedRun {
 }
 
 impl ClusterSimulation {
-    fn schedule(&mut self, within: std::ops::Range<u64>, event: SimulationEvent) {
+    fn schedule(&mut self, within: Range<u64>, event: SimulationEvent) {
         let at = self.now + self.random.random_range(within);
         self.planned += 1;
         self.agenda.push(Reverse((at, self.planned, event)));
@@ -157,7 +157,8 @@ impl ClusterSimulation {
             _ => OperationRequest::Ping { broker },
         };
         let number = self.run.history.records.len();
-        let (invoked, responded) = (HistoryTime(self.now), HistoryTime::NEVER);
+        let invoked = HistoryTime(self.now);
+        let responded = HistoryTime::NEVER;
         let record = OperationRecord {
             process,
             credential,

@@ -64,8 +64,8 @@ impl HandoverInvariant {
         applied: &AppliedEntry,
         context: &InvariantContext<'_>,
     ) -> Result<(), String> {
-        let (commands, mut published) =
-            (commands(entry), self.publishes.of(entry, applied).into_iter().peekable());
+        let commands = commands(entry);
+        let mut published = self.publishes.of(entry, applied).into_iter().peekable();
         for (index, effect) in applied.effects.iter().enumerate() {
             let answer = applied.effects[index..].iter().find_map(|effect| match effect {
                 Effect::Answer { to, number, outcome, .. } => {
@@ -75,7 +75,8 @@ impl HandoverInvariant {
             });
             self.follow(effect, answer);
             let Some((_, publish)) = published.next_if(|(at, _)| *at == index) else { continue };
-            let (message_id, message) = (publish.message_id, context.engine.message(publish.message_id));
+            let message_id = publish.message_id;
+            let message = context.engine.message(publish.message_id);
             let unique =
                 self.claims.get(&message_id).copied().flatten().filter(|_| message.retain || message.is_will);
             let Some(claim) = publish.claim.or(unique).filter(|_| publish.position.is_some()) else {

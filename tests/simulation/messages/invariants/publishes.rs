@@ -42,8 +42,8 @@ impl CommittedPublishes {
                 else {
                     return None;
                 };
-                let (message_id, claim) =
-                    (id_of_encoded(publish.message), publish.session.map(|session| session.claim));
+                let message_id = id_of_encoded(publish.message);
+                let claim = publish.session.map(|session| session.claim);
                 Some(CommittedPublish { message_id, position: is_new.then_some(*position), claim })
             }
             _ => None,

@@ -56,12 +56,7 @@ fn raise<K: Ord>(latest: &mut BTreeMap<K, Position>, key: K, position: Position)
 }
 
 impl RetainedInvariant {
-    fn handle_sent(
-        &mut self,
-        (link, client): (u64, usize),
-        packet: MqttPacket,
-        context: &InvariantContext<'_>,
-    ) {
+    fn handle_sent(&mut self, link: u64, client: usize, packet: MqttPacket, context: &InvariantContext<'_>) {
         match packet {
             MqttPacket::Publish { message_id, .. } if context.engine.message(message_id).retain => {
                 self.states.entry((link, context.engine.message(message_id).topic)).or_default().own =
@@ -84,7 +79,8 @@ impl RetainedInvariant {
 
     fn handle_received(
         &mut self,
-        (link, client): (u64, usize),
+        link: u64,
+        client: usize,
         packet: MqttPacket,
         context: &InvariantContext<'_>,
     ) -> Result<(), String> {
@@ -173,10 +169,10 @@ impl Invariant for RetainedInvariant {
                 (self.nodes_changed, self.routed) = (context.engine.now, BTreeMap::new());
             }
             ObservedMessagingEvent::Sent { link, client, packet } => {
-                self.handle_sent((link, client), packet, context);
+                self.handle_sent(link, client, packet, context);
             }
             ObservedMessagingEvent::Received { link, client, packet } => {
-                self.handle_received((link, client), packet, context)?;
+                self.handle_received(link, client, packet, context)?;
             }
             _ => {}
         }

@@ -35,8 +35,8 @@ impl Invariant for TakeoverInvariant {
     }
 
     fn check_periodically(&mut self, context: &InvariantContext<'_>) -> Result<(), String> {
-        let (now, bound) =
-            (context.engine.now, context.engine.plan.lease_ms * MILLISECOND + GRACE_PERIOD + SLACK);
+        let now = context.engine.now;
+        let bound = context.engine.plan.lease_ms * MILLISECOND + GRACE_PERIOD + SLACK;
         let since = |link| self.superseded.get(&link).copied().unwrap_or(now);
         if let Some((link, client)) = superseded(context).find(|(link, _)| now > since(*link) + bound) {
             return Err(format!("old connection {link} of client {client} is open"));

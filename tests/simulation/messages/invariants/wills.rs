@@ -110,7 +110,8 @@ impl WillInvariant {
     fn detached(&mut self, detach: &revoq_message_log::DetachCommand<'_>, time: u64) -> Result<(), String> {
         let Some(left) = self.left.get_mut(&detach.claim) else { return Ok(()) };
         left.clean_disconnect.get_or_insert(detach.is_will_void);
-        let (taken, published) = (left.taken, self.fired.get(&left.message_id));
+        let taken = left.taken;
+        let published = self.fired.get(&left.message_id);
         // A will that fired before the takeover had another cause: its node was lost.
         let is_wrong = taken.is_some_and(|taken| {
             time < taken + DISCONNECT_GRACE_MS

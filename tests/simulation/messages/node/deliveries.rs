@@ -214,7 +214,8 @@ impl SimulatedBroker {
 }
 
 fn send_unacknowledged(engine: &mut SimulationEngine, link: u64, delivery: &Delivery) {
-    let (message_id, is_retained) = (id_of(delivery.message()), delivery.retain());
+    let message_id = id_of(delivery.message());
+    let is_retained = delivery.retain();
     SimulatedBroker::send_packet(
         engine,
         link,

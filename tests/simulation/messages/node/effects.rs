@@ -110,9 +110,12 @@ impl SimulatedBroker {
 
     /// Submits a message to the log, unless it is not retained and no persistent session is known to need it.
     fn start_publish(&mut self, engine: &mut SimulationEngine, publish: &PendingPublish) -> PublishStage {
-        let (known, message_id) = (&self.links[&publish.link], publish.message_id);
-        let (client, message) = (known.client, engine.message(message_id));
-        let (tenant, topic) = (identities::name(client).tenant, TOPICS[usize::from(message.topic)]);
+        let known = &self.links[&publish.link];
+        let message_id = publish.message_id;
+        let client = known.client;
+        let message = engine.message(message_id);
+        let tenant = identities::name(client).tenant;
+        let topic = TOPICS[usize::from(message.topic)];
         let (_, claim) = known.session.expect("the client waits for CONNACK");
         engine.observe(ObservedMessagingEvent::PublishReceived { message_id, client, claim });
         if message.retain || (publish.qos == 2 && known.is_persistent()) {
@@ -138,7 +141,8 @@ impl SimulatedBroker {
         publish: &PendingPublish,
         pending: PendingCommand,
     ) -> u64 {
-        let (known, session) = (&self.links[&publish.link], self.session(publish.link));
+        let known = &self.links[&publish.link];
+        let session = self.session(publish.link);
         let is_mixed_up = session.is_none() && engine.has_fault(InjectedFault::TenantsMixedUp);
         let message = engine.message(publish.message_id);
         let is_fenced =
@@ -190,10 +194,11 @@ impl SimulatedBroker {
             };
             self.command(&LogCommand::Subscribe(subscribe), PendingCommand::Subscribe { link, topic })
         });
-        let (known, filter) = (self.links.get_mut(&link).expect("the connection is open"), filter(topic));
+        let known = self.links.get_mut(&link).expect("the connection is open");
+        let filter = filter(topic);
         known.window.subscribing.extend(command.map(|_| topic));
-        let (request, is_new) =
-            (known.merger.begin_request(), known.subscriptions.iter().all(|old| old.filter != filter));
+        let request = known.merger.begin_request();
+        let is_new = known.subscriptions.iter().all(|old| old.filter != filter);
         if is_new {
             known.subscriptions.push(Subscription::new(filter.clone(), terms(topic), Some(request)));
         } else {
@@ -205,7 +210,8 @@ impl SimulatedBroker {
 
     fn start_unsubscribe(&mut self, engine: &mut SimulationEngine, link: u64, topic: u8) -> Option<u64> {
         let command = self.session(link).map(|session| {
-            let (client, claim) = (self.links[&link].client, session.claim);
+            let client = self.links[&link].client;
+            let claim = session.claim;
             engine.observe(ObservedMessagingEvent::Unsubscribed {
                 session: session.number,
                 claim,
@@ -221,7 +227,8 @@ impl SimulatedBroker {
             };
             self.command(&LogCommand::Unsubscribe { session, filter: TOPICS[usize::from(topic)] }, pending)
         });
-        let (known, filter) = (self.links.get_mut(&link)?, filter(topic));
+        let known = self.links.get_mut(&link)?;
+        let filter = filter(topic);
         known.subscriptions.retain(|old| old.filter != filter);
         known.merger.remove(&filter);
         command
@@ -253,7 +260,10 @@ impl SimulatedBroker {
         else {
             return None;
         };
-        let (packet_id, topic, is_new, request) = (*packet_id, *topic, *is_new, *request);
+        let packet_id = *packet_id;
+        let topic = *topic;
+        let is_new = *is_new;
+        let request = *request;
         if let Some(number) = *command {
             let (position, outcome): (Position, _) = self.results.remove(&number)?;
             let Outcome::Subscribed { since, .. } = outcome else { unreachable!("no quota is reached") };

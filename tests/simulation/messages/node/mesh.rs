@@ -71,7 +71,8 @@ impl SimulatedBroker {
     pub(super) fn flush(&mut self, engine: &mut SimulationEngine, action: AfterFlush) {
         self.mesh.last_flush += 1;
         self.mesh.broadcast(engine, MeshFrame::Flush(self.mesh.last_flush));
-        let (waiting, deadline) = (self.mesh.links.values().copied().collect(), engine.now + FLUSH_TIMEOUT);
+        let waiting = self.mesh.links.values().copied().collect();
+        let deadline = engine.now + FLUSH_TIMEOUT;
         self.mesh.flushes.insert(self.mesh.last_flush, PendingFlush { waiting, deadline, action });
         self.complete_flushes(engine);
     }

@@ -48,14 +48,15 @@ impl SimulatedBroker {
             return engine.close(link, 1);
         }
         self.links.insert(link, ClientConnection::new(client, connect));
-        self.claim(engine, link, (client, connect), Some(self.committed));
+        self.claim(engine, link, client, connect, Some(self.committed));
     }
 
     pub(super) fn claim(
         &mut self,
         engine: &mut SimulationEngine,
         link: u64,
-        (client, connect): (usize, ConnectPacket),
+        client: usize,
+        connect: ConnectPacket,
         yields_after: Option<Position>,
     ) {
         let unix_ms = self.clock.wall(engine.now).0;

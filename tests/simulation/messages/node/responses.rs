@@ -168,13 +168,13 @@ impl SimulatedBroker {
         }
         match (pending, outcome) {
             (PendingCommand::Claim { client, connect, .. }, _) => {
-                self.claimed(engine, link, (client, connect), (position, outcome));
+                self.claimed(engine, link, client, connect, position, outcome);
             }
             (_, Outcome::TakenOver) if self.links.contains_key(&link) => self.cut(engine, link),
             (_, Outcome::TakenOver) | (PendingCommand::Effect(_) | PendingCommand::Progress(_), _) => {}
             (PendingCommand::Publish(publish), Outcome::Published(_)) => publish.acknowledge(engine),
             (PendingCommand::Subscribe { topic, .. }, Outcome::Subscribed { filter, .. }) => {
-                self.subscribed(engine, link, topic, (position, filter));
+                self.subscribed(engine, link, topic, position, filter);
             }
             (
                 PendingCommand::Unsubscribe {
@@ -213,8 +213,10 @@ impl SimulatedBroker {
         &mut self,
         engine: &mut SimulationEngine,
         link: u64,
-        (client, connect): (usize, ConnectPacket),
-        (position, outcome): (Position, Outcome),
+        client: usize,
+        connect: ConnectPacket,
+        position: Position,
+        outcome: Outcome,
     ) {
         let known = self.links.get_mut(&link);
         match (known, outcome) {
@@ -227,14 +229,14 @@ impl SimulatedBroker {
                 }
                 self.accept(engine, link, client);
             }
-            (Some(_), Outcome::Contested) => self.claim(engine, link, (client, connect), None),
+            (Some(_), Outcome::Contested) => self.claim(engine, link, client, connect, None),
             (Some(_), Outcome::JudgeAgain) => {
                 self.revision = engine.credentials.revision();
                 if engine
                     .credentials
                     .is_valid(identities::fingerprint(client, connect.credential), self.revision)
                 {
-                    return self.claim(engine, link, (client, connect), None);
+                    return self.claim(engine, link, client, connect, None);
                 }
                 self.refuse(engine, link);
             }
@@ -284,8 +286,10 @@ impl SimulatedBroker {
     ) {
         let Some(known) = self.links.get(&link) else { return };
         let Some((session, _)) = known.session else { return };
-        let (node, generation, client, least) =
-            (self.slot, self.generation, known.client, known.since.max(least));
+        let node = self.slot;
+        let generation = self.generation;
+        let client = known.client;
+        let least = known.since.max(least);
         engine.read(ReadRequest { node, generation, link, client, session, least, query: wanted });
     }
 
@@ -333,7 +337,7 @@ impl SimulatedBroker {
             window.subscriptions.insert(topic, subscription.number);
             known.subscriptions.push(Subscription::new(filter(topic), terms(topic), None));
             if let Some(after) = subscription.reads_after {
-                known.merger.resume((filter(topic), terms(topic)), after.parse().ok(), known.since);
+                known.merger.resume(filter(topic), terms(topic), after.parse().ok(), known.since);
             }
         }
         let (done, open): (Vec<InFlightMessage>, Vec<InFlightMessage>) =
@@ -378,7 +382,8 @@ impl SimulatedBroker {
         engine: &SimulationEngine,
         link: u64,
         topic: u8,
-        (position, queue): (Position, Option<Position>),
+        position: Position,
+        queue: Option<Position>,
     ) {
         let seen = self.seen.max(position);
         let Some(known) = self.links.get_mut(&link) else { return };
@@ -486,13 +491,15 @@ impl SimulatedBroker {
     pub(super) fn report(&mut self, link: u64) {
         let Some(session) = self.session(link) else { return };
         let Some(known) = self.links.get_mut(&link).filter(|known| known.is_up) else { return };
-        let (window, retained) = (&mut known.window, &mut known.merger.progress);
+        let window = &mut known.window;
+        let retained = &mut known.merger.progress;
         let finished = window.finished.drain(..).map(|position| position.0).collect();
         let mut progress = DeliveryProgress { finished, completed: Vec::new() };
         retained.handle_progress(&mut progress);
-        let (floor, checkpoints) = (window.done_until(), retained.take_checkpoints());
-        let (finished, completed): (Vec<_>, _) =
-            (progress.finished.into_iter().map(Position).collect(), std::mem::take(&mut window.completed));
+        let floor = window.done_until();
+        let checkpoints = retained.take_checkpoints();
+        let finished: Vec<_> = progress.finished.into_iter().map(Position).collect();
+        let completed = std::mem::take(&mut window.completed);
         if std::mem::replace(&mut window.floor, floor) != floor
             || !finished.is_empty()
             || !completed.is_empty()

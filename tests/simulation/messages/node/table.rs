@@ -17,8 +17,8 @@ impl InterestTable {
     }
 
     pub(super) fn change(&mut self, tenant: &str, filter: &str, is_wanted: bool) {
-        let (set, key) =
-            (self.incoming.as_mut().unwrap_or(&mut self.known), (tenant.to_owned(), filter.to_owned()));
+        let set = self.incoming.as_mut().unwrap_or(&mut self.known);
+        let key = (tenant.to_owned(), filter.to_owned());
         if is_wanted {
             set.insert(key);
         } else {

@@ -40,7 +40,8 @@ impl DeviceBatch {
 
     /// Connects with a will, subscribes, and publishes the retained status.
     pub(super) async fn connect(&mut self, node: &SimulatedNode) -> Result<()> {
-        let (claimed, mut since) = (node.submit(&[], self.each(SimulatedDevice::claim)).await?, 0);
+        let claimed = node.submit(&[], self.each(SimulatedDevice::claim)).await?;
+        let mut since = 0;
         for (device, (position, outcome)) in self.0.iter_mut().zip(claimed) {
             let Outcome::Claimed { session, claim, is_present } = outcome else {
                 bail!("a claim failed: {outcome:?}")
@@ -121,7 +122,9 @@ impl SimulatedDevice {
     }
 
     fn subscribe(&self) -> Vec<u8> {
-        let (session, filter, terms) = (self.session(), &self.filter(), &terms());
+        let session = self.session();
+        let filter = &self.filter();
+        let terms = &terms();
         encode(&LogCommand::Subscribe(SubscribeCommand { session, filter, terms, group: None }))
     }
 
@@ -152,7 +155,9 @@ impl SimulatedDevice {
     }
 
     fn session_read(&self, at_least: u64) -> Read {
-        let (tenant, device, client_id) = (TENANT.to_owned(), self.name.clone(), self.name.clone());
+        let tenant = TENANT.to_owned();
+        let device = self.name.clone();
+        let client_id = self.name.clone();
         let session = self.session.0;
         Read::Session(v1::ResumeRequest {
             tenant,
@@ -166,7 +171,8 @@ impl SimulatedDevice {
     }
 
     fn status(&self, payload: &'static str) -> Vec<u8> {
-        let (topic, mut bytes) = (format!("status/{}", self.name).parse().expect("a topic"), Vec::new());
+        let topic = format!("status/{}", self.name).parse().expect("a topic");
+        let mut bytes = Vec::new();
         let publish = Publish { retain: true, ..message(topic, payload) };
         Message::new(publish, MonotonicMillis(0)).encode(ClockEpoch(0), &mut bytes);
         bytes
@@ -187,7 +193,8 @@ impl SimulatedDevice {
 
 /// Counts the retained statuses that are `online`.
 pub(super) async fn count_online(node: &SimulatedNode) -> Result<usize> {
-    let (mut request, mut online) = (retained_read("status/+".to_owned(), 0), 0);
+    let mut request = retained_read("status/+".to_owned(), 0);
+    let mut online = 0;
     loop {
         let page = MessagesClient::new(node.replica.clone()).retained(request.clone()).await?.into_inner();
         for mut retained in page.messages {

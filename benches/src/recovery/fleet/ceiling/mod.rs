@@ -61,7 +61,8 @@ impl<'a> Ceiling<'a> {
         real_commands: f64,
         results: &mut EventResults,
     ) -> Result<()> {
-        let (arguments, mut stored) = (self.arguments, 0);
+        let arguments = self.arguments;
+        let mut stored = 0;
         for &sessions in &arguments.sessions {
             self.add_devices(std::mem::replace(&mut stored, sessions)..sessions).await?;
             let commands = tokio::select! {
@@ -94,17 +95,20 @@ impl<'a> Ceiling<'a> {
 
     /// Returns the commands per reconnect.
     async fn outage(&mut self, sessions: usize, results: &mut EventResults) -> Result<f64> {
-        let (cluster, replicas) = (self.cluster, self.cluster.replica_processes());
+        let cluster = self.cluster;
+        let replicas = self.cluster.replica_processes();
         let batches = self.arguments.reconnects.unwrap_or(sessions).min(sessions).div_ceil(DEVICES_PER_BATCH);
-        let (count, leader) =
-            (sessions.min(batches * DEVICES_PER_BATCH), cluster.message_log_leader().await?);
-        let (work, meter) = (WorkCounts::read(cluster).await?, UsageMeter::start(&replicas)?);
+        let count = sessions.min(batches * DEVICES_PER_BATCH);
+        let leader = cluster.message_log_leader().await?;
+        let work = WorkCounts::read(cluster).await?;
+        let meter = UsageMeter::start(&replicas)?;
         let phases = async {
             self.run("    batches offline", Phase::Disconnect, 0..batches).await?;
             self.run("    batches online", Phase::Connect, 0..batches).await
         };
         let serial_us = ThreadMeter::new(replicas[leader], LOG_THREADS).during(phases).await?;
-        let (usage, commands) = (meter.read()?, work.per(count as u64, cluster).await?.message_log_commands);
+        let usage = meter.read()?;
+        let commands = work.per(count as u64, cluster).await?.message_log_commands;
         if cluster.message_log_leader().await? != leader {
             results.violations.push(format!("the leader of the message log changed at {sessions} sessions"));
         }
@@ -122,7 +126,8 @@ impl<'a> Ceiling<'a> {
     }
 
     async fn run(&mut self, label: &'static str, phase: Phase, batches: Range<usize>) -> Result<()> {
-        let (mut progress, timeout) = (Progress::new(label, batches.len()), self.arguments.timeout());
+        let mut progress = Progress::new(label, batches.len());
+        let timeout = self.arguments.timeout();
         let work = self.batches[batches].iter_mut().zip(self.nodes.iter().cycle()).map(|(batch, node)| {
             within(timeout, "waiting for the message log", async move {
                 match phase {

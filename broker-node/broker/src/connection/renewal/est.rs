@@ -100,7 +100,8 @@ impl EstClient<'_> {
 
     /// Returns the new certificate without its chain (RFC 7030 section 4.2.3).
     async fn enrol(&self, tenant: &str, token: Option<String>, body: Body) -> RenewalResult {
-        let (renewals, mut client) = (&self.server.renewals, None);
+        let renewals = &self.server.renewals;
+        let mut client = None;
         let request = async {
             let csr = to_bytes(body, CSR_BYTES_MAX).await.map_err(|_| RenewalError::TooLarge)?;
             let Some(token) = token else {

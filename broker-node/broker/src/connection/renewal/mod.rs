@@ -183,7 +183,8 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn renewals_are_limited_per_tenant_and_per_node() {
         let [one, other] = ["one", "other"].map(|name| name.parse::<TenantName>().expect("a name"));
-        let (queue, mut in_flight) = (RenewalQueue::new(Counter::default()), Vec::new());
+        let queue = RenewalQueue::new(Counter::default());
+        let mut in_flight = Vec::new();
         for (tenant, requests) in [(Some(&one), 14), (None, 1), (Some(&other), 1)] {
             for _ in 0..requests {
                 queue.run(tenant, ready(())).await.expect("the tenant has room");

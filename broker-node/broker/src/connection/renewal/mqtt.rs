@@ -33,7 +33,8 @@ impl MqttConnection {
             self.session.handle_published(clock::tick(now), token, ReasonCode::Success);
         }
         let Some(client) = &self.accepted else { return };
-        let (server, entry) = (self.server.clone(), client.registered.entry().clone());
+        let server = self.server.clone();
+        let entry = client.registered.entry().clone();
         let is_correlation = |one: &ForwardedProperty| matches!(one, ForwardedProperty::CorrelationData(_));
         let correlation = request.properties().forwarded.iter().find(is_correlation);
         let forwarded = Forwarded::new(correlation).unwrap_or_default();

@@ -89,7 +89,8 @@ fn broker(limits: Limits) -> TestBroker {
 fn set_password(broker: &TestBroker, client_key: [u8; 32], version: u8) {
     let mut stored_key = [0; 32];
     stored_key.copy_from_slice(digest(&SHA256, &client_key).as_ref());
-    let (salt, iterations) = (vec![version; 16], 4_096);
+    let salt = vec![version; 16];
+    let iterations = 4_096;
     let known = StoredPassword {
         tenant: TenantName::default(),
         device: "pump-7".parse().expect("a name"),
@@ -123,7 +124,8 @@ async fn failed_authentications_are_recorded_with_device_and_cause() {
     let rejections = rejections(&broker);
     let rejections: Vec<_> =
         rejections.iter().map(|(who, id, cause)| (&who[..], &id[..], &cause[..])).collect();
-    let (unknown, wrong) = (("", "a", "unknown username"), ("default/pump-7", "a", "wrong password"));
+    let unknown = ("", "a", "unknown username");
+    let wrong = ("default/pump-7", "a", "wrong password");
     let malformed = "malformed SCRAM-SHA-256 message; channel binding is not supported";
     let unreachable_cause = "the control plane is unreachable";
     let first = [("", "a", malformed), ("", "a", unreachable_cause), ("", "", "Bad authentication method")];

@@ -22,7 +22,8 @@ async fn a_suspended_certificate_is_cut_and_rejected_until_reactivated() {
     let (broker, authority, leaf) = with_authority();
     let other = authority.issue("urn:revoq:default:meter-2");
     for version in [&TLS12, &TLS13] {
-        let (config, others) = (client(Some(&leaf), version), client(Some(&other), version));
+        let config = client(Some(&leaf), version);
+        let others = client(Some(&other), version);
         let mut session = broker.handshake(&config).await.expect("handshake failed");
         let mut bystander = broker.handshake(&others).await.expect("handshake failed");
         assert_eq!((session.connect("session").await, bystander.connect("bystander").await), (0, 0));
@@ -69,7 +70,8 @@ async fn requiring_certificates_cuts_anonymous_clients() {
 #[tokio::test]
 async fn a_client_that_never_reads_is_reset_within_the_deadline() {
     let broker = TestBroker::new(Limits::default(), [optional(), setting("cut_deadline", "60s")]);
-    let (mut stalled, mut publisher) = (broker.tcp("deaf").await, broker.tcp("loud").await);
+    let mut stalled = broker.tcp("deaf").await;
+    let mut publisher = broker.tcp("loud").await;
     stalled.subscribe("t").await;
     for _ in 0..40 {
         publisher.publish("t", &[0; 500_000]).await;
@@ -88,7 +90,8 @@ async fn a_client_that_never_reads_is_reset_within_the_deadline() {
 #[tokio::test]
 async fn nothing_passes_a_shut_gate() {
     let broker = broker();
-    let (mut subscriber, mut publisher) = (broker.tcp("subscriber").await, broker.tcp("publisher").await);
+    let mut subscriber = broker.tcp("subscriber").await;
+    let mut publisher = broker.tcp("publisher").await;
     subscriber.subscribe("t").await;
     // Shut the gate without waking the task, which sleeps until the packet arrives.
     broker.node.access.registry.each(|entry| {
@@ -128,7 +131,8 @@ async fn input_sent_before_a_takeover_is_processed_unless_the_credential_is_deni
 #[tokio::test]
 async fn no_client_is_served_after_the_grace_period() {
     let broker = broker();
-    let (mut one, now) = (broker.tcp("one").await, clock::now());
+    let mut one = broker.tcp("one").await;
+    let now = clock::now();
     assert!(broker.node.access.accepts_new_clients(now));
     let later = ClockReading { boot: now.boot + 600_001, wall: now.wall + 600_001 };
     assert!(!broker.node.access.accepts_new_clients(later) && !broker.node.access.is_lapsed(later), "stale");
@@ -183,7 +187,8 @@ async fn the_will_of_a_cut_session_follows_will_on_cut() {
 #[tokio::test]
 async fn disconnect_is_sent_after_pending_output() {
     let broker = TestBroker::new(Limits::default(), [optional(), setting("cut_deadline", "60s")]);
-    let (mut one, mut two) = (broker.tcp("one").await, broker.tcp("two").await);
+    let mut one = broker.tcp("one").await;
+    let mut two = broker.tcp("two").await;
     one.subscribe("t").await;
     // Send more than the socket buffers hold, so that the broker has unwritten data.
     let payload = vec![0; 60_000];

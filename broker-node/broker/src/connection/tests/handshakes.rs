@@ -128,7 +128,8 @@ async fn a_revoked_authority_is_refused_in_the_handshake() {
 async fn connections_beyond_the_rate_are_closed_at_once() {
     let _clock = FrozenClock::new();
     let broker = broker_with(Limits { connect_rate_max: Some(2), ..Limits::default() });
-    let (mut one, mut two) = (broker.tcp("one").await, broker.tcp("two").await);
+    let mut one = broker.tcp("one").await;
+    let mut two = broker.tcp("two").await;
     let mut others = Vec::new();
     for _ in 0..8 {
         others.push(TcpStream::connect(broker.tcp).await.expect("connect failed"));
@@ -205,7 +206,8 @@ async fn a_handshake_failure_is_logged_once_with_cause_and_remedy() {
 /// libmosquitto never reconnects after an interrupted handshake, or after a close without `close_notify`.
 #[tokio::test]
 async fn a_stopping_node_closes_new_tls_connections_cleanly() {
-    let (broker, config) = (broker(), client(None, &TLS13));
+    let broker = broker();
+    let config = client(None, &TLS13);
     let established = broker.handshake(&config).await.expect("a handshake").stream;
     let socket = TcpStream::connect(broker.tls).await.expect("a connection");
     broker.until("both connections", |node| node.metrics.connections.get() == 2).await;

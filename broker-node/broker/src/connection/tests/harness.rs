@@ -84,7 +84,8 @@ impl TestBroker {
         // The reason code shows a test why its connection ended.
         limits.session.transient_reason_codes = true;
         let quic_streams_max = limits.quic_streams_max;
-        let (leaf, certificate) = (self_signed_ca(), Arc::<ServerCertificate>::default());
+        let leaf = self_signed_ca();
+        let certificate = Arc::<ServerCertificate>::default();
         let certified =
             CertifiedKey::from_der(leaf.chain(), leaf.key(), &provider()).expect("the key should match");
         certificate.set(certified, Vec::new());
@@ -140,7 +141,8 @@ impl TestBroker {
             });
             address
         };
-        let (quic, multi_stream) = (serve_quic(0), serve_quic(quic_streams_max));
+        let quic = serve_quic(0);
+        let multi_stream = serve_quic(quic_streams_max);
         let sessions = node.sessions.clone();
         tokio::spawn(async move { sessions.run().await });
         TestBroker { node, tcp, tls, ws, wss, quic, multi_stream, proxied, proxied_tls }
@@ -185,7 +187,8 @@ impl TestBroker {
     /// Applies an event as the watch driver does, and returns the number of sessions cut.
     pub(super) fn apply(&self, change: Change) -> u64 {
         let revision = Revision(self.node.access.view.load().revision().0 + 1);
-        let (actor, action) = (String::new(), String::new());
+        let actor = String::new();
+        let action = String::new();
         let event = Event { revision, time: Millis(0), actor, action, changes: vec![change] };
         let access = &self.node.access;
         let mut view = View::clone(&access.view.load());
@@ -200,7 +203,8 @@ impl TestBroker {
 
     /// Advances tokio's clock until `total` handshakes have reached the default `handshake_timeout`.
     pub(super) async fn expire_handshakes(&self, total: u64) {
-        let (start, timed_out) = (Instant::now(), &self.node.metrics.handshakes.timed_out);
+        let start = Instant::now();
+        let timed_out = &self.node.metrics.handshakes.timed_out;
         while timed_out.get() < total {
             assert!(start.elapsed() < TEST_TIMEOUT, "only {} handshakes timed out", timed_out.get());
             tokio::time::sleep(Duration::from_millis(5)).await;
@@ -334,7 +338,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> TestClient<S> {
 
     async fn receive_without_timeout(&mut self) -> Option<(u8, Vec<u8>)> {
         let first = self.stream.read_u8().await.ok()?;
-        let (mut length, mut shift) = (0, 0);
+        let mut length = 0;
+        let mut shift = 0;
         loop {
             let byte = self.stream.read_u8().await.ok()?;
             length |= usize::from(byte & 0x7f) << shift;

@@ -69,7 +69,8 @@ async fn expect_marker<S: AsyncStream>(
 #[tokio::test]
 async fn a_session_resumes_on_another_node_with_its_queued_messages() {
     let replica = InMemoryReplica::start().await;
-    let (a, b) = (node(&replica), node(&replica));
+    let a = node(&replica);
+    let b = node(&replica);
     let (mut one, present) = a.tcp_with("one", PERSISTENT).await;
     assert!(!present);
     assert_eq!(one.subscribe("t/+").await, 1);
@@ -93,7 +94,8 @@ async fn a_session_resumes_on_another_node_with_its_queued_messages() {
 #[tokio::test]
 async fn the_subscriptions_of_a_tenant_leave_memory_for_another() {
     let replica = InMemoryReplica::start().await;
-    let (a, b) = (node(&replica), node(&replica));
+    let a = node(&replica);
+    let b = node(&replica);
     drop(a.persistent_subscriber("resumed", "kept").await);
     let mut client = b.tcp("client").await;
     assert_eq!(client.subscribe("old").await, 1);
@@ -126,7 +128,8 @@ async fn the_subscriptions_of_a_tenant_leave_memory_for_another() {
 #[tokio::test]
 async fn another_node_takes_a_client_id_over() {
     let replica = InMemoryReplica::start().await;
-    let (a, b) = (node(&replica), node(&replica));
+    let a = node(&replica);
+    let b = node(&replica);
     let mut one = a.persistent_subscriber("one", "t").await;
     let (mut again, present) = b.tcp_with("one", PERSISTENT).await;
     assert!(present);
@@ -143,7 +146,8 @@ async fn another_node_takes_a_client_id_over() {
 #[tokio::test]
 async fn a_qos_2_message_is_resent_with_the_same_identifier_until_pubrec() {
     let replica = InMemoryReplica::start().await;
-    let (a, b) = (node(&replica), node(&replica));
+    let a = node(&replica);
+    let b = node(&replica);
     let (mut one, _) = a.tcp_with("one", PERSISTENT).await;
     assert_eq!(one.subscribe_with("t", 2).await, 2);
     let mut two = a.tcp("two").await;
@@ -168,8 +172,10 @@ async fn a_qos_2_message_is_resent_with_the_same_identifier_until_pubrec() {
 #[tokio::test]
 async fn the_log_publishes_wills() {
     let replica = InMemoryReplica::start().await;
-    let (a, b) = (node(&replica), node(&replica));
-    let (mut witness, mut persistent) = (a.tcp("witness").await, b.tcp_with("kept", PERSISTENT).await.0);
+    let a = node(&replica);
+    let b = node(&replica);
+    let mut witness = a.tcp("witness").await;
+    let mut persistent = b.tcp_with("kept", PERSISTENT).await.0;
     witness.subscribe("will").await;
     persistent.subscribe("will").await;
     let with_will = ConnectOptions { will_delay_s: Some(0), ..PERSISTENT };
@@ -184,7 +190,8 @@ async fn the_log_publishes_wills() {
 
 #[tokio::test]
 async fn a_will_is_authorized_when_its_report_is_sent() {
-    let (time, replica) = (FrozenClock::new(), InMemoryReplica::start().await);
+    let time = FrozenClock::new();
+    let replica = InMemoryReplica::start().await;
     replica.command(&LogCommand::Enable(UpgradeRule::AuthorizeWills));
     let authority = TestAuthority::new("devices");
     let changes = [authority.change("devices", State::Active, true), setting("will_on_cut", "false")];
@@ -199,7 +206,8 @@ async fn a_will_is_authorized_when_its_report_is_sent() {
         assert_eq!(device.connect_with("c", with_will).await, (false, 0));
         devices.push(device);
     }
-    let (log, access) = (&broker.node.log_client, &broker.node.access);
+    let log = &broker.node.log_client;
+    let access = &broker.node.access;
     broker.until("the log's time", |_| log.is_current()).await;
     access.freshness.grant(clock::now(), 5_000);
     replica.block_commits(true);
@@ -228,7 +236,8 @@ async fn a_will_is_authorized_when_its_report_is_sent() {
 async fn messages_that_need_the_log_wait_for_it_in_order() {
     let replica = InMemoryReplica::start().await;
     let broker = node(&replica);
-    let (mut one, mut two) = (broker.tcp("one").await, broker.tcp("two").await);
+    let mut one = broker.tcp("one").await;
+    let mut two = broker.tcp("two").await;
     one.subscribe_with("#", 1).await;
     broker.until("a current routing table", |node| node.log_client.is_current()).await;
     replica.block_commits(true);
@@ -252,7 +261,8 @@ async fn messages_that_need_the_log_wait_for_it_in_order() {
 async fn live_messages_wait_for_retained_ones_while_the_log_serves_other_reads() {
     let replica = InMemoryReplica::start().await;
     let broker = node(&replica);
-    let (mut reader, mut other) = (broker.tcp("reader").await, broker.tcp("other").await);
+    let mut reader = broker.tcp("reader").await;
+    let mut other = broker.tcp("other").await;
     other.publish_retained("busy/1", b"retained").await;
     replica.refuse_reads_of(Some("busy/#"));
     broker.apply(setting("lease", "12s"));
@@ -274,7 +284,8 @@ async fn live_messages_wait_for_retained_ones_while_the_log_serves_other_reads()
 #[tokio::test]
 async fn retained_messages_are_read_from_the_log() {
     let replica = InMemoryReplica::start().await;
-    let (a, b) = (node(&replica), node(&replica));
+    let a = node(&replica);
+    let b = node(&replica);
     let mut two = a.tcp("two").await;
     for number in 0..100_u8 {
         two.publish_retained(&format!("t/{number:02}"), &[number]).await;
@@ -390,7 +401,8 @@ async fn a_client_id_belongs_to_its_device() {
             settings().into_iter().chain([known.clone()]),
         )
     };
-    let (a, b) = (broker(), broker());
+    let a = broker();
+    let b = broker();
     let [one, other] = ["urn:revoq:default:one", "urn:revoq:default:other"].map(|uri| authority.issue(uri));
     let [of_one, of_other] = [&one, &other].map(|leaf| client(Some(leaf), &TLS13));
     let mut first = a.handshake(&of_one).await.expect("handshake failed");
@@ -432,7 +444,8 @@ async fn take_until<S: AsyncStream>(client: &mut TestClient<S>, last: u16, numbe
 async fn elections_do_not_lose_duplicate_or_reorder_messages() {
     const MESSAGES: u16 = 600;
     let replica = InMemoryReplica::start().await;
-    let (a, b) = (node(&replica), node(&replica));
+    let a = node(&replica);
+    let b = node(&replica);
     let mut one = a.persistent_subscriber("one", "t").await;
     let mut two = b.tcp("two").await;
     let flood = async {
@@ -653,8 +666,8 @@ async fn unanswered_claims_leave_room_for_other_commands() {
 async fn without_a_quorum_a_fleet_with_withheld_acknowledgements_is_still_served() {
     let replica = InMemoryReplica::start().await;
     let broker = node(&replica);
-    let ((mut backend, _), mut watcher) =
-        (broker.tcp_with("backend", PERSISTENT).await, broker.tcp("watcher").await);
+    let (mut backend, _) = broker.tcp_with("backend", PERSISTENT).await;
+    let mut watcher = broker.tcp("watcher").await;
     backend.stream.set_nodelay(true).expect("cannot set TCP_NODELAY");
     backend.subscribe("t").await;
     watcher.subscribe_with("t", 0).await;
@@ -689,7 +702,8 @@ async fn without_a_quorum_a_fleet_with_withheld_acknowledgements_is_still_served
 async fn with_a_full_buffer_only_packets_that_need_the_log_and_their_successors_wait() {
     let replica = InMemoryReplica::start().await;
     let broker = node_without_buffer(&replica);
-    let (mut waiting, mut other) = (broker.tcp("waiting").await, broker.tcp("other").await);
+    let mut waiting = broker.tcp("waiting").await;
+    let mut other = broker.tcp("other").await;
     let mut camera = broker.tcp("camera").await;
     other.subscribe_with("t", 0).await;
     fill_log(&replica, &broker).await;
@@ -711,7 +725,8 @@ async fn with_a_full_buffer_only_packets_that_need_the_log_and_their_successors_
 async fn a_client_that_closes_its_socket_during_backpressure_is_noticed() {
     let replica = InMemoryReplica::start().await;
     let broker = node_without_buffer(&replica);
-    let (mut paused, mut waiting) = (broker.tcp("paused").await, broker.tcp("waiting").await);
+    let mut paused = broker.tcp("paused").await;
+    let mut waiting = broker.tcp("waiting").await;
     let mut staying = broker.tcp("staying").await;
     fill_log(&replica, &broker).await;
     let clock = FrozenClock::new();
@@ -759,7 +774,8 @@ async fn until_outbound_bytes(broker: &TestBroker, expected: impl std::ops::Rang
 async fn read_ahead_counts_towards_the_node_limit_and_the_rest_stays_in_the_log() {
     let replica = InMemoryReplica::start().await;
     let broker = node_with_memory(&replica, 4_000_000);
-    let (mut publisher, mut stalled) = (broker.tcp("publisher").await, Vec::new());
+    let mut publisher = broker.tcp("publisher").await;
+    let mut stalled = Vec::new();
     for name in ["a", "b", "c", "d", "e", "f"] {
         let client = broker.persistent_subscriber(name, name).await;
         for number in 0..200 {
@@ -789,7 +805,8 @@ async fn a_returning_fleet_takes_turns_if_one_message_each_exceeds_the_node_limi
         broker.persistent_subscriber(name, "t").await;
     }
     broker.until("the fleet to leave", |node| node.sessions.len().0 == 0).await;
-    let (mut publisher, mut fleet) = (broker.tcp("publisher").await, Vec::new());
+    let mut publisher = broker.tcp("publisher").await;
+    let mut fleet = Vec::new();
     for number in 0..5 {
         publish(&mut publisher, "t", &vec![number; 30_000]).await;
     }
@@ -819,7 +836,8 @@ async fn a_fleet_gets_its_backlog_and_retained_messages_whoever_holds_the_memory
             broker.persistent_subscriber(name, "t").await;
         }
         broker.until("the fleet to leave", |node| node.sessions.len().0 == 0).await;
-        let (mut publisher, mut stalled) = (broker.tcp("publisher").await, broker.tcp("stalled").await);
+        let mut publisher = broker.tcp("publisher").await;
+        let mut stalled = broker.tcp("stalled").await;
         stalled.subscribe("camera").await;
         for number in 10..20 {
             publisher.publish_retained(&format!("r/{number}"), &[number; 1_000]).await;
@@ -869,7 +887,8 @@ async fn write_buffers_count_towards_the_node_limit_and_a_large_fan_out_takes_tu
     let replica = InMemoryReplica::start().await;
     let limits = Limits { outbound_bytes_max: 40_000_000, packet_size_max: 9_000_000, ..Limits::default() };
     let broker = TestBroker::with_log(replica.channel(), limits, settings());
-    let (mut publisher, mut fleet) = (broker.tcp("publisher").await, Vec::new());
+    let mut publisher = broker.tcp("publisher").await;
+    let mut fleet = Vec::new();
     for number in 0..8 {
         fleet.push(broker.tcp(&format!("device{number}")).await);
         fleet[number].subscribe_with("firmware", 0).await;
@@ -887,8 +906,8 @@ async fn write_buffers_count_towards_the_node_limit_and_a_large_fan_out_takes_tu
 async fn a_subscription_that_completes_after_its_connection_holds_no_memory() {
     let replica = InMemoryReplica::start().await;
     let broker = node(&replica);
-    let ((mut gone, _), mut publisher) =
-        (broker.tcp_with("gone", PERSISTENT).await, broker.tcp("publisher").await);
+    let (mut gone, _) = broker.tcp_with("gone", PERSISTENT).await;
+    let mut publisher = broker.tcp("publisher").await;
     replica.block_commits(true);
     gone.send(&packet(0x82, &[0, 1, 0, 0, 1, b't', 1])).await;
     drop(gone);

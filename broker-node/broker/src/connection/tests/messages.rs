@@ -9,7 +9,8 @@ use crate::transport::tls::tests::certificates::setting;
 #[tokio::test]
 async fn a_message_reaches_its_subscribers_before_it_is_acknowledged() {
     let broker = broker();
-    let (mut one, mut two) = (broker.tcp("one").await, broker.tcp("two").await);
+    let mut one = broker.tcp("one").await;
+    let mut two = broker.tcp("two").await;
     assert_eq!(one.subscribe("meters/+/state").await, 1);
     assert_eq!(one.subscribe("meters/7/#").await, 1);
     two.publish("meters/7/state", b"on").await;
@@ -24,7 +25,8 @@ async fn a_message_reaches_its_subscribers_before_it_is_acknowledged() {
 #[tokio::test]
 async fn rejected_filters_and_dropped_messages_are_counted_during_the_session() {
     let broker = broker();
-    let (mut one, mut two) = (broker.tcp("one").await, broker.tcp("two").await);
+    let mut one = broker.tcp("one").await;
+    let mut two = broker.tcp("two").await;
     assert_eq!(one.subscribe(&"/".repeat(128)).await, 0x8f);
     broker.until("a counted filter", |node| node.metrics.limits.filters.get() == 1).await;
     assert_eq!(one.subscribe("t").await, 1);
@@ -44,7 +46,8 @@ async fn rejected_filters_and_dropped_messages_are_counted_during_the_session() 
 #[tokio::test]
 async fn retained_messages_follow_the_retain_handling_option() {
     let broker = broker();
-    let (mut one, mut two) = (broker.tcp("one").await, broker.tcp("two").await);
+    let mut one = broker.tcp("one").await;
+    let mut two = broker.tcp("two").await;
     let retained = |value: &[u8]| Some((0x31, [b"\x00\x03a/1\x00", value].concat()));
     let live = |value: &[u8]| Some((0x30, [b"\x00\x03a/1\x00", value].concat()));
     two.publish_retained("a/1", b"x").await;
@@ -70,8 +73,9 @@ async fn retained_messages_follow_the_retain_handling_option() {
 #[tokio::test]
 async fn the_members_of_a_group_share_messages() {
     let broker = broker();
-    let (mut one, mut two, mut other) =
-        (broker.tcp("one").await, broker.tcp("two").await, broker.tcp("other").await);
+    let mut one = broker.tcp("one").await;
+    let mut two = broker.tcp("two").await;
+    let mut other = broker.tcp("other").await;
     other.publish_retained("t", b"retained").await;
     other.ping().await;
     for member in [&mut one, &mut two] {
@@ -99,8 +103,9 @@ async fn the_members_of_a_group_share_messages() {
 async fn a_sticky_group_switches_when_its_member_leaves() {
     let anonymous = [setting("client_certificate", "optional")];
     let broker = TestBroker::with_strategy(SharedSubscriptionStrategy::Sticky, Limits::default(), anonymous);
-    let (mut one, mut two, mut other) =
-        (broker.tcp("one").await, broker.tcp("two").await, broker.tcp("other").await);
+    let mut one = broker.tcp("one").await;
+    let mut two = broker.tcp("two").await;
+    let mut other = broker.tcp("other").await;
     for member in [&mut one, &mut two] {
         assert_eq!(member.subscribe("$share/g/t").await, 1);
     }
@@ -121,7 +126,8 @@ async fn a_sticky_group_switches_when_its_member_leaves() {
 async fn a_large_set_of_retained_messages_is_delivered_completely() {
     const COUNT: u32 = 12_000;
     let broker = broker();
-    let (mut one, mut two) = (broker.tcp("one").await, broker.tcp("two").await);
+    let mut one = broker.tcp("one").await;
+    let mut two = broker.tcp("two").await;
     for number in 0..COUNT {
         two.publish_retained(&format!("a/{number:05}"), b"x").await;
     }
@@ -139,7 +145,8 @@ async fn a_large_set_of_retained_messages_is_delivered_completely() {
 #[tokio::test]
 async fn a_large_message_is_delivered_intact() {
     let broker = broker();
-    let (mut one, mut two) = (broker.tcp("one").await, broker.tcp("two").await);
+    let mut one = broker.tcp("one").await;
+    let mut two = broker.tcp("two").await;
     one.subscribe("t").await;
     let payload: Vec<u8> = (0..500_000_u32).map(|n| n.to_be_bytes()[3]).collect();
     two.publish("t", &payload).await;
@@ -179,7 +186,8 @@ async fn a_second_connection_takes_over_the_client_id() {
 #[tokio::test]
 async fn a_client_without_an_id_gets_one() {
     let broker = broker();
-    let (mut one, mut two) = (broker.tcp("").await, broker.tcp("").await);
+    let mut one = broker.tcp("").await;
+    let mut two = broker.tcp("").await;
     one.ping().await;
     two.ping().await;
     assert_eq!(broker.node.sessions.len(), (2, 0));

@@ -51,7 +51,8 @@ async fn abandoned_attempts_cause_no_takeover_and_no_will() {
 async fn excess_clients_are_closed_before_tls() {
     let clock = FrozenClock::new();
     let broker = broker();
-    let (mut connected, shedder) = (broker.tcp("connected").await, &broker.node.server.limiter.shedder);
+    let mut connected = broker.tcp("connected").await;
+    let shedder = &broker.node.server.limiter.shedder;
     let stalled: Vec<_> = (0..5_000).map(|_| shedder.count_hash()).collect();
     let config = client(None, &TLS13);
     let (handshake, ()) = tokio::join!(broker.handshake(&config), async {

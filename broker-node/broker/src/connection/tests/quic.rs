@@ -88,7 +88,8 @@ async fn messages_pass_to_and_from_tcp() {
     assert!(body.ends_with(&[9; 900_000]));
     // Only one stream is allowed, and no datagrams.
     assert_eq!(connection.max_datagram_size(), None);
-    let (mut second, mut uni) = (Box::pin(connection.open_bi()), Box::pin(connection.open_uni()));
+    let mut second = Box::pin(connection.open_bi());
+    let mut uni = Box::pin(connection.open_uni());
     broker.tcp("later").await.ping().await;
     let are_granted =
         poll_fn(|cx| Poll::Ready(second.as_mut().poll(cx).is_ready() || uni.as_mut().poll(cx).is_ready()));
@@ -127,7 +128,8 @@ async fn a_rejected_certificate_is_recorded_with_its_own_cause_and_device() {
         authority.issue("urn:revoq:default:meter-1"),
         authority.issue_until("urn:revoq:default:meter-2", 2020),
     ];
-    let (good, anonymous) = (authority.issue("urn:revoq:default:meter-3"), client(None, &TLS13));
+    let good = authority.issue("urn:revoq:default:meter-3");
+    let anonymous = client(None, &TLS13);
     let mut stolen = ClientConfig::clone(&anonymous);
     stolen.client_auth_cert_resolver = resolver(good.chain(), &leaf);
     let stolen = Arc::new(stolen);
@@ -205,7 +207,8 @@ async fn a_client_that_never_reads_is_dropped_at_the_deadline() {
         publisher.publish("t", &[0; 300_000]).await;
         publisher.receive().await.expect("PUBACK");
     }
-    let (name, state) = (TenantName::default(), State::Suspended);
+    let name = TenantName::default();
+    let state = State::Suspended;
     broker.apply(Change::Tenant { name, state, created: Millis(0) });
     broker.until("a reset", |node| node.metrics.resets.get() > 0).await;
     closed(&connection).await;

@@ -117,7 +117,8 @@ async fn behind_a_load_balancer_the_limit_applies_to_the_client_network() {
         let name = ServerName::try_from("localhost").expect("a name");
         TlsConnector::from(client(None, &TLS13)).connect(name, stream).await
     };
-    let (mut accepted, mut closed) = (Vec::new(), 0);
+    let mut accepted = Vec::new();
+    let mut closed = 0;
     for host in 1..=TRIES {
         match attempt(&format!("TCP6 2001:db8::{host} 2001:db8::ffff")).await {
             Ok(stream) => accepted.push(stream),
@@ -144,7 +145,8 @@ async fn quic_connections_over_the_limit_are_rejected_before_the_handshake() {
     let _clock = FrozenClock::new();
     let broker = broker();
     let config = client(None, &TLS13);
-    let (mut connections, mut refusals) = (Vec::new(), 0);
+    let mut connections = Vec::new();
+    let mut refusals = 0;
     for _ in 0..TRIES {
         match dial(broker.quic, &config, "mqtt").await {
             Ok(connection) => connections.push(connection),

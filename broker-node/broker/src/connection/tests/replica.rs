@@ -14,8 +14,8 @@ use rcgen::{BasicConstraints, CertificateParams, IsCa, Issuer};
 use revoq_lease::{BrokerNodeRow, LeadershipProof};
 use revoq_message_log::leader::{LeaderAction, LogLeader};
 use revoq_message_log::{
-    Effect, InFlightMessage, LogCommand, Position, Process, PurgeCredentialCommand, TenantLimits, apply,
-    query,
+    Effect, InFlightMessage, LogCommand, Position, Process, PurgeCredentialCommand, SessionRef, TenantLimits,
+    apply, query,
 };
 use revoq_mqtt::{Topic, TopicFilter};
 use revoq_proto::SERVER_NAME;
@@ -77,8 +77,9 @@ struct ReplicaState {
 
 impl InMemoryReplica {
     pub(super) async fn start() -> InMemoryReplica {
-        let (mut authority_parameters, authority_key, leaf_key) =
-            (CertificateParams::default(), key(), key());
+        let mut authority_parameters = CertificateParams::default();
+        let authority_key = key();
+        let leaf_key = key();
         authority_parameters.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
         let authority =
             authority_parameters.self_signed(&authority_key).expect("signing failed").der().to_vec();
@@ -345,11 +346,12 @@ impl Messages for InMemoryReplica {
         let exchange = |InFlightMessage { packet_id, message, is_at_least_once }: InFlightMessage| {
             let read = |position: Position| match query::in_flight_copy(
                 &state.rows,
-                (&tenant, Position(session)),
+                SessionRef { tenant: &tenant, number: Position(session) },
                 position,
             )? {
                 Some(copy) => {
-                    let (position, message) = (position.0, copy.into());
+                    let position = position.0;
+                    let message = copy.into();
                     Ok(Some(StoredMessage {
                         position,
                         message,
@@ -378,8 +380,9 @@ impl Messages for InMemoryReplica {
     async fn pages(&self, request: Request<PagesRequest>) -> Result<Response<PagesReply>, Status> {
         let state = self.state.lock();
         let page = |PageRequest { tenant, session, after, messages_max, bytes_max, .. }: PageRequest| {
-            let limits = (messages_max as usize, bytes_max as usize);
-            let session = (tenant.as_str(), Position(session));
+            let limits =
+                query::MessageLimits { messages_max: messages_max as usize, bytes_max: bytes_max as usize };
+            let session = SessionRef { tenant: &tenant, number: Position(session) };
             let page = query::page(&state.rows, session, Position(after), state.applied, limits)
                 .map_err(read_error_status)?;
             let messages = page.messages.into_iter().map(stored).collect();

@@ -235,7 +235,8 @@ async fn an_offline_group_member_gets_messages_only_when_no_member_is_online() {
 #[tokio::test]
 async fn unacknowledged_shared_messages_are_reassigned_when_a_session_ends() {
     let broker = broker();
-    let (mut one, mut publisher) = (broker.tcp("one").await, broker.tcp("publisher").await);
+    let mut one = broker.tcp("one").await;
+    let mut publisher = broker.tcp("publisher").await;
     one.subscribe("$share/g/+").await;
     for topic in ["a", "b"] {
         publisher.publish(topic, topic.as_bytes()).await;

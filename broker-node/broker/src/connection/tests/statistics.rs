@@ -29,7 +29,8 @@ async fn until<S>(client: &mut TestClient<S>, statistic: &str, value: &str)
 where
     S: AsyncRead + AsyncWrite + Unpin,
 {
-    let (expected, topic) = (body(statistic, value), body(statistic, ""));
+    let expected = body(statistic, value);
+    let topic = body(statistic, "");
     let mut last = None;
     for _ in 0..MESSAGES_MAX {
         let (_, received) = client.receive().await.expect("another statistics message");
@@ -54,7 +55,8 @@ async fn a_tenant_receives_its_own_statistics() {
         statistic.store(1_000, Ordering::Relaxed);
     }
     let task = publish_statistics(&broker, Duration::from_millis(20));
-    let (mut one, mut two) = (broker.tcp("one").await, broker.tcp("two").await);
+    let mut one = broker.tcp("one").await;
+    let mut two = broker.tcp("two").await;
     assert_eq!(two.subscribe("t").await, 1);
     assert_eq!(two.subscribe("$share/g/t").await, 1);
     for payload in [b"1", b"2", b"3"] {
@@ -97,7 +99,8 @@ async fn a_new_subscriber_receives_the_latest_statistics() {
 #[tokio::test]
 async fn publishing_to_sys_topics_is_rejected() {
     let broker = broker();
-    let (mut one, mut two) = (broker.tcp("one").await, broker.tcp("two").await);
+    let mut one = broker.tcp("one").await;
+    let mut two = broker.tcp("two").await;
     assert_eq!(one.subscribe("$SYS/#").await, 1);
     for topic in ["$SYS/", "$SYS/broker/uptime"] {
         two.publish(topic, b"x").await;

@@ -141,7 +141,8 @@ async fn a_stalled_stream_blocks_no_other_until_its_queue_overflows() {
     let session = revoq_session::Config { queue_max: 5, ..revoq_session::Config::default() };
     let broker = broker_with(Limits { session, ..Limits::default() });
     let (connection, mut control) = connected(&broker, "one").await;
-    let (mut stalled, mut other) = (data(&connection).await, data(&connection).await);
+    let mut stalled = data(&connection).await;
+    let mut other = data(&connection).await;
     assert_eq!((stalled.subscribe("deaf").await, other.subscribe("other").await), (1, 1));
     let mut tcp = broker.tcp("tcp").await;
     let payload = vec![7; 500_000];
@@ -308,7 +309,8 @@ async fn the_data_stream_limit_is_enforced() {
     for stream in &mut streams {
         assert_eq!(stream.subscribe("t").await, 1);
     }
-    let (mut third, mut uni) = (Box::pin(connection.open_bi()), Box::pin(connection.open_uni()));
+    let mut third = Box::pin(connection.open_bi());
+    let mut uni = Box::pin(connection.open_uni());
     control.ping().await;
     let are_granted =
         poll_fn(|cx| Poll::Ready(third.as_mut().poll(cx).is_ready() || uni.as_mut().poll(cx).is_ready()));

@@ -90,8 +90,9 @@ impl MqttConnection {
             real_id,
             address: *address,
         };
-        let (history, captured, now) =
-            (&self.server.access.history, self.session.take_captured(), clock::now().boot);
+        let history = &self.server.access.history;
+        let captured = self.session.take_captured();
+        let now = clock::now().boot;
         for packet in &captured.packets {
             let kind = if packet.is_sent { "sent" } else { "received" };
             history.traces.add(&client, now, kind, &|| packets::describe(history, packet));
@@ -104,7 +105,8 @@ impl MqttConnection {
     fn select_traces(&mut self, client: &ClientIdentity<'_>) {
         let ClientIdentity { key, tenant, device, client_id, real_id, address } = *client;
         self.traced = self.server.access.history.traces.is_traced(client, clock::now().boot).then(|| {
-            let (tenant, device) = (tenant.cloned(), device.cloned());
+            let tenant = tenant.cloned();
+            let device = device.cloned();
             Box::new(TracedClient {
                 key,
                 tenant,

@@ -40,7 +40,7 @@ fn publish(mesh: &Mesh, qos: QoS) {
     let draw = MemberSelectionInput { publisher: 0, random: 0 };
     for _ in 0..10 {
         let message = message("jobs/1", qos, Vec::new());
-        assert_eq!(mesh.publish(&tenant_key(), (&message, Position::START), None, draw, |_| false).nodes, 1);
+        assert_eq!(mesh.publish(&tenant_key(), &message, Position::START, None, draw, |_| false).nodes, 1);
     }
 }
 

@@ -26,7 +26,8 @@ fn a_node_waits_from_when_the_mesh_is_full_until_it_is_listed() {
 
 #[test]
 fn every_other_member_of_a_full_mesh_has_a_slot() {
-    let (node, view) = (TestNode::new(1, 2), view(1..=300));
+    let node = TestNode::new(1, 2);
+    let view = view(1..=300);
     node.mesh.update(&node.clients, &mut capacity::members(&view).skip(1));
     let peers: Vec<_> = node.mesh.peers.load().iter().flatten().map(|peer| peer.listed.node.0).collect();
     assert_eq!(peers, (2..=255).collect::<Vec<_>>());

@@ -104,7 +104,7 @@ impl TestNode {
     fn publish(&self, topic: &str, number: u32) -> Option<PeerAckFuture> {
         let message = message(topic, QoS::AtLeastOnce, number.to_be_bytes().to_vec());
         let draw = MemberSelectionInput { publisher: 0, random: 0 };
-        self.mesh.publish(&tenant_key(), (&message, Position::START), None, draw, |_| false).room
+        self.mesh.publish(&tenant_key(), &message, Position::START, None, draw, |_| false).room
     }
 
     fn lost(&self) -> u64 {

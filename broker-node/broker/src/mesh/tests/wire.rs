@@ -35,7 +35,8 @@ fn publish() -> impl proptest::strategy::Strategy<Value = ForwardedMessage> {
     (0..3_u8, any::<bool>(), vec(offer, 0..4), vec(any::<u8>(), 0..100), 0..3_u64).prop_map(
         |(tenant, is_for_all, offers, payload, position)| {
             let tenant = format!("tenant-{tenant}").parse().expect("a name");
-            let (message, position) = (message("a/b", QoS::AtMostOnce, payload), Position(position));
+            let message = message("a/b", QoS::AtMostOnce, payload);
+            let position = Position(position);
             ForwardedMessage { tenant, message, is_for_non_shared: is_for_all, offers, position }
         },
     )

@@ -47,7 +47,8 @@ pub(crate) trait SessionStorage: Send {
     /// `must_retain`, a message is refused if the retained store has no room for it.
     fn submit(
         &self,
-        publisher: (&TenantRouter, PublisherIdentity),
+        router: &TenantRouter,
+        from: PublisherIdentity,
         message: Arc<Message>,
         token: Option<PublishAckToken>,
         must_retain: bool,
@@ -175,7 +176,8 @@ pub(crate) struct LocalStorage;
 impl SessionStorage for LocalStorage {
     fn submit(
         &self,
-        _publisher: (&TenantRouter, PublisherIdentity),
+        _router: &TenantRouter,
+        _from: PublisherIdentity,
         message: Arc<Message>,
         token: Option<PublishAckToken>,
         must_retain: bool,

@@ -123,12 +123,13 @@ fn is_done(response: oneshot::Receiver<LogCommandResult>) -> StorageResponse {
 impl SessionStorage for ReplicatedStorage {
     fn submit(
         &self,
-        publisher: (&TenantRouter, PublisherIdentity),
+        router: &TenantRouter,
+        from: PublisherIdentity,
         message: Arc<Message>,
         token: Option<PublishAckToken>,
         must_retain: bool,
     ) -> PendingPublish {
-        self.claim.submit(publisher, message, token, must_retain)
+        self.claim.submit(router, from, message, token, must_retain)
     }
 
     fn retained_sources(&self, filter: &TopicFilter, version: u64) -> [Option<RetainedSource>; 2] {

@@ -53,7 +53,8 @@ fn text_address<A: std::str::FromStr + Into<IpAddr>>(
         text.parse::<u16>().ok().filter(|_| is_number).ok_or(ProxyHeaderError::Malformed)
     };
 
-    let (from_port, _) = (port(from_port)?, port(to_port)?);
+    let from_port = port(from_port)?;
+    let _ = port(to_port)?;
     Ok(Some(SocketAddr::new(from.into(), from_port)))
 }
 

@@ -33,7 +33,8 @@ type DeliveryFuture = Pin<Box<dyn Future<Output = Result<Option<VarInt>, Stopped
 impl QuicConnection {
     pub(crate) fn new(
         connection: quinn::Connection,
-        (send, receive): (SendStream, RecvStream),
+        send: SendStream,
+        receive: RecvStream,
         multi_stream: bool,
     ) -> QuicConnection {
         let data = multi_stream.then(|| Box::new(DataStreams::new(connection.clone())));

@@ -70,11 +70,7 @@ impl DataStreams {
 }
 
 impl DataStream {
-    pub(crate) fn new(
-        id: StreamId,
-        (send, receive): (SendStream, RecvStream),
-        open: &U64Gauge,
-    ) -> DataStream {
+    pub(crate) fn new(id: StreamId, send: SendStream, receive: RecvStream, open: &U64Gauge) -> DataStream {
         DataStream {
             id,
             send,

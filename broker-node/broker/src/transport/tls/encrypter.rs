@@ -43,7 +43,8 @@ struct AdaptedAead {
 
 impl Tls13AeadAlgorithm for AdaptedAead {
     fn encrypter(&self, key: AeadKey, iv: Iv) -> Box<dyn MessageEncrypter> {
-        let (inner, joiner) = (self.inner.encrypter(key, iv), MessageJoiner::default());
+        let inner = self.inner.encrypter(key, iv);
+        let joiner = MessageJoiner::default();
         Box::new(AdaptedEncrypter { inner, sequence: 0, joiner, size_max: self.size_max })
     }
 
@@ -83,8 +84,9 @@ impl AdaptedEncrypter {
         &mut self,
         fragment: &OutboundPlainMessage<'_>,
     ) -> Result<OutboundOpaqueMessage, Error> {
-        let (typ, version, mut encrypted) =
-            (fragment.typ, fragment.version, Vec::<OutboundOpaqueMessage>::new());
+        let typ = fragment.typ;
+        let version = fragment.version;
+        let mut encrypted = Vec::<OutboundOpaqueMessage>::new();
         for mut message in self.joiner.push(&fragment.payload.to_vec()) {
             shorten_nonce(&mut message);
             for content in records::contents(&message, self.size_max) {

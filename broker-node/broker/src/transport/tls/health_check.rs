@@ -93,7 +93,8 @@ mod tests {
 
         #[test]
         fn the_result_does_not_depend_on_how_input_is_split(bytes: Vec<u8>, piece in 1..20_usize) {
-            let (mut whole, mut split) = (RecordSizes::default(), RecordSizes::default());
+            let mut whole = RecordSizes::default();
+            let mut split = RecordSizes::default();
             whole.push(&bytes);
             bytes.chunks(piece).for_each(|piece| split.push(piece));
             prop_assert_eq!((whole.left, whole.plaintext), (split.left, split.plaintext));

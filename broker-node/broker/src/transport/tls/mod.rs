@@ -89,6 +89,8 @@ fn device_provider() -> CryptoProvider {
         )
     };
     provider.cipher_suites.sort_by_key(|suite| !is_first(suite));
+    // P-384 takes many times longer than the other curves.
+    provider.kx_groups.sort_by_key(|group| group.name() == rustls::NamedGroup::secp384r1);
     provider
 }
 

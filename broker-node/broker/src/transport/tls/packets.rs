@@ -67,7 +67,8 @@ pub(crate) fn poll_write(
 ) -> Poll<io::Result<usize>> {
     let mut written = 0;
     while written < bytes.len() {
-        let ((socket, tls), rest) = (stream.get_mut(), &bytes[written..]);
+        let (socket, tls) = stream.get_mut();
+        let rest = &bytes[written..];
         let piece = socket.packets.next_piece(rest);
         // This only encrypts. The last piece, or one that finds the buffer full, sends what is buffered.
         let mut count = if piece < rest.len() { tls.writer().write(&rest[..piece])? } else { 0 };
@@ -93,7 +94,8 @@ mod tests {
     fn writes(separates_each: bool, accepted_max: usize) -> Vec<usize> {
         let packet = |size: u8| [vec![0x30, size - 2], vec![0x30; usize::from(size) - 2]].concat();
         let all = [10, 20, 30, 40].map(packet).concat();
-        let (mut boundaries, mut rest) = (PacketBoundaries { rest: 0, separates_each }, &all[..]);
+        let mut boundaries = PacketBoundaries { rest: 0, separates_each };
+        let mut rest = &all[..];
         let mut sizes = Vec::new();
         while !rest.is_empty() {
             let piece = boundaries.next_piece(rest);

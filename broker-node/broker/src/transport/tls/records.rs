@@ -141,7 +141,8 @@ mod tests {
         ) {
             let message = |size: &u16| [&[11, 0][..], &size.to_be_bytes(), &vec![7; usize::from(*size)]].concat();
             let messages: Vec<_> = sizes.iter().map(message).collect();
-            let (mut records, mut output) = (HandshakeRecords::new(Some(1024)), Vec::new());
+            let mut records = HandshakeRecords::new(Some(1024));
+            let mut output = Vec::new();
             for fragment in messages.concat().chunks(fragment) {
                 records.convert(&record(0x16, fragment), &mut output);
             }

@@ -70,13 +70,15 @@ impl ServerCertificate {
     }
 
     fn install(&self, first: CertifiedKey, others: Vec<CertifiedKey>, earliest_validity: Option<Validity>) {
-        let (first_names, first) = (dns_names(&first), Arc::new(first));
+        let first_names = dns_names(&first);
+        let first = Arc::new(first);
         let mut defaults: Vec<_> =
             std::iter::once(first.clone()).chain(others.into_iter().map(Arc::new)).collect();
         let mut names = HashMap::<String, Vec<Arc<CertifiedKey>>>::new();
         for (number, certificate) in (1_usize..).zip(&defaults) {
             self.warn_if_too_large(number, certificate);
-            let (mut own, mut is_used) = (dns_names(certificate), false);
+            let mut own = dns_names(certificate);
+            let mut is_used = false;
             own.resize(own.len().max(1), String::new());
             for name in own {
                 let earlier = names.entry(name).or_default();

@@ -66,7 +66,8 @@ enum TlsSocketPhase {
 
 impl TlsSocket {
     pub(crate) fn new(tcp: TcpStream) -> TlsSocket {
-        let (read_ahead, held) = (Vec::new(), Vec::new());
+        let read_ahead = Vec::new();
+        let held = Vec::new();
         TlsSocket {
             tcp,
             phase: TlsSocketPhase::Silent,

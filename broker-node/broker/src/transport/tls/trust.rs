@@ -88,7 +88,8 @@ struct CachedLeafCertificate {
 
 impl ClientTrustStore {
     pub(crate) fn new(algorithms: WebPkiSupportedAlgorithms, cached_max: usize) -> ClientTrustStore {
-        let (anchors, external) = (ArcSwap::default(), ArcSwap::default());
+        let anchors = ArcSwap::default();
+        let external = ArcSwap::default();
         ClientTrustStore { anchors, external, known: SharedCache::new(cached_max), algorithms }
     }
 

@@ -91,7 +91,8 @@ impl WebSocketFrameReader {
 
     /// Unmasks the payload of binary frames, moves it to the front of `bytes`, and returns its length.
     pub(super) fn decode(&mut self, bytes: &mut [u8]) -> Result<usize, WebSocketFrameError> {
-        let (mut from, mut to) = (0, 0);
+        let mut from = 0;
+        let mut to = 0;
         while from < bytes.len() && !self.is_closed() {
             let Some(frame) = &mut self.frame else {
                 from += self.take_header(&bytes[from..])?;

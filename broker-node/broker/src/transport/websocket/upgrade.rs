@@ -111,7 +111,8 @@ async fn read<S: AsyncRead + Unpin>(
     while !text.ends_with(END) {
         let room = REQUEST_MAX - text.len();
         if room == 0 {
-            let (status, name) = (StatusCode::REQUEST_HEADER_FIELDS_TOO_LARGE, HttpErrorResponse::INVALID);
+            let status = StatusCode::REQUEST_HEADER_FIELDS_TOO_LARGE;
+            let name = HttpErrorResponse::INVALID;
             return Ok(Err(HttpErrorResponse::new(status, name, "the request is longer than 65536 bytes")));
         }
         let searched = text.len().saturating_sub(END.len() - 1);

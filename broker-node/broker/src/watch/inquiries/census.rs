@@ -24,7 +24,8 @@ impl Responder {
     }
 
     fn tally(&self, index: u32, key: ClientKey) -> Option<v1::ClientTally> {
-        let (mut tally, live) = (v1::ClientTally { index, ..Default::default() }, self.live_connections(key));
+        let mut tally = v1::ClientTally { index, ..Default::default() };
+        let live = self.live_connections(key);
         let mut network = None::<u64>;
         let mut add_network = |address: SocketAddr| {
             let id = network_id(address.ip());

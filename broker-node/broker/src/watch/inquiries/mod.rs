@@ -53,7 +53,8 @@ async fn serve_stream(
 ) -> Result<(), Status> {
     let (replies, outbound) = mpsc::channel(1);
     let mut client = InquiriesClient::new(replica).max_decoding_message_size(GRPC_PAGE_MAX);
-    let (inquiries, replies) = (client.serve(ReceiverStream::new(outbound)).await?.into_inner(), &replies);
+    let inquiries = client.serve(ReceiverStream::new(outbound)).await?.into_inner();
+    let replies = &replies;
     let respond = |v1::Inquiry { number, query }| async move {
         let now = clock::now();
         let responder =
@@ -71,7 +72,8 @@ async fn serve_stream(
 impl Responder {
     /// Queries that visit many clients run on another thread.
     async fn reply(self, query: Option<Query>, turn: &AtomicUsize) -> Option<v1::InquiryReply> {
-        let (mut reply, traces) = (v1::InquiryReply::default(), &self.context.access.history.traces);
+        let mut reply = v1::InquiryReply::default();
+        let traces = &self.context.access.history.traces;
         traces.close_abandoned(self.now);
         match query? {
             Query::Census(_) => reply.keys = self.census(turn.fetch_add(1, Ordering::Relaxed)),

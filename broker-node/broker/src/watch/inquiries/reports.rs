@@ -71,7 +71,8 @@ impl Responder {
             report.client = report.client.or_else(|| entry.identity().name());
             counts.get_or_insert_default().merge(&entry.activity.lock().counts());
         }
-        let (counts, live) = (counts?, self.live_connections(key));
+        let counts = counts?;
+        let live = self.live_connections(key);
         (report.recent, report.total) = (Some(counts.recent(self.now)), Some(counts.total()));
         report.connections_count = live.len() as u64;
         if query.with_history {
@@ -91,7 +92,8 @@ impl Responder {
         entry: &ConnectionEntry,
         with_activity: bool,
     ) -> (v1::ClientConnection, Option<v1::ClientEvent>) {
-        let (mut session, mut unacknowledged) = (describe(&self.context, entry), None);
+        let mut session = describe(&self.context, entry);
+        let mut unacknowledged = None;
         if with_activity && let Some(inspection) = request(&self.context.access.history, entry, None).await {
             (session.activity, unacknowledged) = (Some(inspection.activity), inspection.unacknowledged);
         }
@@ -116,7 +118,8 @@ impl Responder {
     }
 
     fn closed(&self, closed: &ClosedConnection) -> v1::ClientConnection {
-        let (address, connected_ms) = (closed.address.to_string(), self.epoch + closed.since);
+        let address = closed.address.to_string();
+        let connected_ms = self.epoch + closed.since;
         v1::ClientConnection {
             session: Some(v1::Session { address, connected_ms, ..describe_principal(&closed.principal) }),
             last_received_ms: self.epoch + closed.last_received,
@@ -145,7 +148,8 @@ impl Responder {
 
     /// Returns the findings of the clients that have the gravest ones.
     pub(super) fn findings(&self, query: &v1::ListFindingsRequest) -> Vec<v1::Finding> {
-        let (history, mut gravest) = (&self.context.access.history, BTreeSet::new());
+        let history = &self.context.access.history;
+        let mut gravest = BTreeSet::new();
         history.each(&query.tenant, |key, record| {
             let current = record.findings.iter().filter(|finding| self.is_current(finding));
             gravest.extend(current.map(|finding| (finding.rank(), key)).min());

@@ -81,7 +81,8 @@ pub(crate) async fn prune(app: &mut CommandContext<'_>, arguments: PruneAuditArg
         )));
     }
     let (last, hash) = archive.chain.last().expect("the archive has entries");
-    let (older_than_ms, exported_hash) = (ttl_ms(Some(older_than)), hash.to_vec().into());
+    let older_than_ms = ttl_ms(Some(older_than));
+    let exported_hash = hash.to_vec().into();
     let request = v1::PruneAuditRequest { older_than_ms, exported: last, exported_hash, dry_run };
     let (pruned, first) = delete(&api, request).await?;
     app.output.document_or_text(&AuditPruned { dry_run, exported, pruned, first }, || match dry_run {
@@ -94,7 +95,8 @@ pub(crate) async fn prune(app: &mut CommandContext<'_>, arguments: PruneAuditArg
 
 /// Repeats the request until it is complete. Returns the number of deleted entries, and the oldest that is left.
 async fn delete(api: &ControlPlaneClient, request: v1::PruneAuditRequest) -> Result<(u64, u64), Error> {
-    let (progress, mut pruned) = (ProgressIndicator::bar(0, "entries pruned"), 0);
+    let progress = ProgressIndicator::bar(0, "entries pruned");
+    let mut pruned = 0;
     loop {
         let response = api.change(request.clone(), rpc!(AuditRetentionClient::prune)).await?;
         pruned += response.pruned;
@@ -125,7 +127,8 @@ impl AuditArchive<'_> {
     /// Appends the cluster's new entries, and returns their number.
     async fn update(&mut self, api: &ControlPlaneClient, dry_run: bool) -> Result<u64, Error> {
         self.check_continues(api).await?;
-        let (progress, mut exported) = (ProgressIndicator::bar(0, "entries exported"), 0);
+        let progress = ProgressIndicator::bar(0, "entries exported");
+        let mut exported = 0;
         loop {
             let page = page(api, self.chain.last().map_or(0, |(last, _)| last), PAGE_SIZE).await?;
             let list = List::<AuditEntry>::new(page.revision, page.entries);

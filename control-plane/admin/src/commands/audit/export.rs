@@ -57,8 +57,10 @@ pub(crate) struct MergedExports {
 
 impl MergedExports {
     pub(crate) async fn read(paths: &[PathBuf]) -> MergedExports {
-        let (mut entries, mut evidence, mut newest, mut failure) =
-            (Vec::new(), Evidence::default(), None, None);
+        let mut entries = Vec::new();
+        let mut evidence = Evidence::default();
+        let mut newest = None;
+        let mut failure = None;
         for path in paths {
             let files = evidence.list_exports(path).await.map_err(|error| _ = failure.get_or_insert(error));
             for file in files.unwrap_or_default() {
@@ -137,7 +139,9 @@ impl Evidence {
     }
 
     fn read_export(&mut self, path: &Path) -> Result<AuditExport, Error> {
-        let (export, named, file) = (AuditExport::read(path), last_in_generated_name(path), path.display());
+        let export = AuditExport::read(path);
+        let named = last_in_generated_name(path);
+        let file = path.display();
         self.entries.extend(
             named.map(|last| (last, format!("{file} must end with entry {last}; pass an intact copy"))),
         );

@@ -57,7 +57,8 @@ fn verify(paths: &[PathBuf]) -> Result<u64, String> {
 fn intact_exports_verify() {
     let directory = tempfile::tempdir().expect("a temporary directory");
     let all = log(10);
-    let (one, two) = (export(&directory, "1.json", &all[..6]), export(&directory, "2.json", &all[6..]));
+    let one = export(&directory, "1.json", &all[..6]);
+    let two = export(&directory, "2.json", &all[6..]);
     assert_eq!(verify(&[one.clone(), two.clone()]), Ok(10));
     assert_eq!(verify(std::slice::from_ref(&two)), Ok(4), "a contiguous part verifies on its own");
     let error = verify(&[two, one]).expect_err("the wrong order");

@@ -266,7 +266,8 @@ async fn show_change(
     response: v1::ChangeResponse,
     text: String,
 ) -> Result<(), Error> {
-    let (api, text) = (app.api()?, format!("{text}; revision {}\n", response.revision));
+    let api = app.api()?;
+    let text = format!("{text}; revision {}\n", response.revision);
     changed::show(app, &api, response.into(), WaitArgs::default(), text).await
 }
 

@@ -63,7 +63,8 @@ pub enum IssuingAuthorityCommand {
 }
 
 pub(crate) async fn run(app: &mut CommandContext<'_>, command: IssuingAuthorityCommand) -> Result<(), Error> {
-    let (tenant, api) = (app.tenant().await?.to_string(), app.api()?);
+    let tenant = app.tenant().await?.to_string();
+    let api = app.api()?;
     match command {
         IssuingAuthorityCommand::Request { name, subject, key, out } => {
             let response = match key {

@@ -174,7 +174,8 @@ pub async fn run(app: &mut CommandContext<'_>, command: AuthorityCommand) -> Res
 
 async fn create(app: &mut CommandContext<'_>, arguments: CreateAuthorityArgs) -> Result<(), Error> {
     if arguments.repeat.if_not_exists {
-        let (listed, name) = (list(app).await?, arguments.name.name.as_str());
+        let listed = list(app).await?;
+        let name = arguments.name.name.as_str();
         let is_described = |authority: &v1::Authority| {
             let subject =
                 x509::parse(&authority.certificate).map(|parsed| parsed.subject_text).unwrap_or_default();
@@ -231,7 +232,7 @@ async fn trust(app: &mut CommandContext<'_>, arguments: TrustAuthorityArgs) -> R
     };
     if arguments
         .repeat
-        .is_done(app, (&request.tenant, &request.name), Object::Authority(request.clone()))
+        .is_done(app, &request.tenant, &request.name, Object::Authority(request.clone()))
         .await?
     {
         return Ok(());

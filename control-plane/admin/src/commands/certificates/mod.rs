@@ -205,7 +205,8 @@ async fn list(app: &mut CommandContext<'_>, arguments: &ListCertificatesArgs) ->
         let request = v1::ListCertificatesRequest { page_size, page_token, ..request.clone() };
         let ListCertificatesArgs { expires_within, needs_renewal, .. } = *arguments;
         let answer = if expires_within.is_some() || needs_renewal {
-            let (list, within_ms) = (Some(request), ttl_ms(expires_within));
+            let list = Some(request);
+            let within_ms = ttl_ms(expires_within);
             api.read(v1::ListExpiringRequest { list, within_ms, needs_renewal }, rpc!(ExpiryClient::list))
                 .await?
         } else {
@@ -219,7 +220,8 @@ async fn list(app: &mut CommandContext<'_>, arguments: &ListCertificatesArgs) ->
 }
 
 async fn explain(app: &mut CommandContext<'_>, arguments: &SelectorArgs) -> Result<(), Error> {
-    let (target, api) = (arguments.target(app).await?, app.api()?);
+    let target = arguments.target(app).await?;
+    let api = app.api()?;
     let Selector::Device { tenant, name } = &target.selector else {
         let file = arguments.one.certificate.as_ref().map(PathBuf::from).filter(|path| path.exists());
         let explanation = match (explain_one(&api, target.wire.clone()).await, file) {
@@ -228,7 +230,8 @@ async fn explain(app: &mut CommandContext<'_>, arguments: &SelectorArgs) -> Resu
                 let call = rpc!(RecoveriesClient::explain_first_use);
                 let remedy = "no first-use rule applies to it either. Register it with `revoqctl certificate register \
                               DEVICE FILE`, or set a rule for its authority with `revoqctl authority registration`";
-                let (what, value) = ("a registration of the certificate", file.display().to_string());
+                let what = "a registration of the certificate";
+                let value = file.display().to_string();
                 match api.read(v1::FirstUseRequest { chain }, call).await {
                     Ok(explanation) => explanation.into(),
                     Err(error) if error.exit_code() == exit::NOT_FOUND => {

@@ -146,7 +146,8 @@ impl BackupSource {
         secret: Option<Secret>,
         includes_messages: bool,
     ) -> Result<BackupSource, Error> {
-        let (endpoints, timeout) = (&app.global().endpoint, app.global().timeout);
+        let endpoints = &app.global().endpoint;
+        let timeout = app.global().timeout;
         let (channel, proof) = match secret.filter(|_| !endpoints.is_empty()) {
             Some(secret) => (channel_with_secret(endpoints, &secret)?, Some(secret.proof())),
             None => (app.api()?.channel().clone(), None),
@@ -160,7 +161,8 @@ impl BackupSource {
             includes_messages: self.includes_messages,
         };
         let call = |channel| {
-            let (request, is_by_secret) = (request.clone(), self.proof.is_some());
+            let request = request.clone();
+            let is_by_secret = self.proof.is_some();
             async move {
                 let mut client = BackupsClient::new(channel);
                 if is_by_secret { client.take_by_secret(request).await } else { client.take(request).await }
@@ -175,7 +177,8 @@ impl BackupSource {
     ) -> Result<Streaming<v1::SegmentPart>, Status> {
         request.proof = self.proof.clone().unwrap_or_default().into();
         let call = |channel| {
-            let (request, is_by_secret) = (request.clone(), self.proof.is_some());
+            let request = request.clone();
+            let is_by_secret = self.proof.is_some();
             async move {
                 let mut client = SegmentsClient::new(channel);
                 if is_by_secret { client.take_by_secret(request).await } else { client.take(request).await }

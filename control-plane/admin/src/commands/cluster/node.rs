@@ -80,7 +80,7 @@ pub enum NodeCommand {
 pub async fn run(app: &mut CommandContext<'_>, command: NodeCommand) -> Result<(), Error> {
     match command {
         NodeCommand::Drain { node, duration, wait, archived } => {
-            drain(app, node, duration, (wait, archived)).await
+            drain(app, node, duration, DrainWait { empty: wait, archived }).await
         }
         NodeCommand::DeclareDead { node, yes } => declare_dead(app, node, yes).await,
         NodeCommand::Undrain { node } => {
@@ -124,16 +124,24 @@ struct DeclaredDead {
     revision: u64,
 }
 
+/// What `node drain` waits for.
+#[derive(Clone, Copy)]
+struct DrainWait {
+    empty: bool,
+    archived: bool,
+}
+
 async fn drain(
     app: &mut CommandContext<'_>,
     node: String,
     duration: Duration,
-    (wait, awaits_archive): (bool, bool),
+    wait: DrainWait,
 ) -> Result<(), Error> {
     let api = app.api()?.quiet();
     let request = v1::DrainNodeRequest { node, duration_ms: ttl_ms(Some(duration)) };
     let v1::DrainNodeResponse { revision, name } = api.change(request, rpc!(NodesClient::drain)).await?;
-    let is_empty = if wait { Some(until_empty(&api, &name, duration + DRAIN_GRACE).await) } else { None };
+    let is_empty =
+        if wait.empty { Some(until_empty(&api, &name, duration + DRAIN_GRACE).await) } else { None };
     let drained = NodeDrainResult { name, revision, is_empty };
     app.output.document_or_text(&drained, || match is_empty {
         Some(true) => format!("{} is drained and has no sessions left\n", drained.name),
@@ -142,7 +150,7 @@ async fn drain(
     if is_empty == Some(false) {
         return Err(Error::DrainTimeout { node: drained.name });
     }
-    if awaits_archive {
+    if wait.archived {
         archived::require(Some(
             &archived::wait(&api, revision, ArchiveTarget::Revision, Some(DRAIN_GRACE)).await,
         ))?;
@@ -155,7 +163,8 @@ async fn drain(
 async fn until_empty(api: &ControlPlaneClient, name: &str, limit: Duration) -> bool {
     let deadline = Instant::now() + limit;
     let progress = ProgressIndicator::spinner(format!("sessions on {name}:"));
-    let (mut pause, mut is_first) = (RETRY_PAUSE, true);
+    let mut pause = RETRY_PAUSE;
+    let mut is_first = true;
     while Instant::now() < deadline {
         // Ignore errors: the drain is committed, and a replica may respond before the deadline.
         if let Ok(status) = api.read(v1::ClusterStatusRequest {}, rpc!(ClusterClient::status)).await {

@@ -80,7 +80,8 @@ pub(super) async fn run(app: &mut CommandContext<'_>, arguments: OpenClusterArgs
                 false => api.change(request, rpc!(RestoresClient::open)).await?,
             };
         warnings.retain(|warning| !(no_other_brokers && warning.starts_with(UNKNOWN_BROKERS_ADVICE)));
-        let (time, digest) = (time_ms.map(Timestamp::from), (!digest.is_empty()).then_some(digest));
+        let time = time_ms.map(Timestamp::from);
+        let digest = (!digest.is_empty()).then_some(digest);
         Ok::<_, Error>(OpenClusterResult { dry_run, revision, time, digest, was_pending, warnings })
     };
     let mut result = request(dry_run || !yes).await?;
@@ -109,7 +110,8 @@ pub(super) async fn run(app: &mut CommandContext<'_>, arguments: OpenClusterArgs
 /// Lists the broker nodes once they have reconnected, and asks whether any other is running.
 async fn confirms_brokers(app: &mut CommandContext<'_>) -> Result<bool, Error> {
     app.note("The cluster is open. Waiting up to a minute for its broker nodes to reconnect.");
-    let (api, deadline) = (app.api()?, Instant::now() + RECONNECT_TIME);
+    let api = app.api()?;
+    let deadline = Instant::now() + RECONNECT_TIME;
     loop {
         tokio::time::sleep(Duration::from_secs(2)).await;
         let mut nodes = api.read(v1::ClusterStatusRequest {}, rpc!(ClusterClient::status)).await?.nodes;

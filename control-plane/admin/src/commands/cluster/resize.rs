@@ -34,7 +34,8 @@ pub struct ResizeClusterArgs {
 
 fn parse_replica(text: &str) -> Result<v1::Seat, String> {
     let (name, address) = text.split_once('=').ok_or("expected NAME=HOST:PORT")?;
-    let (name, address) = (name.trim().to_owned(), address.trim().to_owned());
+    let name = name.trim().to_owned();
+    let address = address.trim().to_owned();
     check_address(&address).map_err(|error| error.to_string())?;
     Ok(v1::Seat { name, address })
 }
@@ -45,7 +46,8 @@ fn parse_replica(text: &str) -> Result<v1::Seat, String> {
 /// [`Error::Status`].
 pub(crate) async fn run(app: &mut CommandContext<'_>, resize: ResizeClusterArgs) -> Result<(), Error> {
     let ResizeClusterArgs { replicas, secret, from } = resize;
-    let (count, is_unchanged) = (replicas.len(), from == replicas);
+    let count = replicas.len();
+    let is_unchanged = from == replicas;
     let patience = if is_unchanged { app.global().timeout } else { RETRY_TIMEOUT };
     let response = match crate::app::secret_or_file(secret)? {
         Some(secret) => resize_by_secret(replicas, &secret, patience).await,

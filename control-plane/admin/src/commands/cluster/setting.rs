@@ -133,7 +133,8 @@ async fn set(app: &mut CommandContext<'_>, arguments: SetSettingArgs) -> Result<
 }
 
 async fn rehearse(app: &mut CommandContext<'_>, key: String, value: String) -> Result<(), Error> {
-    let (api, is_allow_list) = (app.api()?, key == OUTBOUND_ALLOW.key);
+    let api = app.api()?;
+    let is_allow_list = key == OUTBOUND_ALLOW.key;
     let request = v1::RehearseSettingRequest { key, value: value.clone(), limit: 0 };
     let cut = SessionList::from(api.read(request, rpc!(SettingsClient::rehearse)).await?);
     sessions::show(app, &cut)?;
@@ -157,7 +158,8 @@ async fn edit(
     ListEntryArgs { key, values, dry_run, wait }: ListEntryArgs,
     edit: ListEdit,
 ) -> Result<(), Error> {
-    let (api, given) = (app.api()?, entries(&values.join(",")));
+    let api = app.api()?;
+    let given = entries(&values.join(","));
     if given.is_empty() {
         return Err(Error::value("value", &values.join(" "), "give an IP address, a network or `public`"));
     }

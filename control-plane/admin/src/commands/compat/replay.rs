@@ -233,7 +233,8 @@ impl AuditReplayResult {
     }
 
     fn failure(&self) -> Option<String> {
-        let (first, last) = (self.until + 1, self.submitted);
+        let first = self.until + 1;
+        let last = self.submitted;
         (first <= last).then(|| {
             format!(
                 "an earlier replay failed or an export is incomplete, so the cluster has not replayed entries {first} to \

@@ -21,13 +21,16 @@ impl RepeatArgs {
     pub(crate) async fn is_done(
         self,
         app: &mut CommandContext<'_>,
-        (tenant, name): (&str, &str),
+        tenant: &str,
+        name: &str,
         object: Object,
     ) -> Result<bool, Error> {
         if !self.if_not_exists {
             return Ok(false);
         }
-        let (tenant, name, object) = (tenant.to_owned(), name.to_owned(), Some(object));
+        let tenant = tenant.to_owned();
+        let name = name.to_owned();
+        let object = Some(object);
         let declarations = vec![v1::Declaration { tenant, name: name.clone(), object, ..Default::default() }];
         let request = v1::ApplyConfigurationRequest { declarations, dry_run: true, ..Default::default() };
         let response = super::send(&app.api()?, request).await?;

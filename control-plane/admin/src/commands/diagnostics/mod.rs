@@ -104,7 +104,8 @@ pub(super) async fn list_presence(
     conditions: PresenceArgs,
     limit: LimitArg,
 ) -> Result<(), Error> {
-    let (api, limit) = (app.api()?.quiet(), limit.limit.unwrap_or(usize::MAX));
+    let api = app.api()?.quiet();
+    let limit = limit.limit.unwrap_or(usize::MAX);
     let mut request = v1::ListPresenceRequest {
         tenant: app.tenant().await?.to_string(),
         label: label.map(|(key, value)| to_label(&key, &value)),

@@ -11,7 +11,8 @@ const NAMED_MAX: usize = 10;
 
 /// Renders the status, and then each section that has content.
 pub(super) fn diagnosis(diagnosis: &Diagnosis) -> String {
-    let (shown, count) = (diagnosis.connections.len() as u64, diagnosis.connections_count);
+    let shown = diagnosis.connections.len() as u64;
+    let count = diagnosis.connections_count;
     let connections = if shown < count {
         format!("Connections (newest {shown} of {count})")
     } else {
@@ -56,7 +57,8 @@ fn with_others(first: &v1::Finding, others: &[&v1::ClientName]) -> Finding {
     let mut finding = Finding::from(first.clone());
     if !others.is_empty() {
         let names = others.iter().take(NAMED_MAX).map(|name| format!("{}{}", name.device, name.client_id));
-        let (count, names) = (plural(others.len() as u64, "other client"), Vec::from_iter(names).join(", "));
+        let count = plural(others.len() as u64, "other client");
+        let names = Vec::from_iter(names).join(", ");
         finding.evidence = format!("{} The same cause affects {count}, including {names}.", finding.evidence);
     }
     finding
@@ -80,13 +82,15 @@ fn records<T: Tabular>(items: &[T]) -> String {
 /// line, so that they can be copied.
 fn wrap(line: &str) -> String {
     let (start, last_column) = line.split_at(line.rfind("  ").map_or(0, |at| at + 2));
-    let (indent, is_command) = (start.len().min(INDENT_MAX), last_column.starts_with("revoqctl "));
+    let indent = start.len().min(INDENT_MAX);
+    let is_command = last_column.starts_with("revoqctl ");
     let mut is_quoted = false;
     let words = last_column.split(|c: char| {
         is_quoted ^= c == '`';
         c == ' ' && !is_quoted && !is_command
     });
-    let (mut text, mut column) = (start.to_owned(), start.chars().count());
+    let mut text = start.to_owned();
+    let mut column = start.chars().count();
     for (index, word) in words.enumerate() {
         let width = word.chars().count();
         if index > 0 && column + width >= COLUMNS_MAX {

@@ -164,7 +164,8 @@ async fn reissue(
     name: &AdministratorName,
     arguments: &AdministratorCertificateArgs,
 ) -> Result<(), Error> {
-    let (api, csr) = (app.api()?, prepare(arguments)?.into());
+    let api = app.api()?;
+    let csr = prepare(arguments)?.into();
     let request =
         v1::ReissueAdministratorRequest { name: name.to_string(), ttl_ms: ttl_ms(arguments.ttl), csr };
     let response = api.change(request, rpc!(ExpiryClient::reissue_administrator)).await?;

@@ -256,9 +256,11 @@ impl PasswordImporter<'_> {
             .map(|entry| self.hash(entry))
             .buffered(cpus)
             .take_while(|_| ready(!has_failed.get()))
-            .map(|hashed| self.set(hashed))
+            .map(|(username, update)| self.set(username, update))
             .buffer_unordered(IN_FLIGHT_MAX);
-        let (mut set, mut revision, mut failure) = (0, None, None);
+        let mut set = 0;
+        let mut revision = None;
+        let mut failure = None;
         while let Some((username, answer)) = answers.next().await {
             match answer {
                 Ok(at) => {
@@ -313,7 +315,8 @@ impl PasswordImporter<'_> {
 
     async fn set(
         &self,
-        (username, update): (Username, Result<v1::PasswordUpdate, Error>),
+        username: Username,
+        update: Result<v1::PasswordUpdate, Error>,
     ) -> (Username, Result<u64, Error>) {
         let response = match update {
             Ok(v1::PasswordUpdate { password: Some(request), with_stored_salt: None }) => {

@@ -89,8 +89,8 @@ pub struct ConfigureSsoArgs {
 /// # Errors
 /// [`Error::Status`], [`Error::File`], [`Error::Declined`].
 pub async fn run(app: &mut CommandContext<'_>, command: SsoCommand) -> Result<(), Error> {
-    let (api, tenant) =
-        (app.api()?, app.scope().await?.as_ref().map(ToString::to_string).unwrap_or_default());
+    let api = app.api()?;
+    let tenant = app.scope().await?.as_ref().map(ToString::to_string).unwrap_or_default();
     let scope = if tenant.is_empty() { "the whole cluster".to_owned() } else { format!("tenant {tenant}") };
     let (summary, response) = match command {
         SsoCommand::Show => {

@@ -85,7 +85,8 @@ async fn follow(app: &mut CommandContext<'_>, arguments: FollowMessagesArgs) -> 
     let FollowMessagesArgs { device, filter, count, .. } = arguments;
     let of = device.map(|device| Of::Device(device.to_string())).or(filter.map(Of::Filter));
     let request = v1::FollowRequest { tenant: app.tenant().await?.to_string(), of };
-    let (mut left, mut last_contact) = (count, Instant::now());
+    let mut left = count;
+    let mut last_contact = Instant::now();
     while left != Some(0) {
         let (address, channel) = api.channel().responsive().await;
         let status = match TopicsClient::new(channel).follow(request.clone()).await {

@@ -109,7 +109,8 @@ pub async fn run(app: &mut CommandContext<'_>, command: RetainedCommand) -> Resu
 }
 
 async fn list(app: &mut CommandContext<'_>, arguments: ListRetainedArgs) -> Result<(), Error> {
-    let (api, tenant) = (app.api()?.quiet(), app.tenant().await?.to_string());
+    let api = app.api()?.quiet();
+    let tenant = app.tenant().await?.to_string();
     let limit = usize::try_from(arguments.limit).unwrap_or(usize::MAX);
     let all_topics = if arguments.publisher.selector().is_some() { "" } else { "#" };
     let mut request = v1::ListRetainedRequest {

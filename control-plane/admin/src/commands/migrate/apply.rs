@@ -112,7 +112,8 @@ async fn send(
             api.change(request, rpc!(AuthoritiesClient::trust)).await?.revision
         }
         Step::ImportCrl { name, crl, issuer } => {
-            let (crl, issuer) = (crl.into(), issuer.into());
+            let crl = crl.into();
+            let issuer = issuer.into();
             import_crl(api, v1::ImportCrlRequest { tenant, name, crl, issuer, dry_run: false }).await?
         }
         Step::RegisterOnFirstUse { name, rule } => {

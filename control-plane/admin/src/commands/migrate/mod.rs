@@ -66,11 +66,14 @@ pub struct ImportMosquittoArgs {
 /// [`Error::ImportRefused`] and [`Error::Declined`] if nothing was changed, and [`Error::BulkInterrupted`].
 pub async fn run(app: &mut CommandContext<'_>, command: ImportCommand) -> Result<(), Error> {
     let ImportCommand::Mosquitto(arguments) = command;
-    let (local, tenant) = (LocalFiles::new(&arguments.file, &arguments.map_path)?, app.tenant().await?);
+    let local = LocalFiles::new(&arguments.file, &arguments.map_path)?;
+    let tenant = app.tenant().await?;
     let mut findings = Findings::default();
     let source = Installation::read(&local, &arguments.file, &tenant, &mut findings);
     let api = app.api()?.quiet().limited_to(None);
-    let (mut batches, mut bridge_plans, mut wider_access) = (Vec::new(), Vec::new(), Vec::new());
+    let mut batches = Vec::new();
+    let mut bridge_plans = Vec::new();
+    let mut wider_access = Vec::new();
     if findings.errors.is_empty() {
         let cluster = state::read(&api, &tenant).await?;
         (batches, wider_access) =

@@ -93,7 +93,8 @@ async fn read_policies(
     state.has_topic_maps = !api.read(request, rpc!(TopicMapsClient::list)).await?.maps.is_empty();
     let request = v1::ListPoliciesRequest { tenant: tenant.into() };
     for listed in api.read(request, rpc!(PoliciesClient::list)).await?.policies {
-        let (mut policy, mut clients) = (listed.policy.unwrap_or_default(), listed.clients);
+        let mut policy = listed.policy.unwrap_or_default();
+        let mut clients = listed.clients;
         // A long list omits texts.
         if policy.text.is_empty() && ClusterState::needs_text(&policy.name) {
             let request = v1::PolicyName { tenant: tenant.into(), name: policy.name };

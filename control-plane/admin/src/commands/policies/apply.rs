@@ -22,7 +22,8 @@ use crate::view::{CommittedChange, PolicyClientSelector};
 /// # Errors
 /// As [`run`](super::run).
 pub(super) async fn run(app: &mut CommandContext<'_>, arguments: &ApplyPolicyArgs) -> Result<(), Error> {
-    let (name, wait) = (&arguments.name, arguments.wait);
+    let name = &arguments.name;
+    let wait = arguments.wait;
     let clients = arguments.clients.wire();
     let (source, has_statements) = match (&arguments.file, name.name.as_str()) {
         (Some(file), _) => read(name.name.clone(), file)?,

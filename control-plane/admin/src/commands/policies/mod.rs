@@ -255,7 +255,8 @@ async fn set(
         confirm_first_attachment(app, &api, Some(&clients)).await?;
     }
     let change = attach(&api, policy, clients.clone(), attached).await?;
-    let (name, clients) = (&arguments.name.name, PolicyClientSelector::from(clients));
+    let name = &arguments.name.name;
+    let clients = PolicyClientSelector::from(clients);
     let verb = if attached { "attached to" } else { "detached from" };
     let text = format!("policy {name} is {verb} {clients}; revision {}\n", change.revision);
     changed::show(app, &api, change, arguments.wait, text).await

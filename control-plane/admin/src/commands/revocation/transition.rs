@@ -78,7 +78,8 @@ pub async fn run(
     transition: Transition,
     options: &TransitionArgs,
 ) -> Result<(), Error> {
-    let (api, target) = (app.api()?, target.into());
+    let api = app.api()?;
+    let target = target.into();
     if target.selector.tenant().is_none() {
         api.expect_scope().await?;
     }

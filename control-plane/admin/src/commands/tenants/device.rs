@@ -197,7 +197,8 @@ async fn list(
     label: Option<(LabelKey, LabelValue)>,
     limit: LimitArg,
 ) -> Result<(), Error> {
-    let (api, tenant) = (app.api()?, app.tenant().await?.to_string());
+    let api = app.api()?;
+    let tenant = app.tenant().await?.to_string();
     let label = label.map(|(key, value)| to_label(&key, &value));
     let fetch = async |page_size, page_token| {
         let request =
@@ -218,7 +219,8 @@ async fn show(app: &mut CommandContext<'_>, name: &DeviceNameArgs) -> Result<(),
     app.note_last_used(times.chain(shown.tokens.iter().map(|token| token.last_used)));
     app.output.document_or_text(&shown, || {
         let certificates = rows(&shown.all_certificates);
-        let (passwords, tokens) = (table(&shown.passwords), table(&shown.tokens));
+        let passwords = table(&shown.passwords);
+        let tokens = table(&shown.tokens);
         format!("{}\n{certificates}{passwords}{tokens}", details(&shown.device))
     })
 }

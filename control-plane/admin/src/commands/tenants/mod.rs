@@ -64,7 +64,7 @@ pub async fn run(app: &mut CommandContext<'_>, command: TenantCommand) -> Result
     match command {
         TenantCommand::Create { name, repeat } => {
             let declared = Object::TenantOptions(v1::TenantDeclaration::default());
-            if repeat.is_done(app, (name.as_str(), name.as_str()), declared).await? {
+            if repeat.is_done(app, name.as_str(), name.as_str(), declared).await? {
                 return Ok(());
             }
             let request = v1::CreateTenantRequest { name: name.to_string() };

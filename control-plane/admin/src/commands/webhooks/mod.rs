@@ -99,25 +99,27 @@ struct WebhookArgs {
 /// # Errors
 /// [`Error::Status`], [`Error::File`], [`Error::Declined`].
 pub async fn run(app: &mut CommandContext<'_>, command: WebhookCommand) -> Result<(), Error> {
-    let (tenant, api) = (app.tenant().await?.to_string(), app.api()?);
+    let tenant = app.tenant().await?.to_string();
+    let api = app.api()?;
     match command {
         WebhookCommand::Create(CreateWebhookArgs { filter, url, common, repeat }) => {
-            let (name, secret, batch_size) = (common.name.to_string(), common.secret()?, common.batch_size);
+            let name = common.name.to_string();
+            let secret = common.secret()?;
+            let batch_size = common.batch_size;
             let request = v1::CreateWebhookRequest { tenant, name, filter, url, secret, batch_size };
             let authorization = common.authorization.read()?;
             let declared =
                 v1::CreateAuthorizedWebhookRequest { webhook: Some(request.clone()), authorization };
-            if repeat
-                .is_done(app, (&request.tenant, &request.name), Object::Webhook(declared.clone()))
-                .await?
-            {
+            if repeat.is_done(app, &request.tenant, &request.name, Object::Webhook(declared.clone())).await? {
                 return Ok(());
             }
             let change = create(&api, request, declared.authorization).await?;
             show_change(app, &change.into(), &format!("created webhook {}", common.name))
         }
         WebhookCommand::Update(UpdateWebhookArgs { url, rotate_secret, common }) => {
-            let (name, secret, batch_size) = (common.name.to_string(), common.secret()?, common.batch_size);
+            let name = common.name.to_string();
+            let secret = common.secret()?;
+            let batch_size = common.batch_size;
             let request = v1::UpdateWebhookRequest { tenant, name, url, secret, rotate_secret, batch_size };
             let change = update(&api, request, common.authorization.read()?).await?;
             show_change(app, &change.into(), &format!("updated webhook {}", common.name))
@@ -126,8 +128,8 @@ pub async fn run(app: &mut CommandContext<'_>, command: WebhookCommand) -> Resul
             let found = api
                 .read(v1::ListWebhooksRequest { tenant: tenant.clone() }, rpc!(WebhooksClient::list))
                 .await?;
-            let (details, authorized) =
-                (queue::details(&api, &tenant).await?, authorized_names(&api, tenant).await?);
+            let details = queue::details(&api, &tenant).await?;
+            let authorized = authorized_names(&api, tenant).await?;
             let items: Vec<_> =
                 found.webhooks.into_iter().map(|one| Webhook::new(one, &authorized, &details)).collect();
             app.output.list(&List::<Webhook>::new(found.revision, items))

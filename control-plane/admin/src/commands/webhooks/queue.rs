@@ -80,7 +80,8 @@ pub(crate) async fn run(
     owner: QueueOwner,
     command: QueueCommand,
 ) -> Result<(), Error> {
-    let (tenant, api) = (app.tenant().await?.to_string(), app.api()?);
+    let tenant = app.tenant().await?.to_string();
+    let api = app.api()?;
     let (verb, count) = match command {
         QueueCommand::Backlog { name } => {
             let name = name.to_string();

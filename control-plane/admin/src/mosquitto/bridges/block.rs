@@ -23,12 +23,15 @@ const SYSTEM_CAS: &str = "/etc/ssl/certs /etc/ssl/certs/ca-certificates.crt /etc
 /// The result must not be used if `findings` has errors.
 pub(super) fn translate(
     files: &dyn SourceFiles,
-    (connection, section): (&Directive, &Section),
+    connection: &Directive,
+    section: &Section,
     queues_qos_0: bool,
     findings: &mut Findings,
 ) -> ImportedBridge {
     let mut block = BlockReader { files, connection, rest: section.0.clone(), findings };
-    let (name, rules, ca) = (block.name(), block.rules(), block.authorities());
+    let name = block.name();
+    let rules = block.rules();
+    let ca = block.authorities();
     let (certificate, key) = if ca.is_some() { block.identity() } else { Default::default() };
     let username = block.take("remote_username username");
     let password = username.as_ref().and_then(|_| block.take("remote_password password"));
@@ -46,7 +49,8 @@ pub(super) fn translate(
     };
     let options = block.options(&request, queues_qos_0);
     options::report(&block.rest, block.findings);
-    let (device, mut policy) = (format!("{}{name}", policies::BRIDGE), None);
+    let device = format!("{}{name}", policies::BRIDGE);
+    let mut policy = None;
     if rules.iter().any(BridgeRule::is_inbound) {
         let filters = rules.iter().filter(|rule| rule.is_inbound()).map(BridgeRule::local_filter);
         policy =
@@ -106,7 +110,8 @@ impl BlockReader<'_> {
     }
 
     fn state_topic(&mut self, client_id: &str) -> Option<String> {
-        let (given, is_local) = (self.take("notification_topic"), self.flag("notifications_local_only"));
+        let given = self.take("notification_topic");
+        let is_local = self.flag("notifications_local_only");
         if self.flag("notifications") == Some(false) {
             return None;
         }

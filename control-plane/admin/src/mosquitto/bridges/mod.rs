@@ -74,7 +74,7 @@ pub(super) fn read(
     let queues_qos_0 = line.is_some();
     for (connection, options) in &config.bridges {
         let mut own = Findings::default();
-        let bridge = block::translate(files, (connection, options), queues_qos_0, &mut own);
+        let bridge = block::translate(files, connection, options, queues_qos_0, &mut own);
         if let Some(other) = bridges.iter().find(|other| other.device == bridge.device) {
             own.refuse(format!("its name is too similar to that at {}", other.connection.place));
         }
@@ -139,7 +139,9 @@ impl ImportedBridge {
 
     /// An existing bridge is always updated, because its secrets cannot be compared.
     fn plan(&self, cluster: &ClusterState) -> BridgePlan {
-        let (name, device, mut all) = (&self.request.name, &self.device, Vec::new());
+        let name = &self.request.name;
+        let device = &self.device;
+        let mut all = Vec::new();
         if let Some(policy) = self.policy.as_ref().filter(|policy| !cluster.has(policy)) {
             if !cluster.devices.contains_key(device) {
                 all.push(Step::CreateDevice { name: device.clone(), labels: LabelTexts::new() });

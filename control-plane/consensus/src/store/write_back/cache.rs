@@ -4,6 +4,7 @@
 use std::collections::HashMap;
 use std::hash::{BuildHasher as _, RandomState};
 use std::io;
+use std::ops::Range;
 use std::sync::Arc;
 
 use lru::LruCache;
@@ -103,8 +104,10 @@ impl ScannedRange {
         if self.until.as_slice() >= to {
             return Ok(());
         }
-        let (start, mut bytes) = (self.until.clone(), self.bytes(&[]));
-        let (mut is_full, mut wants_more) = (false, true);
+        let start = self.until.clone();
+        let mut bytes = self.bytes(&[]);
+        let mut is_full = false;
+        let mut wants_more = true;
         read(&start, &mut |key, value| {
             if !is_full && dirty.get(key).is_none() {
                 bytes += item_bytes(key, Some(value));
@@ -126,7 +129,8 @@ impl ScannedRange {
 
 impl ReadCache {
     pub(super) fn new(bytes_max: usize) -> Self {
-        let (missed, hasher) = (vec![0; 1 << u16::BITS], RandomState::new());
+        let missed = vec![0; 1 << u16::BITS];
+        let hasher = RandomState::new();
         Self {
             rows: Arc::new(Mutex::new(CachedRows::new(bytes_max - bytes_max / SCAN_SHARE))),
             missed,
@@ -181,7 +185,7 @@ impl ReadCache {
     /// in RocksDB from its first argument up to `to`.
     pub(crate) fn scan(
         &mut self,
-        (from, to): (&[u8], &[u8]),
+        Range { start: from, end: to }: Range<&[u8]>,
         dirty: &DirtyRows,
         read: impl FnOnce(&[u8], &mut RowVisitor<'_>) -> io::Result<()>,
         visit: &mut RowVisitor<'_>,

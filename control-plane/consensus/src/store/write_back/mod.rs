@@ -152,7 +152,8 @@ impl GroupStore {
         }
         let mut published = self.buffer.published.lock();
         let pinned = published.pinned.upgrade().or_else(|| {
-            let (dirty, pinned_bytes) = (published.dirty.clone()?, Arc::clone(&self.buffer.pinned_bytes));
+            let dirty = published.dirty.clone()?;
+            let pinned_bytes = Arc::clone(&self.buffer.pinned_bytes);
             pinned_bytes.fetch_add(dirty.rows.bytes(), Ordering::Relaxed);
             let pinned = Arc::new(PinnedState { dirty, pinned_bytes });
             published.pinned = Arc::downgrade(&pinned);
@@ -179,7 +180,8 @@ impl GroupStore {
 
     /// Ensures that RocksDB has the frozen rows. Returns them, with the number of earlier flushes.
     fn write_frozen(&self) -> io::Result<Option<(u64, DirtyState)>> {
-        let (mut written, published) = (self.buffer.written.lock(), self.buffer.published.lock());
+        let mut written = self.buffer.written.lock();
+        let published = self.buffer.published.lock();
         let (flushes, Some(frozen)) = (published.flushes, published.frozen.clone()) else { return Ok(None) };
         drop(published);
         if *written <= flushes {
@@ -255,7 +257,8 @@ impl WriteBackGuard<'_> {
         machine: &AnyMachine,
     ) -> io::Result<usize> {
         let buffer = &self.store.buffer;
-        let (growth, limit) = (writes.iter().map(DirtyRows::growth_max).sum::<usize>(), buffer.limit());
+        let growth = writes.iter().map(DirtyRows::growth_max).sum::<usize>();
+        let limit = buffer.limit();
         // The running flush may make enough room.
         for flush in [Self::flush_frozen, Self::flush] {
             if buffer.dirty_bytes() + growth > limit {

@@ -111,11 +111,12 @@ impl DirtyRows {
     /// visit the stored rows of that range. Neither side is read further than `visit` needs.
     pub(crate) fn merge(
         &self,
-        range: (&[u8], Option<&[u8]>),
+        from: &[u8],
+        to: Option<&[u8]>,
         stored: impl FnOnce(&mut RowVisitor<'_>) -> io::Result<()>,
         visit: &mut RowVisitor<'_>,
     ) -> io::Result<()> {
-        self.active.merge(range, |visit| self.frozen.merge(range, stored, visit), visit)
+        self.active.merge(from, to, |visit| self.frozen.merge(from, to, stored, visit), visit)
     }
 }
 
@@ -161,7 +162,8 @@ impl RowChanges {
 
     fn merge(
         &self,
-        (from, to): (&[u8], Option<&[u8]>),
+        from: &[u8],
+        to: Option<&[u8]>,
         stored: impl FnOnce(&mut RowVisitor<'_>) -> io::Result<()>,
         visit: &mut RowVisitor<'_>,
     ) -> io::Result<()> {

@@ -67,7 +67,8 @@ impl Machine for KvMachine {
             });
         }
         let at = command.iter().position(|byte| *byte == b'=').unwrap_or(command.len());
-        let (key, mut value) = (command[..at].to_vec(), command[at..].to_vec());
+        let key = command[..at].to_vec();
+        let mut value = command[at..].to_vec();
         if self.wrong.load(Ordering::Relaxed) {
             value.push(b'?');
         }
@@ -220,7 +221,9 @@ impl TestReplica {
         let store = Store::open_with(dir, budget)?;
         let machine = Arc::new(KvMachine::default());
         let starting = {
-            let (config, store, machine) = (config.clone(), store.clone(), Arc::clone(&machine));
+            let config = config.clone();
+            let store = store.clone();
+            let machine = Arc::clone(&machine);
             process.spawn(async move {
                 let group = Group::start(config, &store, machine, dial).await?;
                 let incoming = TcpIncoming::from(TcpListener::from_std(listener)?).with_nodelay(Some(true));

@@ -70,7 +70,8 @@ impl FakeLogClient {
 
     /// Opens a stream to the leader.
     async fn open(&mut self) -> Result<()> {
-        let (incarnation, replicas) = (self.incarnation.to_vec(), self.replicas.clone());
+        let incarnation = self.incarnation.to_vec();
+        let replicas = self.replicas.clone();
         let stream = until("a replica serves the node", async || {
             let mut refusals = Vec::new();
             for channel in &replicas {
@@ -270,7 +271,8 @@ pub(crate) fn claim<'b>(
 
 /// Returns a QoS 1 message in wire format.
 pub(crate) fn message(topic: &str, retain: bool, payload: &str) -> Vec<u8> {
-    let (topic, payload) = (topic.parse().expect("a topic"), Bytes::copy_from_slice(payload.as_bytes()));
+    let topic = topic.parse().expect("a topic");
+    let payload = Bytes::copy_from_slice(payload.as_bytes());
     let properties = PublishProperties::default();
     let packet =
         Packet { dup: false, qos: QoS::AtLeastOnce, retain, topic, packet_id: None, properties, payload };

@@ -31,7 +31,8 @@ async fn bootstrap_log(replicas: &TestCluster) -> Result<()> {
 
 /// Returns the payloads of all messages queued for a session, read in pages of ten.
 async fn queued_payloads(channel: &Channel, session: Session<'_>, at_least: u64) -> Result<Vec<String>> {
-    let (mut messages, mut after) = (Vec::new(), 0);
+    let mut messages = Vec::new();
+    let mut after = 0;
     while after < at_least {
         let request = v1::PageRequest {
             tenant: TENANT.into(),

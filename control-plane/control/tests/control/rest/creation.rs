@@ -20,7 +20,9 @@ fn secrets(answer: &Value) -> Vec<&str> {
 }
 
 fn signing_request() -> Result<String> {
-    Ok(CertificateParams::default().serialize_request(&KeyPair::generate()?)?.pem()?)
+    Ok(CertificateParams::default()
+        .serialize_request(&KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?)?
+        .pem()?)
 }
 
 fn external_certificate() -> Result<String> {
@@ -30,7 +32,7 @@ fn external_certificate() -> Result<String> {
 fn external_authority() -> Result<String> {
     let mut parameters = CertificateParams::default();
     parameters.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
-    Ok(parameters.self_signed(&KeyPair::generate()?)?.pem())
+    Ok(parameters.self_signed(&KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?)?.pem())
 }
 
 /// A collection path, a request body, a JSON pointer that identifies the result, and its secret fields.
@@ -90,7 +92,8 @@ async fn repeated_create_is_idempotent_and_omits_the_secret() -> Result<()> {
     let mut replicas = TestCluster::start_with(1, on_loopback).await?;
     let client = RestClient::create(&replicas, "ci", v1::Role::Administrator, "").await?;
     for (number, (of, body, identity, expected)) in creation_cases()?.into_iter().enumerate() {
-        let (path, key) = (format!("/api/v1/{of}"), format!("{of} {number}"));
+        let path = format!("/api/v1/{of}");
+        let key = format!("{of} {number}");
         let (code, first) = client.post(0, &path, &key, &body).await?;
         ensure!(code == 201 && first["repeated"].is_null(), "{path}: {code} {first}");
         ensure!(secrets(&first) == expected, "{path}: {first}");
@@ -98,7 +101,8 @@ async fn repeated_create_is_idempotent_and_omits_the_secret() -> Result<()> {
         ensure!(code == 200 && again["repeated"] == true, "{path}: {code} {again}");
         ensure!(secrets(&again).is_empty(), "{path}: {again}");
         for same in ["/revision", identity] {
-            let (one, other) = (first.pointer(same), again.pointer(same));
+            let one = first.pointer(same);
+            let other = again.pointer(same);
             ensure!(one.is_some() && one == other, "{path} {same}: {first} {again}");
         }
         let (code, other) = client.post(0, &format!("{path}?tenant=acme"), &key, &body).await?;

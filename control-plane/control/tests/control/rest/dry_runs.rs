@@ -46,7 +46,8 @@ async fn a_dry_run_is_honoured_or_refused_and_never_revokes() -> Result<()> {
 async fn a_dry_run_of_a_setting_validates_the_value_and_keeps_the_old_one() -> Result<()> {
     let mut replicas = TestCluster::start_with(1, on_loopback).await?;
     let client = RestClient::create(&replicas, "ci", v1::Role::Administrator, "").await?;
-    let (path, value) = ("/api/v1/settings/lease", |value: &str| Some(json!({"value": value})));
+    let path = "/api/v1/settings/lease";
+    let value = |value: &str| Some(json!({"value": value}));
     client.request(0, "PUT", path, value("7s")).await?;
     let dry_run = format!("{path}?dry_run=true");
     for (method, body) in [("PUT", value("3s")), ("DELETE", None)] {

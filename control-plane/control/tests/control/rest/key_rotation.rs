@@ -53,7 +53,11 @@ async fn a_join_offer_made_with_the_old_key_does_not_reveal_the_new_one() -> Res
         kind: v1::NodeKind::Broker.into(),
         name: "node".into(),
         address: replicas.get(0).address().to_string(),
-        csr: CertificateParams::default().serialize_request(&KeyPair::generate()?)?.der().to_vec().into(),
+        csr: CertificateParams::default()
+            .serialize_request(&KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?)?
+            .der()
+            .to_vec()
+            .into(),
         features: revoq_credentials::features::known(),
         ..Default::default()
     };
@@ -82,7 +86,10 @@ async fn a_join_offer_made_with_the_old_key_does_not_reveal_the_new_one() -> Res
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_leader_finishes_an_interrupted_rotation() -> Result<()> {
     let mut replicas = TestCluster::start(1).await?;
-    let der = CertificateParams::default().self_signed(&KeyPair::generate()?)?.der().to_vec();
+    let der = CertificateParams::default()
+        .self_signed(&KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?)?
+        .der()
+        .to_vec();
     let authority = Authority {
         tenant: TENANT.parse()?,
         name: "damaged".parse()?,
@@ -119,9 +126,11 @@ async fn the_leader_finishes_an_interrupted_rotation() -> Result<()> {
 async fn a_replica_with_only_the_old_key_suspends_but_cannot_sign() -> Result<()> {
     let mut replicas = TestCluster::start_with(1, on_loopback).await?;
     let client = RestClient::create(&replicas, "ci", v1::Role::Administrator, "").await?;
-    let (issue, file) = (json!({"device": "pump"}), replicas.data(0).join("key-encryption-key"));
+    let issue = json!({"device": "pump"});
+    let file = replicas.data(0).join("key-encryption-key");
     client.post(0, "/api/v1/certificates", "first", &issue).await?;
-    let (old, token) = (std::fs::read(&file)?, client.token);
+    let old = std::fs::read(&file)?;
+    let token = client.token;
     KeysClient::new(replicas.channel(0)?).rotate(v1::RotateKeyRequest {}).await?;
     until("the old key is erased", async || {
         Ok(std::fs::read(&file)?.windows(old.len()).all(|bytes| bytes != old).then_some(()))

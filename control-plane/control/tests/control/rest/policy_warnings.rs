@@ -12,7 +12,8 @@ async fn every_change_of_policies_reports_its_warnings() -> Result<()> {
     let mut replicas = TestCluster::start_with(1, on_loopback).await?;
     let client = RestClient::create(&replicas, "ci", v1::Role::Administrator, "").await?;
     let policy = |name: &str, text: &str| json!({"name": name, "text": text});
-    let (all, locked_out) = (json!({"all": true}), "so every client is refused");
+    let all = json!({"all": true});
+    let locked_out = "so every client is refused";
     for (method, path, body, expected) in [
         ("POST", "", policy("topics", "allow publish a"), &["attaching one will refuse"][..]),
         ("POST", "", policy("door", "allow connect"), &[]),

@@ -65,8 +65,8 @@ async fn certificate_hold_produces_a_warning() -> Result<()> {
         ("", "certificateHold", true),
         ("", "certificateHold", true),
     ] {
-        let (path, body) =
-            (format!("/api/v1/devices/pump/state{query}"), json!({"state": "revoked", "reason": reason}));
+        let path = format!("/api/v1/devices/pump/state{query}");
+        let body = json!({"state": "revoked", "reason": reason});
         let (code, done) = client.request(0, "PUT", &path, Some(body)).await?;
         let warning = done["warnings"][0].as_str().unwrap_or_default();
         ensure!(

@@ -109,7 +109,8 @@ async fn what_the_guides_describe_is_possible() -> Result<()> {
         let fence = client.succeed(&format!("GET fences/{}?wait=30s", change["revision"])).await?;
         ensure!(fence["effective"] == true, "{fence}");
     }
-    let (mut pages, mut cursor) = (Vec::new(), Some(String::new()));
+    let mut pages = Vec::new();
+    let mut cursor = Some(String::new());
     while let Some(next) = cursor {
         let page = client.succeed(&format!("GET devices?state=suspended&limit=2&cursor={next}")).await?;
         pages.push(Value::from_iter(
@@ -166,8 +167,12 @@ async fn a_tenant_resumes_its_own_events() -> Result<()> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn any_replica_repeats_the_response_to_any_change() -> Result<()> {
     let mut replicas = TestCluster::start_with(3, on_loopback).await?;
-    let csr = CertificateParams::default().serialize_request(&KeyPair::generate()?)?.der().to_vec();
-    let (tenant, device) = (TENANT.to_owned(), "pump".to_owned());
+    let csr = CertificateParams::default()
+        .serialize_request(&KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?)?
+        .der()
+        .to_vec();
+    let tenant = TENANT.to_owned();
+    let device = "pump".to_owned();
     let message = v1::SignCertificateRequest { tenant, device, csr: csr.into(), ..Default::default() };
     let mut signed = Vec::new();
     for n in 0..2 {
@@ -180,7 +185,8 @@ async fn any_replica_repeats_the_response_to_any_change() -> Result<()> {
     ensure!(signed[0].len() == 2 && signed[0] == signed[1], "{signed:?}");
 
     let client = RestClient::create(&replicas, "ci", v1::Role::Administrator, "").await?;
-    let (path, body) = ("/api/v1/administrators/olga/reissue", json!({}));
+    let path = "/api/v1/administrators/olga/reissue";
+    let body = json!({});
     // An attempt that failed without effect does not use up its key.
     assert_eq!(client.post(1, path, "key", &body).await?.1["code"], "not_found");
     client.succeed(r#"POST administrators {"name":"olga","role":"auditor"}"#).await?;
@@ -194,7 +200,8 @@ async fn any_replica_repeats_the_response_to_any_change() -> Result<()> {
     let reused = client.post(0, path, "key", &json!({"ttl": "1d"})).await?.1;
     assert_eq!(reused["code"], "idempotency_key_reused");
 
-    let (rotation, token) = (("/api/v1/keys/rotate", "rotation"), client.token.clone());
+    let rotation = ("/api/v1/keys/rotate", "rotation");
+    let token = client.token.clone();
     assert_eq!(client.post(2, rotation.0, rotation.1, &body).await?.0, 200);
     replicas.stop_one(2).await;
     let client = RestClient { replicas: &replicas, token };

@@ -145,7 +145,7 @@ impl TestCluster {
     /// Joins a broker node and returns its TLS identity.
     pub(crate) async fn join_broker(&self, name: &str) -> Result<Tls> {
         let token = self.get(0).create_join_token(NodeKind::Broker, Some(1), WAIT_TIMEOUT).await?;
-        let key = KeyPair::generate()?;
+        let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?;
         let csr = CertificateParams::default().serialize_request(&key)?.der().to_vec();
         let request = v1::JoinRequest {
             token,

@@ -99,7 +99,8 @@ impl ProcessCluster {
         let mut processes =
             ProcessCluster { directory: TempDir::new()?, running: Vec::new(), channels: Vec::new() };
         for n in 0..3 {
-            let (data, name) = (processes.data(n), format!("replica-{n}"));
+            let data = processes.data(n);
+            let name = format!("replica-{n}");
             let process = match n {
                 0 => ReplicaProcess::start(&data, &name, None)?,
                 _ => ReplicaProcess::start(
@@ -145,7 +146,8 @@ impl ProcessCluster {
     pub(crate) async fn wait_for_leader(&self) -> Result<usize> {
         let running: Vec<_> = (0..self.running.len()).filter(|n| self.running[*n].is_some()).collect();
         until("all replicas agree on a leader", async || {
-            let (mut leaders, mut complete) = (Vec::new(), false);
+            let mut leaders = Vec::new();
+            let mut complete = false;
             for n in &running {
                 let mut cluster = ClusterClient::new(self.channel(*n));
                 let status = cluster.status(v1::ClusterStatusRequest {});

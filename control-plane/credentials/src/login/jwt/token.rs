@@ -204,7 +204,8 @@ impl<'a> UnverifiedJwt<'a> {
     /// Finds the accepted audience that `claim` contains. A JWT whose `aud` lacks it is for another recipient
     /// (RFC 7519 section 4.1.3), whichever claim is configured.
     fn audience<'c>(&self, claim: &str, accepted: &'c [String]) -> Result<&'c str, InvalidJwt> {
-        let (named, standard) = (self.claim(claim), self.claims.get("aud"));
+        let named = self.claim(claim);
+        let standard = self.claims.get("aud");
         if named.is_null() {
             return Err(InvalidJwt::NoAudience(claim.to_owned()));
         }

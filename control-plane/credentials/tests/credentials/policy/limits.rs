@@ -22,7 +22,8 @@ fn limits_are_normalized_and_round_trip() {
         ("addresses 10.0.0.0/8, EXCEPT 10.0.0.1", "addresses 10.0.0.0/8 except 10.0.0.1"),
         ("addresses except ::ffff:10.0.0.0/104", "addresses except 10.0.0.0/8"),
     ] {
-        let (parsed, normal) = (policy(&format!("LIMIT {typed}\r\n")), format!("limit {normal}\n"));
+        let parsed = policy(&format!("LIMIT {typed}\r\n"));
+        let normal = format!("limit {normal}\n");
         assert_eq!(parsed.to_string(), normal);
         assert_eq!(parsed, policy(&normal));
         assert_eq!(parsed.size(), 128 + normal.trim_end().len() as u64);
@@ -89,7 +90,8 @@ fn an_address_must_be_in_a_range_and_in_no_exception() {
 
 #[test]
 fn only_attached_statements_put_policies_in_force() {
-    let (mut policies, device) = (TenantPolicies::default(), Attachment::Device(name("d1")));
+    let mut policies = TenantPolicies::default();
+    let device = Attachment::Device(name("d1"));
     policies.set(policy("limit messages 1"));
     for attachment in [Attachment::Tenant, device.clone(), device.clone()] {
         policies.attach(name("p"), attachment);

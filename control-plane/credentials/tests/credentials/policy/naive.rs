@@ -71,8 +71,8 @@ fn matching_containment_and_overlap_agree_with_the_reference() {
             let overlaps = both.clone().any(|(own, other)| *own && *other);
             let contains = both.all(|(own, other)| *own || !*other);
             for wanted in [wanted.clone(), format!("$share/g/{wanted}")] {
-                let (allow, deny) =
-                    (allow.subscribe(&wanted, QoS::AtMostOnce), deny.subscribe(&wanted, QoS::AtMostOnce));
+                let allow = allow.subscribe(&wanted, QoS::AtMostOnce);
+                let deny = deny.subscribe(&wanted, QoS::AtMostOnce);
                 assert_eq!(allow.allowed, contains, "{filter} contains {wanted}");
                 assert_eq!(deny.by.is_some(), overlaps, "{filter} overlaps {wanted}");
             }

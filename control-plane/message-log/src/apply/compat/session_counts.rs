@@ -12,7 +12,8 @@ pub(in crate::apply) fn count_existing(
     transaction: &mut LogEntryTransaction<'_>,
 ) -> Result<Outcome, ReadError> {
     // Start after the rows that belong to no tenant.
-    let (mut from, mut rows) = (transaction.get(&keys::count_cursor())?.unwrap_or_else(|| vec![1]), 0);
+    let mut from = transaction.get(&keys::count_cursor())?.unwrap_or_else(|| vec![1]);
+    let mut rows = 0;
     while rows < STEP_ROWS {
         let Some((key, bytes)) = transaction.scan(&from, keys::END, 1)?.pop() else {
             transaction.put_bytes(keys::count_cursor(), keys::END.to_vec());

@@ -56,7 +56,8 @@ impl AdminOperations {
         rows: usize,
     ) -> Result<Vec<v1::AuditEntry>, Error> {
         let permit = self.access.permit(caller, AdminAction::ListAudit)?;
-        let (reader, scope) = (self.read(permit).await?, permit.tenant().cloned());
+        let reader = self.read(permit).await?;
+        let scope = permit.tenant().cloned();
         run_blocking(move || {
             let last = query::audit_head(&reader)?.map_or(0, |head| head.number);
             let filter = |entry| visible(entry, scope.as_ref()).filter(|entry| !is_routine(entry));
@@ -120,7 +121,8 @@ impl AdminOperations {
                 true => AuditChainVerifier::after(pruned.number, pruned.hash),
                 false => AuditChainVerifier::new(),
             };
-            let (mut after, mut hash) = (first, GENESIS);
+            let mut after = first;
+            let mut hash = GENESIS;
             while let entries @ [_, ..] = &query::audit(&reader, after, VERIFY_PAGE_SIZE)?[..] {
                 for entry in entries {
                     (after, hash) = (entry.number, entry.hash);
@@ -211,7 +213,8 @@ fn latest_entries(
     rows: usize,
     filter: impl Fn(AuditEntry) -> Option<AuditEntry>,
 ) -> Result<(Vec<AuditEntry>, u64), ReadError> {
-    let (mut found, pruned) = (Vec::new(), query::audit_pruned(reader)?.number);
+    let mut found = Vec::new();
+    let pruned = query::audit_pruned(reader)?.number;
     for _ in 0..SCAN_BATCHES_MAX {
         let after = before.saturating_sub(SCAN_BATCH_SIZE as u64 + 1).max(pruned);
         let page = usize::try_from(before.saturating_sub(after + 1)).unwrap_or(SCAN_BATCH_SIZE);
@@ -238,7 +241,9 @@ fn entries_of_tenant(
     rows: usize,
     tenant: &TenantName,
 ) -> Result<(Vec<AuditEntry>, u64), ReadError> {
-    let (mut found, mut until, mut bytes) = (Vec::new(), after, 0);
+    let mut found = Vec::new();
+    let mut until = after;
+    let mut bytes = 0;
     for _ in 0..SCAN_BATCHES_MAX {
         let entries = query::audit(reader, until, SCAN_BATCH_SIZE)?;
         if entries.is_empty() {

@@ -40,7 +40,8 @@ impl AdminOperations {
         let cutoff = self.state.clock.stamp().minus(older_than_ms);
         let until = query::last_audit_where(&reader, |entry| entry.time <= cutoff)?.min(exported);
         drop(reader);
-        let (mut pruned, mut last) = (0, start.number);
+        let mut pruned = 0;
+        let mut last = start.number;
         for _ in 0..COMMANDS_MAX {
             if dry_run || last >= until {
                 break;

@@ -95,7 +95,8 @@ impl AdminOperations {
         request: v1::ListCrlSourcesRequest,
     ) -> Result<v1::ListCrlSourcesResponse, Error> {
         let tenant = parse("tenant", &request.tenant)?;
-        let (reader, now) = (self.read_in(caller, AdminAction::ListCrlSources, &tenant).await?, self.now());
+        let reader = self.read_in(caller, AdminAction::ListCrlSources, &tenant).await?;
+        let now = self.now();
         run_blocking(move || {
             ensure_tenant_exists(&reader, &tenant)?;
             let sources = query::crls::sources(&reader, Some(&tenant))?;
@@ -148,7 +149,8 @@ impl AdminOperations {
         source: v1::CrlSourceName,
         step: CrlStep,
     ) -> Result<v1::ChangeResponse, Error> {
-        let (tenant, name) = (parse("tenant", &source.tenant)?, parse("name", &source.name)?);
+        let tenant = parse("tenant", &source.tenant)?;
+        let name = parse("name", &source.name)?;
         let permit = self.access.permit_in(caller, action, &tenant)?;
         self.change(permit, step.on(&tenant, &name)).await.map(changed)
     }
@@ -162,7 +164,8 @@ impl AdminOperations {
         name: &str,
         dry_run: bool,
     ) -> Result<(AuthorizationProof<'a>, CrlJob), Error> {
-        let (tenant, name) = (parse("tenant", tenant)?, parse("name", name)?);
+        let tenant = parse("tenant", tenant)?;
+        let name = parse("name", name)?;
         let permit = self.access.permit_in(caller, action, &tenant)?;
         let reader = self.read(permit).await?;
         ensure_tenant_exists(&reader, &tenant)?;
@@ -184,7 +187,8 @@ impl AdminOperations {
         if dry_run {
             let (revision, actor, action) = Default::default();
             let event = Event { revision, time: self.now(), actor, action, changes };
-            let (mut filters, mut cut) = (denied_session_filters(&event), Vec::new());
+            let mut filters = denied_session_filters(&event);
+            let mut cut = Vec::new();
             let count = successors::count(&self.read(permit).await?, Some(&event), &mut cut)?;
             response.warnings.extend(successors::warning(count).filter(|_| !cut.is_empty()));
             filters.extend(cut);

@@ -135,7 +135,8 @@ impl AdminOperations {
         caller: &AuthenticatedCaller,
         request: v1::TrustAuthorityRequest,
     ) -> Result<v1::CreateAuthorityResponse, Error> {
-        let (tenant, name) = (parse("tenant", &request.tenant)?, parse("name", &request.name)?);
+        let tenant = parse("tenant", &request.tenant)?;
+        let name = parse("name", &request.name)?;
         let first_use = request.first_use.map(TryInto::try_into).transpose()?;
         let permit = self.access.permit_in(caller, AdminAction::TrustAuthority, &tenant)?;
         let authority = row(tenant, name, one_certificate(&request.certificate)?, None, self.now())?;
@@ -166,7 +167,8 @@ impl AdminOperations {
         request: v1::AuthorityName,
         revision: Revision,
     ) -> Result<Revision, Error> {
-        let (tenant, name) = (parse("tenant", &request.tenant)?, parse("name", &request.name)?);
+        let tenant = parse("tenant", &request.tenant)?;
+        let name = parse("name", &request.name)?;
         let permit = self.access.permit_in(caller, AdminAction::TrustAuthority, &tenant)?;
         let Some(authority) = self.external_authority(permit, &tenant, &name).await? else {
             return Ok(revision);
@@ -194,7 +196,8 @@ impl AdminOperations {
         if overlaps::may_cross_tenants(permit) {
             return Ok(());
         }
-        let (reader, authority) = (self.read(permit).await?, authority.clone());
+        let reader = self.read(permit).await?;
+        let authority = authority.clone();
         // A duplicate of a trusted certificate is rejected as a conflict, whoever the caller is.
         let crosses = run_blocking(move || {
             let is_new = query::authority_by_fingerprint(&reader, &authority.fingerprint)?.is_none();
@@ -236,7 +239,8 @@ impl AdminOperations {
         caller: &AuthenticatedCaller,
         request: v1::AuthorityName,
     ) -> Result<v1::AuthorityRootResponse, Error> {
-        let (tenant, name) = (parse("tenant", &request.tenant)?, parse("name", &request.name)?);
+        let tenant = parse("tenant", &request.tenant)?;
+        let name = parse("name", &request.name)?;
         let authority = query::authority(&self.state.stale_read()?, &tenant, &name)?;
         let authority = authority
             .filter(|_| caller.scope().is_none_or(|scope| *scope == tenant))

@@ -33,7 +33,8 @@ pub(crate) fn warnings(
     let path = format!("{}/{}", authority.tenant, authority.name);
     let (overlaps, is_all) = plan::overlaps(reader, authority)?;
     let describe = |CrossTenantOverlap { tenant, devices }: &CrossTenantOverlap| {
-        let (at_least, count) = (if is_all { "" } else { "at least " }, devices.len());
+        let at_least = if is_all { "" } else { "at least " };
+        let count = devices.len();
         format!(
             "tenant {tenant} has {at_least}{count} working certificate(s) below authority {path} \
              (devices {}), and a denial never crosses tenants: suspend or revoke them in that tenant",

@@ -26,11 +26,13 @@ impl AdminOperations {
         caller: &AuthenticatedCaller,
         request: v1::AuthorityName,
     ) -> Result<v1::PublishedCrl, Error> {
-        let (tenant, name) = (parse("tenant", &request.tenant)?, parse("name", &request.name)?);
+        let tenant = parse("tenant", &request.tenant)?;
+        let name = parse("name", &request.name)?;
         self.read_in(caller, AdminAction::ShowPublishedCrl, &tenant).await?;
         let SignedCrl { der, edition, entries, .. } = self.publisher.crl((tenant, name)).await?;
         if der.len() > CRL_RESPONSE_BYTES_MAX {
-            let (name, limit) = ("crl_response_bytes_max", CRL_RESPONSE_BYTES_MAX as u64);
+            let name = "crl_response_bytes_max";
+            let limit = CRL_RESPONSE_BYTES_MAX as u64;
             self.state.counts.state_limit(name);
             return Err(Error::Limit { name, limit, remedy: "download this CRL from `revocation_listen`" });
         }

@@ -127,7 +127,8 @@ impl AdminOperations {
         caller: &AuthenticatedCaller,
         request: v1::AuthorityName,
     ) -> Result<v1::ChangeResponse, Error> {
-        let (tenant, name) = (parse("tenant", &request.tenant)?, parse("name", &request.name)?);
+        let tenant = parse("tenant", &request.tenant)?;
+        let name = parse("name", &request.name)?;
         let permit = self.access.permit_in(caller, AdminAction::CancelAuthorityRequest, &tenant)?;
         self.change(permit, Operation::Subordinate(SubordinateOperation::Cancel(tenant, name)))
             .await
@@ -140,7 +141,8 @@ impl AdminOperations {
         caller: &AuthenticatedCaller,
         request: v1::CompleteAuthorityRequest,
     ) -> Result<v1::CreateAuthorityResponse, Error> {
-        let (tenant, name) = (parse("tenant", &request.tenant)?, parse("name", &request.name)?);
+        let tenant = parse("tenant", &request.tenant)?;
+        let name = parse("name", &request.name)?;
         let permit = self.access.permit_in(caller, AdminAction::CompleteAuthority, &tenant)?;
         let given = parse_certificates(&request.chain)?;
         let missing = |what| Error::NotFound { what, value: format!("{tenant}/{name}") };
@@ -176,7 +178,8 @@ impl AdminOperations {
         let authority = query::authority(&reader, &tenant, &name)?.ok_or_else(|| missing("authority"))?;
         let denial = query::authority_denial(&reader, &authority)?;
         let warning = denial.map(|denial| format!("its certificates are {} by {denial}", denial.state()));
-        let (authority, warnings) = (Some((&authority).into()), warning.into_iter().collect());
+        let authority = Some((&authority).into());
+        let warnings = warning.into_iter().collect();
         Ok(v1::CreateAuthorityResponse { authority, revision, warnings, linked: 0 })
     }
 }
@@ -189,7 +192,8 @@ pub(super) fn subordinate_warnings(
     denied: &Authority,
 ) -> Result<Vec<String>, ReadError> {
     let identity = |der: &[u8]| CertificateSummary::of(der).map(|ca| (ca.subject, ca.public_key));
-    let (ca, mut warnings) = (identity(&denied.der), Vec::new());
+    let ca = identity(&denied.der);
+    let mut warnings = Vec::new();
     for below in query::all_authorities(reader)? {
         if below.state >= State::Revoked || below.chain().skip(1).all(|issuer| identity(issuer) != ca) {
             continue;

@@ -25,7 +25,8 @@ impl AdminOperations {
         run_blocking(move || {
             certificates::list_response(&reader, paging.rows, |rows| {
                 let page = query::list_certificates(&reader, &tenant, &filter, rows, paging.token.as_ref())?;
-                let (mut check, mut items) = (RenewalCheck::new(&reader, now)?, Vec::new());
+                let mut check = RenewalCheck::new(&reader, now)?;
+                let mut items = Vec::new();
                 for certificate in page.items {
                     if !needs_renewal || check.needs_renewal(&certificate)? {
                         items.push(certificate);
@@ -38,7 +39,7 @@ impl AdminOperations {
     }
 }
 
-pub(crate) fn status((kind, summary): (CertificateKind, ExpirySummary)) -> v1::CertificateExpiry {
+pub(crate) fn status(kind: CertificateKind, summary: ExpirySummary) -> v1::CertificateExpiry {
     let ExpirySummary { expiring, expired, first } = summary;
     let (not_after, holder) = first.unwrap_or_default();
     v1::CertificateExpiry {

@@ -23,7 +23,8 @@ impl AdminOperations {
         caller: &AuthenticatedCaller,
         request: v1::SetFirstUseRequest,
     ) -> Result<v1::ChangeResponse, Error> {
-        let (tenant, authority) = (parse("tenant", &request.tenant)?, parse("name", &request.name)?);
+        let tenant = parse("tenant", &request.tenant)?;
+        let authority = parse("name", &request.name)?;
         let first_use = request.first_use.map(TryInto::try_into).transpose()?;
         let permit = self.access.permit_in(caller, AdminAction::SetFirstUse, &tenant)?;
         let reader = self.read(permit).await?;
@@ -59,7 +60,8 @@ impl AdminOperations {
         caller: &AuthenticatedCaller,
         request: v1::AuthorityName,
     ) -> Result<v1::ChangeResponse, Error> {
-        let (tenant, authority) = (parse("tenant", &request.tenant)?, parse("name", &request.name)?);
+        let tenant = parse("tenant", &request.tenant)?;
+        let authority = parse("name", &request.name)?;
         let permit = self.access.permit_in(caller, AdminAction::ConfirmIssuers, &tenant)?;
         let reader = self.read(permit).await?;
         if !format_4::has_recovery(&reader)? && query::authority(&reader, &tenant, &authority)?.is_some() {
@@ -78,7 +80,8 @@ pub(crate) fn plan_registration(
     reader: &dyn Reader,
     planner: &mut FirstUsePlanner,
     matched: FirstUseMatch,
-    (parsed, der): (ParsedCertificate, Vec<u8>),
+    parsed: ParsedCertificate,
+    der: Vec<u8>,
 ) -> Result<Operation, Error> {
     let registration = Some(planner.place(reader, &matched)?);
     let FirstUseMatch { tenant, authority, device, taken, .. } = matched;

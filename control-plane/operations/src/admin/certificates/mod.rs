@@ -45,13 +45,15 @@ impl AdminOperations {
         caller: &AuthenticatedCaller,
         request: v1::IssueCertificateRequest,
     ) -> Result<v1::IssueCertificateResponse, Error> {
-        let (tenant, device) = (parse("tenant", &request.tenant)?, parse("device", &request.device)?);
+        let tenant = parse("tenant", &request.tenant)?;
+        let device = parse("device", &request.device)?;
         let authority = parse_optional("authority", &request.authority)?;
         let permit = self.access.permit_in(caller, AdminAction::IssueCertificate, &tenant)?;
         let key = GeneratedKey::new()?;
         let common_name = non_empty(common_name(&request.common_name)?);
         let names = names(&request.subject_alternative_names)?;
-        let (ttl_ms, public_key) = (ttl(request.ttl_ms, 0, TTL_MAX_MS)?, key.public());
+        let ttl_ms = ttl(request.ttl_ms, 0, TTL_MAX_MS)?;
+        let public_key = key.public();
         let request = DeviceSigningRequest {
             tenant,
             device,
@@ -72,7 +74,8 @@ impl AdminOperations {
         caller: &AuthenticatedCaller,
         request: v1::SignCertificateRequest,
     ) -> Result<v1::IssueCertificateResponse, Error> {
-        let (tenant, device) = (parse("tenant", &request.tenant)?, parse("device", &request.device)?);
+        let tenant = parse("tenant", &request.tenant)?;
+        let device = parse("device", &request.device)?;
         let authority = parse_optional("authority", &request.authority)?;
         let permit = self.access.permit_in(caller, AdminAction::SignCertificate, &tenant)?;
         let csr = VerifiedCsr::parse(&request.csr)?;
@@ -84,7 +87,8 @@ impl AdminOperations {
             "" => csr.common_name?.as_deref().map(common_name).transpose()?.and_then(non_empty),
             given => non_empty(given),
         };
-        let (ttl_ms, public_key) = (ttl(request.ttl_ms, 0, TTL_MAX_MS)?, csr.public_key);
+        let ttl_ms = ttl(request.ttl_ms, 0, TTL_MAX_MS)?;
+        let public_key = csr.public_key;
         let request = DeviceSigningRequest {
             tenant,
             device,
@@ -152,7 +156,8 @@ impl AdminOperations {
         caller: &AuthenticatedCaller,
         request: v1::RegisterCertificateRequest,
     ) -> Result<v1::RegisterCertificateResponse, Error> {
-        let (tenant, device) = (parse("tenant", &request.tenant)?, parse("device", &request.device)?);
+        let tenant = parse("tenant", &request.tenant)?;
+        let device = parse("device", &request.device)?;
         let permit = self.access.permit_in(caller, AdminAction::RegisterCertificate, &tenant)?;
         let mut given = parse_certificates(&request.certificate)?;
         let der = given.remove(0);
@@ -188,7 +193,9 @@ impl AdminOperations {
         der: &[u8],
         given: Vec<Vec<u8>>,
     ) -> Result<CertificatePlacement, Error> {
-        let (reader, tenant, der) = (self.read(permit).await?, tenant.clone(), der.to_vec());
+        let reader = self.read(permit).await?;
+        let tenant = tenant.clone();
+        let der = der.to_vec();
         run_blocking(move || Ok(plan::place_certificate(&reader, &tenant, &der, &given)?)).await
     }
 

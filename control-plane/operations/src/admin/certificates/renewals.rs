@@ -80,7 +80,8 @@ impl AdminOperations {
         drop(reader);
         // The device has its own command, because a restored cluster replays devices but not tokens.
         if needs_device {
-            let (tenant, name) = (tenant.clone(), device.clone());
+            let tenant = tenant.clone();
+            let name = device.clone();
             match self.change(permit, Operation::CreateDevice { tenant, name, labels: Labels::new() }).await {
                 Ok(_) | Err(Error::Refused(Refusal::Exists { .. })) => {}
                 Err(error) => return Err(error),
@@ -108,7 +109,8 @@ impl AdminOperations {
             not_after_ms: token.not_after.0,
             certificate: token.certificate.map(|id| id.to_string()).unwrap_or_default(),
         });
-        let (tokens, next_page_token) = (tokens.collect(), pages::next_page_token(page.next));
+        let tokens = tokens.collect();
+        let next_page_token = pages::next_page_token(page.next);
         Ok(v1::ListEnrolmentTokensResponse { tokens, next_page_token, revision: reader.applied() })
     }
 
@@ -117,7 +119,8 @@ impl AdminOperations {
         caller: &AuthenticatedCaller,
         request: v1::DeleteEnrolmentTokenRequest,
     ) -> Result<v1::ChangeResponse, Error> {
-        let (tenant, device) = (parse("tenant", &request.tenant)?, parse("device", &request.device)?);
+        let tenant = parse("tenant", &request.tenant)?;
+        let device = parse("device", &request.device)?;
         let permit = self.access.permit_in(caller, AdminAction::DeleteEnrolmentToken, &tenant)?;
         self.change(permit, RenewalCommand::DeleteToken { tenant, device }.into()).await.map(changed)
     }

@@ -113,7 +113,8 @@ impl AdminOperations {
         action: &str,
         requested: RequestedSelector,
     ) -> Result<ResolvedSelector, Error> {
-        let (subject, target) = (format_selector(&requested.selector), Some((&requested.selector).into()));
+        let subject = format_selector(&requested.selector);
+        let target = Some((&requested.selector).into());
         let resolved = self.resolve_selector(permit, requested).await;
         let (code, error) = match &resolved {
             Err(error @ Error::NotFound { .. }) => ("not_found", error),
@@ -189,7 +190,9 @@ pub(super) fn registered_with_serial(
     signer: Option<&[u8]>,
     serial: &Serial,
 ) -> Result<Vec<Certificate>, ReadError> {
-    let (issuer, signer, scope) = (issuer.clone(), signer.map(<[u8]>::to_vec), Some(tenant.clone()));
+    let issuer = issuer.clone();
+    let signer = signer.map(<[u8]>::to_vec);
+    let scope = Some(tenant.clone());
     let search = SerialNumberSearch { issuer, serial: serial.clone(), in_hexadecimal: None, signer, scope };
     Ok(search.with_serial(reader, serial)?.certificates)
 }

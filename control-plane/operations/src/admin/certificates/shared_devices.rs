@@ -69,8 +69,8 @@ pub(crate) fn warnings(
             && one.state < State::Revoked
             && scope.is_none_or(|scope| one.tenant == *scope)
     });
-    let (size, mut found) =
-        ((SAMPLES_TOTAL / authorities.len().max(1)).clamp(4, SAMPLE_MAX), BTreeMap::new());
+    let size = (SAMPLES_TOTAL / authorities.len().max(1)).clamp(4, SAMPLE_MAX);
+    let mut found = BTreeMap::new();
     for authority in authorities {
         let filter = CertificateFilter { authority: Some(authority.name), ..CertificateFilter::default() };
         let mut counts = BTreeMap::<_, usize>::new();

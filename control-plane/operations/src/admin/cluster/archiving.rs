@@ -40,7 +40,8 @@ impl AdminOperations {
         }
         drop(reader);
         let obstacle = self.archiver.confirm(revision).await?;
-        let (archived, obstacle) = (obstacle.is_none(), obstacle.unwrap_or_default().to_owned());
+        let archived = obstacle.is_none();
+        let obstacle = obstacle.unwrap_or_default().to_owned();
         Ok(v1::WaitArchivedResponse { revision, archived, obstacle })
     }
 }

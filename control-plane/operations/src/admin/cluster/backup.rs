@@ -24,7 +24,7 @@ impl AdminOperations {
             true => (Some(self.read_messages(permit, NO_MESSAGE_LOG).await?.messages), "with messages"),
             false => (None, ""),
         };
-        self.audit(permit, "cluster.backup", ("cluster".to_owned(), None), detail.to_owned()).await?;
+        self.audit(permit, "cluster.backup", "cluster".to_owned(), None, detail.to_owned()).await?;
         let contents = BackupContents { credentials: self.read(permit).await?, messages };
         Ok(ResponseStream::new(take(contents, self.key_encryption_key.clone(), secret, self.now())))
     }
@@ -36,7 +36,8 @@ impl AdminOperations {
         request: v1::TakeSegmentsRequest,
     ) -> Result<ResponseStream<v1::SegmentPart>, Error> {
         let permit = self.access.permit(caller, AdminAction::TakeSegments)?;
-        let (key, secret) = (self.key_encryption_key.clone(), self.backup_secret()?);
+        let key = self.key_encryption_key.clone();
+        let secret = self.backup_secret()?;
         // The segments must include every change that was acknowledged before this call.
         self.read(permit).await?;
         Ok(ResponseStream::new(take_segments(self.state.clone(), key, secret, request)))

@@ -25,10 +25,11 @@ impl AdminOperations {
             ));
         }
         let clock = &self.state.clock;
-        let (before, after) = (clock.stamp(), clock.local().now());
+        let before = clock.stamp();
+        let after = clock.local().now();
         if !request.dry_run {
             let detail = format!("from {before} to {after}");
-            self.audit(permit, "cluster.accept-clock", ("cluster".to_owned(), None), detail).await?;
+            self.audit(permit, "cluster.accept-clock", "cluster".to_owned(), None, detail).await?;
             clock.accept();
             clock.save(&self.state.data).await?;
             self.confirm_time(permit).await?;

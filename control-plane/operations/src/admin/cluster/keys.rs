@@ -20,7 +20,8 @@ impl AdminOperations {
         _: v1::ShowKeysRequest,
     ) -> Result<v1::ShowKeysResponse, Error> {
         let reader = self.read(self.access.permit(caller, AdminAction::ShowKeys)?).await?;
-        let (keys, nodes) = (query::sealing_keys(&reader)?, query::nodes(&reader)?);
+        let keys = query::sealing_keys(&reader)?;
+        let nodes = query::nodes(&reader)?;
         let mut inventories = BTreeMap::from_iter(self.cluster.key_inventories().await);
         let replicas = nodes.iter().filter(|node| node.kind == NodeKind::Replica).map(|node| Replica {
             node: node.id.0,

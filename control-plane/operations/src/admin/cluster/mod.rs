@@ -57,7 +57,8 @@ impl AdminOperations {
             self.expiry.refresh()
         );
         let summaries = if caller.scope().is_none() { summaries? } else { Vec::new() };
-        let (survey, group) = (survey?, self.state.group.status());
+        let survey = survey?;
+        let group = self.state.group.status();
         let reader = self.state.stale_read()?;
         let settings = query::settings(&reader)?;
         let has_policies = self.state.is_in_use(Feature::Policies);
@@ -90,7 +91,8 @@ impl AdminOperations {
         for node in &mut nodes {
             node.lacks = known.lacks(node.node);
         }
-        let (counts, risks) = (query::counts(&reader)?, survey.risks_of_stopping());
+        let counts = query::counts(&reader)?;
+        let risks = survey.risks_of_stopping();
         Ok(v1::ClusterStatusResponse {
             cluster: query::cluster(&reader)?.map(|cluster| cluster.name).unwrap_or_default(),
             leader: survey.credentials.leader.unwrap_or_default(),
@@ -108,7 +110,7 @@ impl AdminOperations {
             groups: survey.groups().map(group_status).collect(),
             safe_to_stop: risks.is_empty(),
             unsafe_to_stop_because: risks,
-            expiry: summaries.into_iter().map(expiry::status).collect(),
+            expiry: summaries.into_iter().map(|(kind, summary)| expiry::status(kind, summary)).collect(),
         })
     }
 
@@ -170,7 +172,8 @@ impl AdminOperations {
         let permit = self.access.permit(caller, AdminAction::RemoveNode)?;
         let reader = self.read(permit).await?;
         let replicas = query::nodes(&reader)?.iter().filter(|node| node.kind == NodeKind::Replica).count();
-        let (row, mut seats) = (query::node(&reader, node)?, query::desired_replicas(&reader)?);
+        let row = query::node(&reader, node)?;
+        let mut seats = query::desired_replicas(&reader)?;
         drop(reader);
         let is_broker = row.as_ref().is_some_and(|row| row.kind == NodeKind::Broker);
         let replica = row.filter(|row| row.kind == NodeKind::Replica);

@@ -135,7 +135,7 @@ impl AdminOperations {
         if !request.dry_run {
             if let Some(pending) = pending {
                 let detail = format!("accepted the loss of any change after revision {}", response.revision);
-                self.audit(permit, "cluster.open", ("cluster".to_owned(), None), detail).await?;
+                self.audit(permit, "cluster.open", "cluster".to_owned(), None, detail).await?;
                 self.change(permit, pending.note(pending.restored.replayed, true, None)).await?;
             }
             self.confirm_time(permit).await?;
@@ -196,7 +196,8 @@ impl AdminOperations {
         &self,
         state: &StateReader,
     ) -> Result<(Option<PendingRecovery>, v1::OpenClusterResponse), Error> {
-        let (pending, epoch) = (PendingRecovery::of(state)?, epoch::current(state)?);
+        let pending = PendingRecovery::of(state)?;
+        let epoch = epoch::current(state)?;
         let kept =
             pending.map(|pending| pending.restored.revision).or(epoch.as_ref().map(|epoch| epoch.kept));
         let kept = kept.ok_or_else(|| Error::Precondition(NEVER_RECOVERED.to_owned()))?;

@@ -70,7 +70,8 @@ impl AdminOperations {
         let end = Instant::now() + REMOVAL_COMPLETION_TIMEOUT;
         loop {
             let reader = self.state.stale_read()?;
-            let (nodes, seats) = (query::nodes(&reader)?, query::desired_replicas(&reader)?);
+            let nodes = query::nodes(&reader)?;
+            let seats = query::desired_replicas(&reader)?;
             let is_wanted = |node: &Node| seats.iter().any(|seat| seat.name == node.name);
             if nodes.iter().all(|node| node.kind == NodeKind::Broker || is_wanted(node)) {
                 return Ok(());

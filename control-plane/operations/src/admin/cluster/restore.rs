@@ -80,7 +80,7 @@ impl AdminOperations {
             0 => format!("no copy survives; restarted empty on replica {}", survivor.name),
             index => format!("from the copy of replica {}, which ends at index {index}", survivor.name),
         };
-        self.audit(permit, "messages.recover", ("messages".to_owned(), None), detail).await?;
+        self.audit(permit, "messages.recover", "messages".to_owned(), None, detail).await?;
         for replica in removed {
             self.change(permit, Operation::RemoveNode { node: NodeId(replica.node) }).await?;
         }

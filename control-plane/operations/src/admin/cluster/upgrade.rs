@@ -24,7 +24,7 @@ impl AdminOperations {
             self.committed.set();
         }
         if finalized? {
-            self.audit(permit, FINALIZE_ACTION, ("cluster".to_owned(), None), String::new()).await?;
+            self.audit(permit, FINALIZE_ACTION, "cluster".to_owned(), None, String::new()).await?;
         }
         Ok(v1::ChangeResponse { revision: self.covering_revision(permit).await?.0, warnings: Vec::new() })
     }

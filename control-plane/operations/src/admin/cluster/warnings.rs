@@ -267,7 +267,9 @@ pub(super) fn of_full_mesh(brokers: &[v1::NodeStatus]) -> Option<String> {
 /// the first few are read.
 pub(super) fn of_tenants(reader: &dyn Reader, has_policies: bool) -> Result<Option<String>, ReadError> {
     let size = if has_policies { PAGE_SIZE_MAX } else { NAMES_MAX };
-    let (mut names, mut count, mut next) = (Vec::new(), 0, None);
+    let mut names = Vec::new();
+    let mut count = 0;
+    let mut next = None;
     loop {
         let page = query::list_tenants(reader, size, next.as_ref())?;
         for tenant in page.items {

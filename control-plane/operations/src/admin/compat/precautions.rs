@@ -63,8 +63,8 @@ impl AdminOperations {
         permit: AuthorizationProof<'_>,
         certificate: &Certificate,
     ) -> Result<(), Error> {
-        let (selector, comment) =
-            (Selector::Id(certificate.id), "precaution: its issuer is unknown".to_owned());
+        let selector = Selector::Id(certificate.id);
+        let comment = "precaution: its issuer is unknown".to_owned();
         match self
             .change(permit, Operation::Transition { selector, transition: Transition::Suspend, comment })
             .await

@@ -44,7 +44,8 @@ impl AdminOperations {
         let note = |until, is_complete, progress| {
             self.change(permit, pending.note(until, is_complete, Some(progress)))
         };
-        let (mut until, mut progress) = (restored.replayed, pending.progress(&self.read(permit).await?)?);
+        let mut until = restored.replayed;
+        let mut progress = pending.progress(&self.read(permit).await?)?;
         entries
             .retain(|entry| entry.number > until.number && forced.is_none_or(|first| entry.revision < first));
         let lacking = lacking.iter().map(|entry| entry.number);
@@ -129,7 +130,8 @@ impl AdminOperations {
         entry: AuditEntry,
         has_skipped: bool,
     ) -> Result<Vec<Unfinished>, Error> {
-        let (mut left, mut done) = (Vec::new(), Ok(()));
+        let mut left = Vec::new();
+        let mut done = Ok(());
         let (redo, if_lost) = self.prepare_redo(permit, &entry, has_skipped, &mut left).await?;
         if let Some(operation) = redo.operation {
             for Certificate { id, tenant, device, .. } in

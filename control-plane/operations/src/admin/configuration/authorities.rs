@@ -53,7 +53,8 @@ impl AdminOperations {
         target: &Target<'a>,
         declared: v1::TrustAuthorityRequest,
     ) -> Compared<'a> {
-        let (tenant, name): (_, AuthorityName) = (target.tenant.clone(), parse("name", &target.name)?);
+        let tenant = target.tenant.clone();
+        let name: AuthorityName = parse("name", &target.name)?;
         let stored = query::authority(rehearsal, &tenant, &name)?;
         if stored.as_ref().is_some_and(|stored| stored.sealed_key.is_some()) {
             let remedy = "this authority issues its certificates here; give another name";
@@ -96,7 +97,9 @@ impl AdminOperations {
         self.check_overlap(target.permit, &authority).await?;
         let after = Some(describe(&authority));
         rehearsal.perform(&Operation::CreateAuthority { authority })?;
-        let (caller, tenant, name) = (target.permit.caller(), target.tenant.to_string(), target.name.clone());
+        let caller = target.permit.caller();
+        let tenant = target.tenant.to_string();
+        let name = target.name.clone();
         let commit = Commit::Call(Box::pin(async move {
             let done =
                 self.trust_authority(caller, v1::TrustAuthorityRequest { tenant, name, ..declared }).await?;
@@ -125,7 +128,8 @@ impl AdminOperations {
         target: &Target<'a>,
         declared: v1::ConfigureCrlSourceRequest,
     ) -> Compared<'a> {
-        let (tenant, name): (_, CrlSourceName) = (&target.tenant, parse("name", &target.name)?);
+        let tenant = &target.tenant;
+        let name: CrlSourceName = parse("name", &target.name)?;
         let stored = query::crls::source(rehearsal, tenant, &name)?;
         if target.remove {
             return stored.map_or(Ok(None), |stored| remove_source(rehearsal, &stored));

@@ -34,7 +34,8 @@ impl AdminOperations {
         target: &Target<'a>,
         declared: v1::BridgeWithOptions,
     ) -> Compared<'a> {
-        let (tenant, name): (_, BridgeName) = (&target.tenant, parse("name", &target.name)?);
+        let tenant = &target.tenant;
+        let name: BridgeName = parse("name", &target.name)?;
         let stored = query::bridge(rehearsal, tenant, &name)?;
         let stored = stored.as_ref();
         let denial = stored.map(|bridge| bridge_denial(&*rehearsal, bridge)).transpose()?.flatten();
@@ -45,7 +46,7 @@ impl AdminOperations {
         }
         rehearsal.warnings.extend(denial.iter().map(|denial| format!("{denial}, and stays so")));
         let (mut request, options) = with_defaults(target, declared, rehearsal.prune);
-        let (config, secrets) = self.declared_bridge_config(target, &name, stored, (&request, &options))?;
+        let (config, secrets) = self.declared_bridge_config(target, &name, stored, &request, &options)?;
         let is_inbound = config.rules.iter().any(BridgeRule::is_inbound);
         let device = request.device.take().or_else(|| is_inbound.then(|| format!("bridge-{name}")));
         let device: Option<DeviceName> = device.map(|device| parse("device", &device)).transpose()?;
@@ -74,7 +75,8 @@ impl AdminOperations {
             step,
         }))?;
         let after = query::bridge(rehearsal, tenant, &name)?.map(|bridge| self.declare_bridge(&bridge));
-        let (caller, is_new) = (target.permit.caller(), stored.is_none());
+        let caller = target.permit.caller();
+        let is_new = stored.is_none();
         let request = v1::BridgeWithOptions { bridge: Some(request), options: Some(options) };
         let commit = Commit::Call(Box::pin(async move {
             Ok(match is_new {
@@ -91,11 +93,13 @@ impl AdminOperations {
         target: &Target<'_>,
         name: &BridgeName,
         stored: Option<&Bridge>,
-        request: (&v1::ConfigureBridgeRequest, &v1::BridgeOptions),
+        request: &v1::ConfigureBridgeRequest,
+        options: &v1::BridgeOptions,
     ) -> Result<(BridgeConfig, Vec<&'static str>), Error> {
         let old = stored.map(|bridge| bridge.config.clone()).unwrap_or_default();
-        let (mut config, mut secrets) = (BridgeConfig { rules: Vec::new(), ..old.clone() }, Vec::new());
-        configure(&mut config, request, self.key_encryption_key.as_ref())?;
+        let mut config = BridgeConfig { rules: Vec::new(), ..old.clone() };
+        let mut secrets = Vec::new();
+        configure(&mut config, request, options, self.key_encryption_key.as_ref())?;
         if config.client_id.is_empty() {
             config.client_id = self.default_client_id(&target.tenant, name);
         }
@@ -118,7 +122,9 @@ impl AdminOperations {
         target: &Target<'a>,
         stored: &Bridge,
     ) -> Compared<'a> {
-        let (caller, tenant, name) = (target.permit.caller(), stored.tenant.clone(), stored.name.clone());
+        let caller = target.permit.caller();
+        let tenant = stored.tenant.clone();
+        let name = stored.name.clone();
         let bridge = self.bridge_target(caller, AdminAction::DeleteBridge, tenant.as_str(), name.as_str())?;
         match self.check_deletable(&bridge).await {
             Err(Error::Precondition(reason)) => {
@@ -177,8 +183,8 @@ fn with_defaults(
     declared: v1::BridgeWithOptions,
     prune: bool,
 ) -> (v1::ConfigureBridgeRequest, v1::BridgeOptions) {
-    let (mut request, mut options) =
-        (declared.bridge.unwrap_or_default(), declared.options.unwrap_or_default());
+    let mut request = declared.bridge.unwrap_or_default();
+    let mut options = declared.options.unwrap_or_default();
     (request.tenant, request.name) = (target.tenant.to_string(), target.name.clone());
     let v1::ConfigureBridgeRequest { url, protocol, client_id, username, certificate, ca, .. } = &mut request;
     for text in

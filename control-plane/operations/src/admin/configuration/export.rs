@@ -45,7 +45,9 @@ impl AdminOperations {
         _: v1::ExportConfigurationRequest,
     ) -> Result<v1::ExportConfigurationResponse, Error> {
         let permit = self.access.permit(caller, AdminAction::ExportConfiguration)?;
-        let (reader, scope, operations) = (self.read(permit).await?, permit.tenant().cloned(), self.clone());
+        let reader = self.read(permit).await?;
+        let scope = permit.tenant().cloned();
+        let operations = self.clone();
         run_blocking(move || {
             let mut response =
                 v1::ExportConfigurationResponse { revision: reader.applied(), ..Default::default() };

@@ -45,11 +45,12 @@ impl AdminOperations {
         target: &Target<'a>,
         mut declared: v1::SetJwtIssuerRequest,
     ) -> Compared<'a> {
-        let (tenant, name): (_, JwtIssuerName) = (&target.tenant, parse("name", &target.name)?);
+        let tenant = &target.tenant;
+        let name: JwtIssuerName = parse("name", &target.name)?;
         let stored = query::jwt::issuer(rehearsal, tenant, &name)?;
         let stored = stored.as_ref();
-        let (before, denial) =
-            (stored.map(describe), stored.and_then(|it| denial("the issuer", it.status.state)));
+        let before = stored.map(describe);
+        let denial = stored.and_then(|it| denial("the issuer", it.status.state));
         if target.remove {
             if stored.is_none() {
                 return Ok(None);
@@ -90,7 +91,8 @@ impl AdminOperations {
         request: &v1::ConfigureJwtIssuerRequest,
         options: &v1::SetJwtIssuerRequest,
     ) -> Result<JwtIssuerConfig, Error> {
-        let (mut config, old) = (default_config(), stored.map(|issuer| &issuer.config));
+        let mut config = default_config();
+        let old = stored.map(|issuer| &issuer.config);
         if let Some(old) = old {
             config.algorithms.clone_from(&old.algorithms);
             config.sealed_authorization.clone_from(&old.sealed_authorization);
@@ -142,8 +144,8 @@ impl AdminOperations {
                     .push(format!("key {} was removed permanently, and stays so", removed.label()));
             }
         }
-        let (skipped, in_force) =
-            (skipped.unwrap_or_default(), keys.as_ref().or(stored.map(|old| &old.keys)));
+        let skipped = skipped.unwrap_or_default();
+        let in_force = keys.as_ref().or(stored.map(|old| &old.keys));
         let is_changed = stored.is_none_or(|old| {
             old.config.algorithms != config.algorithms
                 || keys.as_ref().is_some_and(|keys| !old.has_keys(keys))
@@ -175,8 +177,10 @@ impl AdminOperations {
 }
 
 fn describe(issuer: &JwtIssuer) -> Object {
-    let (config, defaults) = (&issuer.config, default_config());
-    let (variant, plain) = (config.variant.clone().unwrap_or_default(), JwtVariant::default());
+    let config = &issuer.config;
+    let defaults = default_config();
+    let variant = config.variant.clone().unwrap_or_default();
+    let plain = JwtVariant::default();
     let default_interval = interval_ms(&JwtIssuerConfig { refresh_ms: None, ..config.clone() });
     let mut request = v1::ConfigureJwtIssuerRequest {
         issuer: Some(config.issuer.clone()),

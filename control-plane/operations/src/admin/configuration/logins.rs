@@ -28,7 +28,8 @@ use crate::admin::logins::passwords::check_is_no_token;
 pub(super) const REMOVAL_COMMENT: &str = "removed from the configuration file";
 
 pub(super) fn export(export: &mut TenantExport<'_>) -> Result<(), ReadError> {
-    let (reader, tenant) = (export.reader, export.tenant);
+    let reader = export.reader;
+    let tenant = export.tenant;
     let mut names = BTreeSet::new();
     for key in [SERVICE_LABEL, DECLARED_LABEL] {
         names.extend(query::devices_with_label_key(reader, tenant, &label_key(key))?);
@@ -59,7 +60,8 @@ pub(super) fn compare_device<'a>(
     target: &Target<'a>,
     declared: &v1::DeviceDeclaration,
 ) -> Compared<'a> {
-    let (tenant, name): (_, DeviceName) = (target.tenant.clone(), parse("device", &target.name)?);
+    let tenant = target.tenant.clone();
+    let name: DeviceName = parse("device", &target.name)?;
     if target.remove {
         return Err(Error::Precondition("delete a device with `revoqctl device delete`".to_owned()).into());
     }
@@ -75,7 +77,8 @@ pub(super) fn compare_device<'a>(
             labels.insert(label_key(DECLARED_LABEL), "yes".parse().expect("a label value"));
         }
     }
-    let (before, after) = (stored.as_ref().map(describe_device), Some(describe_device(&labels)));
+    let before = stored.as_ref().map(describe_device);
+    let after = Some(describe_device(&labels));
     rehearsal.stage(match stored {
         Some(old) if old == labels => return Ok(None),
         Some(old) => {
@@ -99,7 +102,8 @@ impl AdminOperations {
         target: &Target<'a>,
         declared: v1::PasswordUpdate,
     ) -> Compared<'a> {
-        let (tenant, username): (_, Username) = (target.tenant.clone(), parse("username", &target.name)?);
+        let tenant = target.tenant.clone();
+        let username: Username = parse("username", &target.name)?;
         let stored = query::password(rehearsal, &tenant, &username)?;
         let denial = stored.as_ref().map(|stored| login_denial(&*rehearsal, stored)).transpose()?.flatten();
         let before = stored.as_ref().map(describe);
@@ -163,7 +167,8 @@ impl AdminOperations {
         target: &Target<'a>,
         selector: Selector,
     ) -> Result<Commit<'a>, Obstacle> {
-        let (caller, comment) = (target.permit.caller(), REMOVAL_COMMENT.to_owned());
+        let caller = target.permit.caller();
+        let comment = REMOVAL_COMMENT.to_owned();
         let request = v1::TransitionRequest {
             transition: v1::Transition::Delete.into(),
             selector: Some(v1::Selector::from(&selector)),

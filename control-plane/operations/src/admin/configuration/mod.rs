@@ -147,7 +147,8 @@ impl AdminOperations {
     ) -> Compared<'a> {
         let object = declaration.object.clone().ok_or(ConvertError::missing("object"))?;
         let tenant = tenant_of(declaration)?;
-        let (name, remove) = (declaration.name.clone(), declaration.remove);
+        let name = declaration.name.clone();
+        let remove = declaration.remove;
         let target = Target { permit, tenant: tenant.clone().unwrap_or_default(), name, remove };
         let deleted_before = rehearsal.deleted;
         let compared = match object {

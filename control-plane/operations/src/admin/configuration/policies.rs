@@ -37,14 +37,16 @@ pub(super) fn compare_policy<'a>(
     target: &Target<'a>,
     declared: v1::PolicyDeclaration,
 ) -> Compared<'a> {
-    let (tenant, name): (_, PolicyName) = (&target.tenant, parse("name", &target.name)?);
+    let tenant = &target.tenant;
+    let name: PolicyName = parse("name", &target.name)?;
     let stored = query::policy(rehearsal, tenant, &name)?;
     if !rehearsal.attachments.contains_key(tenant) {
         let all = attachments(rehearsal, tenant)?;
         rehearsal.attachments.insert(tenant.clone(), all);
     }
     let old = rehearsal.attachments[tenant].get(&name).cloned().unwrap_or_default();
-    let (mut wanted, mut new) = (None, BTreeSet::new());
+    let mut wanted = None;
+    let mut new = BTreeSet::new();
     if !target.remove {
         new = wanted_attachments(rehearsal, tenant, declared.clients)?;
         if !rehearsal.prune {
@@ -76,14 +78,17 @@ pub(super) fn compare_policy<'a>(
         })?;
     }
     for attachment in old.symmetric_difference(&new).cloned() {
-        let (tenant, policy, attached) = (tenant.clone(), name.clone(), new.contains(&attachment));
+        let tenant = tenant.clone();
+        let policy = name.clone();
+        let attached = new.contains(&attachment);
         rehearsal.stage(Operation::SetAttachment { tenant, policy, attachment, attached })?;
     }
     if target.remove {
         // Not rehearsed, because it scans all attachments, and a detached policy has no effect.
         rehearsal.staged.push(Operation::DeletePolicy { tenant: tenant.clone(), policy: name.clone() });
     }
-    let (before, after) = (stored.map(|it| describe(&it, &old)), wanted.map(|it| describe(&it, &new)));
+    let before = stored.map(|it| describe(&it, &old));
+    let after = wanted.map(|it| describe(&it, &new));
     rehearsal.attachments.entry(tenant.clone()).or_default().insert(name, new);
     Ok(Some(Difference::new(before, after, Commit::Staged)))
 }
@@ -93,7 +98,8 @@ pub(super) fn compare_topic_map<'a>(
     target: &Target<'a>,
     ours: &str,
 ) -> Compared<'a> {
-    let (tenant, theirs) = (target.tenant.clone(), target.name.clone());
+    let tenant = target.tenant.clone();
+    let theirs = target.name.clone();
     let stored = query::topic_maps(rehearsal, &tenant)?.into_iter().find(|map| map.theirs() == theirs);
     let wire = v1::TopicMap { tenant: tenant.to_string(), theirs, ours: ours.to_owned() };
     let wanted = if target.remove { None } else { Some(topic_map(&wire)?.1) };

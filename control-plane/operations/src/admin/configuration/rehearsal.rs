@@ -172,7 +172,8 @@ impl Rehearsal {
     /// Fails unless `outbound_allow` will allow a host. Returns whether it does already, so that the host may be
     /// contacted.
     pub(super) async fn check_host(&mut self, field: &'static str, host: &str) -> Result<bool, Error> {
-        let (current, proposed) = (allow_list(&self.current)?, allow_list(&*self)?);
+        let current = allow_list(&self.current)?;
+        let proposed = allow_list(&*self)?;
         if is_forbidden(&proposed, host).await {
             return Err(Error::invalid(field, host, "add its address to the setting outbound_allow"));
         }

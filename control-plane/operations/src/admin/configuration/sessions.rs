@@ -28,7 +28,9 @@ impl AdminOperations {
         rehearsal: Rehearsal,
     ) -> v1::ApplyConfigurationResponse {
         let (filters, mut sessions) = rehearsal.into_cuts();
-        let (mut unlisted, mut missing, mut warnings) = (0, BTreeSet::new(), Vec::new());
+        let mut unlisted = 0;
+        let mut missing = BTreeSet::new();
+        let mut warnings = Vec::new();
         for (filter, _) in filters.clone() {
             let listed = self.matching_sessions(filter, LISTED_MAX).await;
             unlisted += listed.total.saturating_sub(listed.sessions.len() as u64);
@@ -40,7 +42,8 @@ impl AdminOperations {
         let (away, waiting) =
             counts.iter().fold((0, 0), |(away, waiting), of| (away + of.away, waiting + of.waiting));
         if away > 0 {
-            let (sessions, messages) = (plural(away, "offline session"), plural(waiting, "queued message"));
+            let sessions = plural(away, "offline session");
+            let messages = plural(waiting, "queued message");
             warnings.push(format!("this discards {sessions} with {messages}"));
         }
         warnings.extend(uncounted_nodes_warning(&Vec::from_iter(missing)));
@@ -65,7 +68,8 @@ impl AdminOperations {
         self.find_remapped(rehearsal, tenant).await?;
         let before = query::policies_in_force(&rehearsal.current, tenant)?;
         let after = query::policies_in_force(rehearsal, tenant)?;
-        let (evaluated, mut changed) = (listed.sessions.len() as u64, 0);
+        let evaluated = listed.sessions.len() as u64;
+        let mut changed = 0;
         for session in listed.sessions {
             let device: Option<DeviceName> = session.device.parse().ok();
             let old = policies_of(&rehearsal.current, &before, tenant, device.as_ref())?;

@@ -29,7 +29,8 @@ pub(super) fn export_cluster(reader: &dyn Reader) -> Result<Vec<v1::Declaration>
 }
 
 pub(super) fn export(export: &mut TenantExport<'_>) -> Result<(), ReadError> {
-    let (reader, tenant) = (export.reader, export.tenant);
+    let reader = export.reader;
+    let tenant = export.tenant;
     export.add(tenant.as_str(), describe_tenant(has_discovery(reader, tenant)?), None);
     for (key, value) in own_settings(reader, tenant)? {
         export.add(&key, Object::Setting(value), None);
@@ -58,7 +59,8 @@ pub(super) fn compare_tenant<'a>(
     if operations.is_empty() {
         return Ok(None);
     }
-    let (before, after) = (exists.then(|| describe_tenant(before)), Some(describe_tenant(enabled)));
+    let before = exists.then(|| describe_tenant(before));
+    let after = Some(describe_tenant(enabled));
     Ok(Some(Difference::new(before, after, rehearsal.propose(operations)?)))
 }
 
@@ -71,7 +73,8 @@ impl AdminOperations {
         tenant: Option<&TenantName>,
         value: &str,
     ) -> Compared<'a> {
-        let (key, caller) = (target.name.clone(), target.permit.caller().clone().limited_to(tenant.cloned()));
+        let key = target.name.clone();
+        let caller = target.permit.caller().clone().limited_to(tenant.cloned());
         let setting = setting_values::find(&key, Some(value))?;
         if tenant.is_none() {
             self.access.permit_on(&caller, AdminAction::SetSetting, AccessTarget::Cluster)?;
@@ -84,7 +87,8 @@ impl AdminOperations {
         }
         let value =
             (!target.remove).then(|| setting_values::canonical(setting, value.to_owned())).transpose()?;
-        let (before, old) = (value_of(rehearsal, tenant, setting)?, query::settings(rehearsal)?);
+        let before = value_of(rehearsal, tenant, setting)?;
+        let old = query::settings(rehearsal)?;
         if target.remove && key == REVOCATION_THRESHOLD.key && before.as_deref() != Some(setting.default) {
             let reason = "a truncated file must not remove this guard; to do so, declare it as \"none\"";
             return Err(Obstacle::Withheld(reason.to_owned()));

@@ -41,11 +41,13 @@ impl AdminOperations {
         target: &Target<'a>,
         declared: v1::CreateAuthorizedWebhookRequest,
     ) -> Compared<'a> {
-        let (tenant, name): (_, WebhookName) = (&target.tenant, parse("name", &target.name)?);
+        let tenant = &target.tenant;
+        let name: WebhookName = parse("name", &target.name)?;
         let operation =
             |step| Operation::Webhook(WebhookOperation { tenant: tenant.clone(), name: name.clone(), step });
         let stored = query::webhook(rehearsal, tenant, &name)?;
-        let (stored, before) = (stored.as_ref(), stored.as_ref().map(describe));
+        let before = stored.as_ref().map(describe);
+        let stored = stored.as_ref();
         if target.remove {
             if stored.is_none() {
                 return Ok(None);
@@ -99,8 +101,8 @@ impl AdminOperations {
         request: &v1::CreateWebhookRequest,
         authorization: Option<&str>,
     ) -> Result<WebhookOptions, Error> {
-        let (seal, batch_size) =
-            (self.key_encryption_key.as_ref(), request.batch_size.unwrap_or(BATCH_SIZE_DEFAULT));
+        let seal = self.key_encryption_key.as_ref();
+        let batch_size = request.batch_size.unwrap_or(BATCH_SIZE_DEFAULT);
         let mut options = WebhookOptions {
             url: stored.is_none_or(|old| old.url != url).then(|| url.to_owned()),
             batch_size: stored.is_none_or(|old| old.batch_size != batch_size).then_some(batch_size),
@@ -158,7 +160,8 @@ impl AdminOperations {
     /// Waits briefly for the messages that are queued now. Under traffic, there are always later ones, which the file
     /// sends to a successor or nowhere.
     async fn check_delivered(&self, target: &Target<'_>) -> Result<(), Obstacle> {
-        let (caller, tenant) = (target.permit.caller(), target.tenant.to_string());
+        let caller = target.permit.caller();
+        let tenant = target.tenant.to_string();
         let name = v1::WebhookName { tenant: tenant.clone(), name: target.name.clone() };
         let deadline = Instant::now() + DELIVERY_TIMEOUT;
         let mut webhook = self.show_webhook(caller, name.clone()).await?;

@@ -51,7 +51,8 @@ impl AdminOperations {
             ),
             None => (vec![(&client).into()], Vec::new()),
         };
-        let (named, now) = (client.clone(), self.now());
+        let named = client.clone();
+        let now = self.now();
         let read_stored = async {
             let mask = self.token_mask().await;
             self.read_log(permit, move |states| stored(&states, &named, &mask, now)).await
@@ -61,8 +62,8 @@ impl AdminOperations {
         let mut report = reports.items.into_iter().fold(v1::ClientReport::default(), reports::merge);
         report.connections.truncate(SESSIONS_MAX);
         report.history.truncate(EVENTS_MAX);
-        let (is_log_missing, (presence, persistent_sessions, expired, findings)) =
-            (stored.is_none(), stored.unwrap_or_default());
+        let is_log_missing = stored.is_none();
+        let (presence, persistent_sessions, expired, findings) = stored.unwrap_or_default();
         let Presence { is_connected, last_disconnect } =
             Presence::new(device.as_ref(), &report, presence, &reports.missing);
         let limits = limits(&reader, &tenant, device.as_ref())?;
@@ -192,9 +193,10 @@ fn stored(
         "" => log::DevicePresence { persistent_clients: vec![client_id.clone()], ..Default::default() },
         device => log::device_presence(&states.messages, tenant, device)?,
     };
-    let (mut sessions, mut budget) = (Vec::new(), BACKLOG_COUNTED_MAX);
+    let mut sessions = Vec::new();
+    let mut budget = BACKLOG_COUNTED_MAX;
     for id in presence.persistent_clients.iter().take(SESSIONS_MAX) {
-        sessions.extend(states.describe((&Client { tenant, device, id }, mask), &mut budget, now)?);
+        sessions.extend(states.describe(&Client { tenant, device, id }, mask, &mut budget, now)?);
     }
     let mut expired = log::expired_session(&states.messages, tenant, device)?;
     if let Some(log::ExpiredSession { client_id, .. }) = &mut expired {
@@ -210,8 +212,8 @@ fn stored(
 }
 
 fn limits(reader: &dyn Reader, tenant: &TenantName, device: Option<&Device>) -> Result<ClientLimits, Error> {
-    let (name, labels) =
-        (device.map(|device| &device.name), device.map(|device| device.labels.clone()).unwrap_or_default());
+    let name = device.map(|device| &device.name);
+    let labels = device.map(|device| device.labels.clone()).unwrap_or_default();
     let policies = query::policies_of_client(reader, tenant, name, &labels)?;
     Ok(ClientLimits::of(policies.of(name, &labels).into_iter().map(|(_, policy)| policy)))
 }

@@ -79,16 +79,17 @@ impl AdminOperations {
         let (permit, ..) = self.read_visible(caller, AdminAction::ListSubscribers, tenant.as_str()).await?;
         let invalid =
             |error| Error::invalid("topic", &request.topic, format!("{error}; give the topic of a message"));
-        let (topic, limit) =
-            (request.topic.parse::<Topic>().map_err(invalid)?, limit(request.limit, 100, LIST_MAX)?);
+        let topic = request.topic.parse::<Topic>().map_err(invalid)?;
+        let limit = limit(request.limit, 100, LIST_MAX)?;
         let read_offline = async {
             let mask = self.token_mask().await;
-            self.read_log(permit, move |states| offline_subscribers(&states, &mask, (&tenant, &topic), limit))
+            self.read_log(permit, move |states| offline_subscribers(&states, &mask, &tenant, &topic, limit))
                 .await
         };
         let query = Query::Subscribers(v1::ListSubscribersRequest { limit: limit + 1, ..request });
         let (connected, offline) = tokio::join!(self.brokers.inquire(query), read_offline);
-        let (is_log_missing, (offline, is_cut)) = (offline.is_none(), offline.unwrap_or_default());
+        let is_log_missing = offline.is_none();
+        let (offline, is_cut) = offline.unwrap_or_default();
         let mut all: Vec<_> = connected.items.into_iter().flat_map(|reply| reply.subscribers).collect();
         all.extend(offline);
         all.sort_by(|a, b| (&a.device, &a.client_id).cmp(&(&b.device, &b.client_id)));
@@ -109,7 +110,8 @@ impl AdminOperations {
     ) -> Result<v1::ListFindingsResponse, Error> {
         let (permit, tenant, reader) =
             self.read_visible(caller, AdminAction::ListFindings, &request.tenant).await?;
-        let (limit, now) = (limit(request.limit, 100, LIST_MAX)?, self.now().0);
+        let limit = limit(request.limit, 100, LIST_MAX)?;
+        let now = self.now().0;
         let stolen = unrecorded::current(&reader, tenant.as_ref())?;
         let tenant = tenant.map(|name| name.to_string());
         let query =
@@ -138,10 +140,12 @@ impl AdminOperations {
 fn offline_subscribers(
     states: &CredentialAndMessageState,
     mask: &TokenMask,
-    (tenant, topic): (&TenantName, &Topic),
+    tenant: &TenantName,
+    topic: &Topic,
     limit: u32,
 ) -> Result<(Vec<v1::Subscriber>, bool), Error> {
-    let (tenant, mut subscribers) = (tenant.as_str(), Vec::new());
+    let tenant = tenant.as_str();
+    let mut subscribers = Vec::new();
     let (found, is_cut) = log::offline_subscribers(&states.messages, tenant, topic, limit as usize)?;
     for OfflineSubscriber { device, client_id, subscriptions } in found {
         let client_id = mask.shown_id(states, &Client { tenant, device: &device, id: &client_id })?;
@@ -158,7 +162,8 @@ fn offline_subscribers(
 fn gravest(ranked: &[v1::Finding]) -> Vec<v1::Finding> {
     let kinds: Vec<_> = ranked.chunk_by(|a, b| a.kind == b.kind).collect();
     let reserved: usize = kinds.iter().map(|kind| kind.len().min(RESERVED_PER_KIND)).sum();
-    let (mut spare, mut kept) = ((LIST_MAX as usize).saturating_sub(reserved), Vec::new());
+    let mut spare = (LIST_MAX as usize).saturating_sub(reserved);
+    let mut kept = Vec::new();
     for kind in kinds {
         let count = kind.len().min(RESERVED_PER_KIND + spare);
         spare -= count.saturating_sub(RESERVED_PER_KIND);

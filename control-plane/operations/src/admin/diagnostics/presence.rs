@@ -44,7 +44,8 @@ impl AdminOperations {
         let (reader, _cancel_on_drop) = CancellableReader::new(reader);
         let (mut page, reader) =
             run_blocking(move || {
-                let (label, token) = (label.as_ref().map(|(key, value)| (key, value)), paging.token.as_ref());
+                let label = label.as_ref().map(|(key, value)| (key, value));
+                let token = paging.token.as_ref();
                 let search = search.as_ref().map(|(DeviceCriteria { text, among, .. }, order)| {
                     DeviceSearch { text, label, state, among: among.as_deref(), order: *order }
                 });

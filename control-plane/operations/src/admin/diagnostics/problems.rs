@@ -110,8 +110,10 @@ fn of_event(
     let ago = time_span(facts.time_ms.saturating_sub(event.last_ms));
     let when = if *count == 1 { format!("{ago} ago") } else { format!("{count} times, last {ago} ago") };
     let dropped = |because| format!("a message for it was dropped {when}, because {because}");
-    let (cause, code) = (cause_of(event), CauseCode::of(event.typed_cause.as_ref()));
-    let (is_throttled, is_suspension) = (code.is_rate(), cause.is_suspension());
+    let cause = cause_of(event);
+    let code = CauseCode::of(event.typed_cause.as_ref());
+    let is_throttled = code.is_rate();
+    let is_suspension = cause.is_suspension();
     let problem = |text: &str, next_step: &str| problem(cause.clone(), text, next_step);
     match (kind.as_str(), reason.as_str()) {
         ("denied", _) => {
@@ -165,7 +167,8 @@ fn of_event(
 }
 
 fn stall(event: &v1::ClientEvent, facts: &v1::Diagnosis) -> v1::ClientProblem {
-    let (id, waiting) = (shortened(&event.client_id), plural(event.count, "message"));
+    let id = shortened(&event.client_id);
+    let waiting = plural(event.count, "message");
     let span = time_span(facts.time_ms.saturating_sub(event.first_ms));
     v1::ClientProblem {
         typed_cause: Some(counted(CauseCode::Stalled, &event.client_id, event.count)),

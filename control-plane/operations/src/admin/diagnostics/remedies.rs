@@ -38,7 +38,8 @@ impl CurrentRules<'_> {
     }
 
     fn permissions(&self, event: &v1::ClientEvent) -> Option<ClientPermissions> {
-        let (tenant, device) = (self.client.tenant.parse().ok()?, self.client.device.parse().ok());
+        let tenant = self.client.tenant.parse().ok()?;
+        let device = self.client.device.parse().ok();
         let client = ClientIdentity { tenant, device, client_id: Some(event.client_id.clone()) };
         resolve_permissions(self.reader, &client, self.now).ok()
     }
@@ -77,7 +78,8 @@ fn is_allowed(event: &v1::ClientEvent, cause: &Cause, permissions: &ClientPermis
         return true;
     }
     // A long statement is shortened.
-    let (recorded, mut is_any_allowed) = (cause.field(CauseField::Statement).trim_end_matches('…'), false);
+    let recorded = cause.field(CauseField::Statement).trim_end_matches('…');
+    let mut is_any_allowed = false;
     for qos in [QoS::AtMostOnce, QoS::AtLeastOnce, QoS::ExactlyOnce] {
         for retain in [false, true] {
             let decision = match event.reason.as_str() {

@@ -200,7 +200,8 @@ fn last_attempt(
             "Wait for the client's next attempt, or make it reconnect.",
         ),
         (Some(refused), ..) => {
-            let (cause, more) = (cause_of(refused), denied_certificates(refused, verdicts));
+            let cause = cause_of(refused);
+            let more = denied_certificates(refused, verdicts);
             let because = format!("it was refused {} ago ({}){more}", ago(refused.last_ms), refused.reason);
             let next_step = after_refusal(client, cause.kind());
             offline(cause, &because, &next_step)
@@ -287,8 +288,8 @@ mod tests {
     #[test]
     fn an_offline_device_is_explained_by_its_verdicts() {
         let denied = |cause| token(AdmissionVerdict::Deny(cause), None);
-        let (revoked, valid) =
-            (denied(RejectionCause::Token(State::Revoked)), |used| token(AdmissionVerdict::Allow, used));
+        let revoked = denied(RejectionCause::Token(State::Revoked));
+        let valid = |used| token(AdmissionVerdict::Allow, used);
         assert_eq!(cause(State::Suspended, &[], Default::default()), "the device is suspended.");
         for (verdicts, expected) in [
             (vec![], "it has no certificate, password or token yet."),
@@ -309,7 +310,8 @@ mod tests {
 
     #[test]
     fn a_denied_certificate_is_described_although_another_credential_is_valid() {
-        let (kind, reason) = ("refused".to_owned(), "certificate denied".to_owned());
+        let kind = "refused".to_owned();
+        let reason = "certificate denied".to_owned();
         let history = vec![v1::ClientEvent { kind, reason, last_ms: NOW - 5_000, ..Default::default() }];
         let revoked = AdmissionVerdict::Deny(RejectionCause::Certificate(State::Revoked));
         let verdicts = [token(revoked, None), token(AdmissionVerdict::Allow, None)];
@@ -324,7 +326,8 @@ mod tests {
         let suspended = token(AdmissionVerdict::Deny(RejectionCause::Token(State::Suspended)), None);
         let valid = token(AdmissionVerdict::Allow, None);
         for reason in ["token suspended", "awaiting approval; `revoqctl certificate approve 1` approves it"] {
-            let (kind, reason) = ("refused".to_owned(), reason.to_owned());
+            let kind = "refused".to_owned();
+            let reason = reason.to_owned();
             let mut history =
                 vec![v1::ClientEvent { kind, reason, last_ms: NOW - 5_000, ..Default::default() }];
             complete_event(&mut history[0]);
@@ -351,7 +354,8 @@ mod tests {
             (5_000, "it was refused 5s ago (wrong password)."),
             (90_000, "its connection ended 1m ago, because it missed its keep-alive."),
         ] {
-            let (kind, reason) = ("refused".to_owned(), "wrong password".to_owned());
+            let kind = "refused".to_owned();
+            let reason = "wrong password".to_owned();
             let history = vec![v1::ClientEvent { kind, reason, last_ms: NOW - age, ..Default::default() }];
             let facts = v1::Diagnosis { history, last_disconnect: Some(last.clone()), ..Default::default() };
             assert_eq!(cause(State::Active, &[token(AdmissionVerdict::Allow, None)], facts), expected);

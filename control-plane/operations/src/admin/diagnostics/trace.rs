@@ -41,8 +41,10 @@ impl AdminOperations {
             .acquire(caller.bound_to())
             .inspect_err(|_| self.state.counts.limit(LimitKind::Traces, 1))?;
         let detail = format!("{target}for {}", format_duration(duration));
-        self.audit(permit, "client.trace", (subject, tenant.as_ref()), detail).await?;
-        let (access, caller, state) = (self.access.clone(), caller.clone(), self.state.clone());
+        self.audit(permit, "client.trace", subject, tenant.as_ref(), detail).await?;
+        let access = self.access.clone();
+        let caller = caller.clone();
+        let state = self.state.clone();
         request.tenant = tenant.as_ref().map(ToString::to_string).unwrap_or_default();
         let check = Box::new(move || {
             access.recheck(&caller)?;
@@ -55,7 +57,7 @@ impl AdminOperations {
         });
         let query =
             v1::inquiry::Trace { request: Some(request), keys: ClientKey::join(keys), ..Default::default() };
-        Ok(ResponseStream::new(trace::start(&self.brokers, (query, slot), duration, check)))
+        Ok(ResponseStream::new(trace::start(&self.brokers, query, slot, duration, check)))
     }
 }
 

@@ -62,7 +62,8 @@ impl AdminOperations {
         call: &EncodedCall,
         outcome: Outcome,
     ) -> Result<Vec<u8>, ApiError> {
-        let (caller, revision) = (&call.caller, outcome.revision.0);
+        let caller = &call.caller;
+        let revision = outcome.revision.0;
         Ok(match recall {
             Recall::Change => v1::ChangeResponse { revision, warnings: Vec::new() }.encode_to_vec(),
             Recall::Transition => {
@@ -162,7 +163,8 @@ impl AdminOperations {
             let v1::TrustAuthorityRequest { tenant, name, .. } = decode(&call.request);
             v1::AuthorityName { tenant, name }
         };
-        let (tenant, name) = (parse("tenant", &named.tenant)?, parse("name", &named.name)?);
+        let tenant = parse("tenant", &named.tenant)?;
+        let name = parse("name", &named.name)?;
         let revision = self.finish_authority(&call.caller, named, revision).await?.0;
         let reader = self.read_in(&call.caller, call.action, &tenant).await?;
         let authority = query::authority(&reader, &tenant, &name).map_err(Error::from)?.ok_or_else(gone)?;

@@ -43,7 +43,7 @@ impl AdminOperations {
         let permit =
             self.access.permit_on(caller, AdminAction::IssueAdministrator, reach(tenant.as_ref()))?;
         let (administrator, response) =
-            self.sign_administrator(permit, (name, role, tenant), request.ttl_ms, &request.csr).await?;
+            self.sign_administrator(permit, name, role, tenant, request.ttl_ms, &request.csr).await?;
         let revision = self.add_administrator(permit, administrator).await?.revision.0;
         Ok(v1::IssueAdministratorResponse { revision, ..response })
     }
@@ -58,7 +58,7 @@ impl AdminOperations {
         let same_name = query::administrators_named(&self.read(permit).await?, &name)?;
         let Administrator { role, tenant, .. } = resolve_administrator(same_name, permit.tenant(), &name)?;
         let (administrator, response) =
-            self.sign_administrator(permit, (name, role, tenant), request.ttl_ms, &request.csr).await?;
+            self.sign_administrator(permit, name, role, tenant, request.ttl_ms, &request.csr).await?;
         let reissue = Operation::Expiry(ExpiryCommand::ReissueAdministrator(administrator));
         let revision = self.change(permit, reissue).await?.revision.0;
         Ok(v1::IssueAdministratorResponse { revision, ..response })
@@ -68,7 +68,9 @@ impl AdminOperations {
     async fn sign_administrator(
         &self,
         permit: AuthorizationProof<'_>,
-        (name, role, tenant): (AdministratorName, Role, Option<TenantName>),
+        name: AdministratorName,
+        role: Role,
+        tenant: Option<TenantName>,
         ttl_ms: u64,
         csr: &[u8],
     ) -> Result<(Administrator, v1::IssueAdministratorResponse), Error> {
@@ -108,7 +110,8 @@ impl AdminOperations {
         caller: &AuthenticatedCaller,
         request: v1::CreateAccessRequest,
     ) -> Result<v1::CreateAccessResponse, Error> {
-        let (name, role) = (parse("name", &request.name)?, values::role("role", request.role)?);
+        let name = parse("name", &request.name)?;
+        let role = values::role("role", request.role)?;
         let tenant = parse_optional("tenant", &request.tenant)?;
         let permit = self.access.permit_on(caller, AdminAction::CreateAccess, reach(tenant.as_ref()))?;
         let not_after = self.now().plus(ttl(request.ttl_ms, API_TOKEN_TTL_MS, YEAR_MS)?);

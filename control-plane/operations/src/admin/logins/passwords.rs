@@ -86,13 +86,15 @@ impl AdminOperations {
         let new = NewPassword { as_token: self.as_token(&new.username), ..new };
         let reader = self.read(permit).await?;
         check_is_no_token(&reader, permit, &new)?;
-        let (tenant, username) = (new.tenant.clone(), new.username.clone());
+        let tenant = new.tenant.clone();
+        let username = new.username.clone();
         let is_repeat = query::password(&reader, &tenant, &username)?.is_some_and(|stored| {
             (stored.verifier == new.verifier || Some(stored.verifier) == repeated)
                 && stored.device == new.device
                 && stored.client_id == new.client_id
         });
-        let (operation, applied) = (Operation::SetPassword { password: Box::new(new) }, reader.applied());
+        let operation = Operation::SetPassword { password: Box::new(new) };
+        let applied = reader.applied();
         // A revoked password is refused even if it is the same.
         let is_repeat =
             is_repeat && self.dry_run_operation(&reader, permit, operation.clone())?.result.is_ok();
@@ -127,7 +129,8 @@ impl AdminOperations {
         action: AdminAction,
         name: &v1::PasswordName,
     ) -> Result<Option<Password>, Error> {
-        let (tenant, username) = (parse("tenant", &name.tenant)?, parse("username", &name.username)?);
+        let tenant = parse("tenant", &name.tenant)?;
+        let username = parse("username", &name.username)?;
         Ok(query::password(&self.read_in(caller, action, &tenant).await?, &tenant, &username)?)
     }
 

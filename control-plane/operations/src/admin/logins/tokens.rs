@@ -38,7 +38,8 @@ impl AdminOperations {
         caller: &AuthenticatedCaller,
         request: v1::CreateTokenRequest,
     ) -> Result<v1::CreateTokenResponse, Error> {
-        let (tenant, device) = (parse("tenant", &request.tenant)?, parse("device", &request.device)?);
+        let tenant = parse("tenant", &request.tenant)?;
+        let device = parse("device", &request.device)?;
         let given = parse_optional("text", &request.text)?;
         let not_after = optional_time(request.not_after_ms);
         let permit = self.access.permit_in(caller, AdminAction::CreateToken, &tenant)?;
@@ -70,7 +71,8 @@ impl AdminOperations {
         id: TokenId,
     ) -> Result<(), Error> {
         let Err(taken) = self.ensure_not_a_username(permit, text).await else { return Ok(()) };
-        let (selector, transition) = (Selector::Token(id), Transition::Delete);
+        let selector = Selector::Token(id);
+        let transition = Transition::Delete;
         let comment = "a username has become the same".to_owned();
         self.change(permit, Operation::Transition { selector, transition, comment }).await?;
         Err(taken)
@@ -157,7 +159,8 @@ mod tests {
 
     #[test]
     fn generated_tokens_differ_and_fingerprints_depend_on_the_key() -> Result<(), Error> {
-        let (one, other) = (new_token()?, new_token()?);
+        let one = new_token()?;
+        let other = new_token()?;
         assert_eq!(one.as_str().len(), 32);
         assert_ne!(one, other);
         let key = Keyring::generate()?;

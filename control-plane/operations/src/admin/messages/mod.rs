@@ -42,20 +42,20 @@ impl AdminOperations {
         let (subject, detail) = subject(&reader, &followed, &mask)?;
         let Some((tap, tapped)) = self.fencing.taps().open(caller.bound_to()) else {
             self.state.counts.limit(LimitKind::Followers, 1);
-            let (name, remedy) = (
-                "the number of message followers",
-                "a tenant gets only its share, so stop another follower first",
-            );
+            let name = "the number of message followers";
+            let remedy = "a tenant gets only its share, so stop another follower first";
             return Err(Error::Limit { name, limit: FOLLOWERS_MAX as u64, remedy });
         };
-        self.audit(permit, "message.follow", (subject, Some(&followed.tenant)), detail).await?;
-        let (access, caller, state) = (Arc::clone(&self.access), caller.clone(), Arc::clone(&self.state));
+        self.audit(permit, "message.follow", subject, Some(&followed.tenant), detail).await?;
+        let access = Arc::clone(&self.access);
+        let caller = caller.clone();
+        let state = Arc::clone(&self.state);
         let tenant = followed.tenant.clone();
         let check = move || {
             access.recheck(&caller)?;
             Ok(check_allowed(&state.stale_read()?, &tenant)?)
         };
-        Ok(ResponseStream::new(self.brokers.follow(&followed, (tap, tapped), check)))
+        Ok(ResponseStream::new(self.brokers.follow(&followed, tap, tapped, check)))
     }
 }
 

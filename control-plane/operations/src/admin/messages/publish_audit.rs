@@ -77,15 +77,11 @@ impl AdminOperations {
         // Messages are not administrative changes, and a window has at most two entries.
         let exempt = self.without_change_rate();
         loop {
-            let (opened, mut is_first) = (self.publish_window(&key), false);
+            let opened = self.publish_window(&key);
+            let mut is_first = false;
             let open = || {
                 is_first = true;
-                exempt.audit(
-                    permit,
-                    ACTION,
-                    (format!("tenant {tenant}"), Some(tenant)),
-                    format!("to {topic}"),
-                )
+                exempt.audit(permit, ACTION, format!("tenant {tenant}"), Some(tenant), format!("to {topic}"))
             };
             opened.get_or_try_init(open).await?;
             if is_first {
@@ -103,7 +99,8 @@ impl AdminOperations {
     fn publish_window(&self, key: &WindowKey) -> Arc<OnceCell<()>> {
         let mut windows = self.publish_audit.0.lock();
         let window = windows.entry(key.clone()).or_insert_with(|| {
-            let (operations, key) = (self.clone(), key.clone());
+            let operations = self.clone();
+            let key = key.clone();
             self.brokers.tasks.spawn(async move {
                 sleep(WINDOW).await;
                 operations.end_publish_window(key).await;
@@ -116,7 +113,8 @@ impl AdminOperations {
     async fn end_publish_window(&self, key: WindowKey) {
         let window = self.publish_audit.0.lock().remove(&key);
         let Some(window) = window.filter(|window| window.messages > 0) else { return };
-        let ((actor, tenant), messages) = (key, window.messages);
+        let (actor, tenant) = key;
+        let messages = window.messages;
         let operation = Operation::RecordRefusal {
             action: ACTION.to_owned(),
             subject: format!("tenant {tenant}"),

@@ -25,7 +25,8 @@ impl AdminOperations {
         caller: &AuthenticatedCaller,
         request: v1::ListQueuesRequest,
     ) -> Result<v1::ListQueuesResponse, Error> {
-        let (tenant, limit) = (parse_optional("tenant", &request.tenant)?, request.limit);
+        let tenant = parse_optional("tenant", &request.tenant)?;
+        let limit = request.limit;
         let reach = tenant.as_ref().map_or(AccessTarget::Visible, AccessTarget::Tenant);
         let permit = self.access.permit_on(caller, AdminAction::ListQueues, reach)?;
         let tenant = tenant.or_else(|| permit.tenant().cloned());
@@ -33,7 +34,8 @@ impl AdminOperations {
             ensure_tenant_exists(&self.read(permit).await?, tenant)?;
         }
         let limit = if limit == 0 { LIMIT_DEFAULT } else { LIMIT_MAX.min(limit as usize) };
-        let (states, now) = (self.read_messages(permit, SESSIONS_NOT_IN_LOG).await?, self.now());
+        let states = self.read_messages(permit, SESSIONS_NOT_IN_LOG).await?;
+        let now = self.now();
         let mask = self.token_mask().await;
         run_blocking(move || {
             let state = &states.messages;
@@ -47,7 +49,8 @@ impl AdminOperations {
                 found.queues.extend(queues.into_iter().map(|info| queue(tenant.clone(), info)));
                 found.queues.sort_by_key(|queue| Reverse(queue.bytes));
                 found.queues.truncate(limit);
-                let (sums, quota) = (log::tenant_usage(state, &tenant)?, log::quota(state, &tenant)?);
+                let sums = log::tenant_usage(state, &tenant)?;
+                let quota = log::quota(state, &tenant)?;
                 found.tenants.push(v1::TenantUsage {
                     tenant,
                     queued_bytes: sums.queue_usage(),

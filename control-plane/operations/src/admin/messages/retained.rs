@@ -117,12 +117,14 @@ impl AdminOperations {
         let v1::ListRetainedRequest { tenant, filter, after, page_size, payload_bytes_max } = request;
         let tenant: TenantName = parse("tenant", &tenant)?;
         let permit = self.access.permit_in(caller, action, &tenant)?;
-        let (states, rows) = (self.read_messages(permit, RETAINED_NOT_IN_LOG).await?, pages::rows(page_size));
+        let states = self.read_messages(permit, RETAINED_NOT_IN_LOG).await?;
+        let rows = pages::rows(page_size);
         let access = query::message_access(&states.credentials, Some(&tenant))?;
         // An operator needs the real topic to delete the message.
-        let (mask, shows_topics) = (self.token_mask().await, has_role(caller, Role::Operator));
+        let mask = self.token_mask().await;
+        let shows_topics = has_role(caller, Role::Operator);
         let after = mask.topic_of_cursor(&tenant, after);
-        let page = RetainedPageRequest::new(&states.credentials, tenant, (filter, after), publisher)?;
+        let page = RetainedPageRequest::new(&states.credentials, tenant, filter, after, publisher)?;
         let is_readable = access != MessageAccess::Withhold;
         let shown_max = match (is_readable, payload_bytes_max) {
             (false, _) => 0,
@@ -131,7 +133,9 @@ impl AdminOperations {
         };
         let time_ms = self.now().0;
         run_blocking(move || {
-            let (mut messages, mut publishers, mut bytes) = (Vec::new(), Vec::new(), 0);
+            let mut messages = Vec::new();
+            let mut publishers = Vec::new();
+            let mut bytes = 0;
             let WalkEnd { next, unrecorded } = walk(&states.messages, &page, |retained, content| {
                 let MessageContent { received, qos, payload, publisher } = content;
                 bytes += retained.message.len();
@@ -172,7 +176,7 @@ impl AdminOperations {
         let tenant: TenantName = parse("tenant", &tenant)?;
         let permit = self.access.permit_in(caller, action, &tenant)?;
         let states = self.read_messages(permit, RETAINED_NOT_IN_LOG).await?;
-        let page = RetainedPageRequest::new(&states.credentials, tenant, (filter, after), publisher)?;
+        let page = RetainedPageRequest::new(&states.credentials, tenant, filter, after, publisher)?;
         let until = states.end_position();
         let (deleted, topics, page) = run_blocking(move || {
             let (deleted, topics) = count(&states.messages, &page)?;
@@ -182,12 +186,13 @@ impl AdminOperations {
         if dry_run || topics.is_empty() {
             return Ok(deleted);
         }
-        let (tenant, filter) = (page.tenant.as_str(), page.filter().unwrap_or("any topic"));
+        let tenant = page.tenant.as_str();
+        let filter = page.filter().unwrap_or("any topic");
         let publisher = page.publisher.as_ref().map(|of| format!(" {of}")).unwrap_or_default();
         let filter = self.token_mask().await.topic(filter);
         let detail = format!("{} retained messages{publisher} of {filter}", topics.len());
         self.without_change_rate()
-            .audit(permit, "retained.delete", (format!("tenant {tenant}"), Some(&page.tenant)), detail)
+            .audit(permit, "retained.delete", format!("tenant {tenant}"), Some(&page.tenant), detail)
             .await?;
         for topics in entries(&topics) {
             self.discard(&DiscardTarget::Retained { tenant, topics, until }).await?;
@@ -200,7 +205,8 @@ impl RetainedPageRequest {
     fn new(
         credentials: &dyn Reader,
         tenant: TenantName,
-        (filter, after): (String, String),
+        filter: String,
+        after: String,
         publisher: Option<v1::PublisherSelector>,
     ) -> Result<RetainedPageRequest, Error> {
         ensure_tenant_exists(credentials, &tenant)?;
@@ -226,7 +232,9 @@ fn walk(
     let parsed = page.filter().map(str::parse).transpose().map_err(no_filter)?;
     let no_topic = |_| Error::invalid("after", after, "expected the topic returned with the previous page");
     let next = Some(after).filter(|after| !after.is_empty()).map(|after| after.parse()).transpose();
-    let (mut next, mut unrecorded, mut bytes) = (next.map_err(no_topic)?, 0, 0);
+    let mut next = next.map_err(no_topic)?;
+    let mut unrecorded = 0;
+    let mut bytes = 0;
     for _ in 0..READS_MAX {
         let (found, end) = log::retained_matching(
             reader,
@@ -257,7 +265,9 @@ fn count(
     reader: &dyn Reader,
     page: &RetainedPageRequest,
 ) -> Result<(v1::DeleteRetainedByPublisherResponse, Vec<String>), Error> {
-    let (mut deleted, mut topics, mut bytes) = (v1::DeleteRetainedResponse::default(), Vec::new(), 0);
+    let mut deleted = v1::DeleteRetainedResponse::default();
+    let mut topics = Vec::new();
+    let mut bytes = 0;
     let WalkEnd { next, unrecorded } = walk(reader, page, |retained, content| {
         deleted.messages += 1;
         deleted.bytes += content.payload.len() as u64;
@@ -271,7 +281,8 @@ fn count(
 
 /// Splits topics into batches that each fit in a log entry.
 fn entries(topics: &[String]) -> Vec<Vec<&str>> {
-    let (mut entries, mut bytes) = (Vec::<Vec<&str>>::new(), 0);
+    let mut entries = Vec::<Vec<&str>>::new();
+    let mut bytes = 0;
     for topic in topics {
         bytes += topic.len();
         match entries.last_mut() {

@@ -3,6 +3,7 @@
 use revoq_api::{AdminAction, AuthenticatedCaller};
 use revoq_credentials::bridge::BridgeOptions;
 use revoq_credentials::{Revision, TenantName};
+use revoq_message_log::QueueRef;
 use revoq_message_log::bridge::LossCause;
 use revoq_message_log::query::webhooks as log;
 use revoq_message_log::webhook::WebhookId;
@@ -25,8 +26,8 @@ impl AdminOperations {
         let tenant = parse("tenant", &request.tenant)?;
         let permit = self.access.permit_in(caller, AdminAction::DescribeForwarding, &tenant)?;
         let reader = self.read(permit).await?;
-        let (bridges, webhooks) =
-            (query::bridges(&reader, Some(&tenant))?, query::webhooks(&reader, Some(&tenant))?);
+        let bridges = query::bridges(&reader, Some(&tenant))?;
+        let webhooks = query::webhooks(&reader, Some(&tenant))?;
         drop(reader);
         let mut all = v1::ForwardingDetails::default();
         if bridges.is_empty() && webhooks.is_empty() {
@@ -35,10 +36,10 @@ impl AdminOperations {
         let states = self.read_messages(permit, NEEDS_LOG).await?;
         run_blocking(move || {
             for webhook in webhooks {
-                all.webhooks.push(describe(&states.messages, (&tenant, webhook.id), webhook.name.as_str())?);
+                all.webhooks.push(describe(&states.messages, &tenant, webhook.id, webhook.name.as_str())?);
             }
             for bridge in bridges {
-                let details = describe(&states.messages, (&tenant, bridge.id), bridge.name.as_str())?;
+                let details = describe(&states.messages, &tenant, bridge.id, bridge.name.as_str())?;
                 let options = Some(options_to_wire(bridge.config.options.unwrap_or_default()));
                 all.bridges.push(v1::ForwarderDetails { options, ..details });
             }
@@ -50,16 +51,22 @@ impl AdminOperations {
 
 fn describe(
     messages: &dyn Reader,
-    (tenant, id): (&TenantName, Revision),
+    tenant: &TenantName,
+    id: Revision,
     name: &str,
 ) -> Result<v1::ForwarderDetails, Error> {
     let mut details = v1::ForwarderDetails { name: name.to_owned(), ..Default::default() };
     let id = WebhookId { tenant: tenant.to_string(), revision: id.0 };
     if let Some(subscription) = log::subscription(messages, &id)? {
-        let totals = log::set_aside_totals(messages, (&id.tenant, subscription.queue))?;
+        let totals =
+            log::set_aside_totals(messages, QueueRef { tenant: &id.tenant, number: subscription.queue })?;
         (details.set_aside, details.set_aside_evicted) = (totals.messages, totals.evicted);
         let losses = subscription.progress.bridge.and_then(|bridge| bridge.possible_losses);
-        details.possible_losses = losses.into_iter().flatten().map(loss_to_wire).collect();
+        details.possible_losses = losses
+            .into_iter()
+            .flatten()
+            .map(|(cause, (count, last_ms))| loss_to_wire(cause, count, last_ms))
+            .collect();
     }
     Ok(details)
 }
@@ -75,7 +82,7 @@ fn options_to_wire(options: BridgeOptions) -> v1::BridgeOptions {
     }
 }
 
-fn loss_to_wire((cause, (count, last_ms)): (LossCause, (u64, u64))) -> v1::PossibleLoss {
+fn loss_to_wire(cause: LossCause, count: u64, last_ms: u64) -> v1::PossibleLoss {
     let (direction, cause, description) = match cause {
         LossCause::OutboundQos0 => {
             ("out", "qos_0", "messages sent with QoS 0, which the peer does not confirm")

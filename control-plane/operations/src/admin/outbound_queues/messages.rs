@@ -4,10 +4,11 @@ use revoq_api::{AdminAction, AuthenticatedCaller, shortened};
 use revoq_credentials::TenantName;
 use revoq_credentials::names::{BridgeName, WebhookName};
 use revoq_integrations::webhooks::{NOT_SUBSCRIBED, message_id};
+use revoq_message_log::query::MessageLimits;
 use revoq_message_log::query::webhooks::{self as log, WebhookMessage};
 use revoq_message_log::set_aside::{SET_ASIDE_BATCH_MAX, SetAsideRemoval};
 use revoq_message_log::webhook::{WebhookCommand, WebhookId, WebhookSubscription};
-use revoq_message_log::{LogCommand, Position};
+use revoq_message_log::{LogCommand, Position, QueueRef};
 use revoq_proto::convert::parse;
 use revoq_proto::v1;
 use revoq_replica::Error;
@@ -70,9 +71,9 @@ impl QueueTarget<'_> {
         Error::NotFound { what, value: format!("{}/{name}", self.tenant) }
     }
 
-    fn subject(&self) -> (String, Option<&TenantName>) {
+    fn subject(&self) -> String {
         let (kind, name) = self.owner.kind_and_name();
-        (format!("{kind} {}/{name}", self.tenant), Some(&self.tenant))
+        format!("{kind} {}/{name}", self.tenant)
     }
 }
 
@@ -85,7 +86,8 @@ impl AdminOperations {
         caller: &AuthenticatedCaller,
         v1::BridgeName { tenant, name }: v1::BridgeName,
     ) -> Result<v1::WebhookBacklog, Error> {
-        let (action, owner) = (AdminAction::ListBridgeBacklog, Owner::bridge(&name)?);
+        let action = AdminAction::ListBridgeBacklog;
+        let owner = Owner::bridge(&name)?;
         self.list_backlog(&self.queue_target(caller, action, &tenant, owner)?).await
     }
 
@@ -94,7 +96,8 @@ impl AdminOperations {
         caller: &AuthenticatedCaller,
         v1::WebhookName { tenant, name }: v1::WebhookName,
     ) -> Result<v1::WebhookBacklog, Error> {
-        let (action, owner) = (AdminAction::ListWebhookBacklog, Owner::webhook(&name)?);
+        let action = AdminAction::ListWebhookBacklog;
+        let owner = Owner::webhook(&name)?;
         self.list_backlog(&self.queue_target(caller, action, &tenant, owner)?).await
     }
 
@@ -103,7 +106,8 @@ impl AdminOperations {
         caller: &AuthenticatedCaller,
         v1::SkipWebhookMessagesRequest { tenant, name, through }: v1::SkipWebhookMessagesRequest,
     ) -> Result<v1::SkippedWebhookMessages, Error> {
-        let (action, owner) = (AdminAction::SkipBridgeMessages, Owner::bridge(&name)?);
+        let action = AdminAction::SkipBridgeMessages;
+        let owner = Owner::bridge(&name)?;
         self.skip_messages(&self.queue_target(caller, action, &tenant, owner)?, &through).await
     }
 
@@ -112,7 +116,8 @@ impl AdminOperations {
         caller: &AuthenticatedCaller,
         v1::SkipWebhookMessagesRequest { tenant, name, through }: v1::SkipWebhookMessagesRequest,
     ) -> Result<v1::SkippedWebhookMessages, Error> {
-        let (action, owner) = (AdminAction::SkipWebhookMessages, Owner::webhook(&name)?);
+        let action = AdminAction::SkipWebhookMessages;
+        let owner = Owner::webhook(&name)?;
         self.skip_messages(&self.queue_target(caller, action, &tenant, owner)?, &through).await
     }
 
@@ -126,7 +131,9 @@ impl AdminOperations {
         let after = if after.is_empty() { Position::START } else { parse_id("after", &after)? };
         let read = move |reader: &dyn Reader, WebhookSubscription { id, queue, .. }: &WebhookSubscription| {
             let next = |after: Position| Position(after.0.saturating_add(1));
-            list(after, &|after| log::next_set_aside(reader, (&id.tenant, *queue), next(after)))
+            list(after, &|after| {
+                log::next_set_aside(reader, QueueRef { tenant: &id.tenant, number: *queue }, next(after))
+            })
         };
         let (_, (listed, has_more)) = self.read_queue(&target, read).await?;
         let to_wire = |(_, message, reason)| v1::SetAsideMessage { message: Some(message), reason };
@@ -160,14 +167,16 @@ impl AdminOperations {
         if all != id.is_empty() {
             return Err(Error::invalid("id", &id, "give either the ID of a message or `all`"));
         }
-        let (position, wanted) = ((!all).then(|| parse_id("id", &id)).transpose()?, id.clone());
+        let position = (!all).then(|| parse_id("id", &id)).transpose()?;
+        let wanted = id.clone();
         let select = move |reader: &dyn Reader,
                            WebhookSubscription { id, queue, .. }: &WebhookSubscription| {
             let Some(position) = position else {
-                let totals = log::set_aside_totals(reader, (&id.tenant, *queue))?;
+                let totals = log::set_aside_totals(reader, QueueRef { tenant: &id.tenant, number: *queue })?;
                 return Ok(Some((totals.messages, totals.first, totals.last)));
             };
-            let next = log::next_set_aside(reader, (&id.tenant, *queue), position)?;
+            let next =
+                log::next_set_aside(reader, QueueRef { tenant: &id.tenant, number: *queue }, position)?;
             Ok(next.filter(|(found, _)| message_id(found) == wanted).map(|_| (1, position, position)))
         };
         let (queue, selected) = self.read_queue(&target, select).await?;
@@ -178,7 +187,7 @@ impl AdminOperations {
         let audited = if resends { "set-aside.resend" } else { "set-aside.discard" };
         let exempt = self.without_change_rate();
         let auditor = if resends || count == 0 { self } else { &exempt };
-        auditor.audit(target.permit, audited, target.subject(), detail).await?;
+        auditor.audit(target.permit, audited, target.subject(), Some(&target.tenant), detail).await?;
         let command = LogCommand::Webhook(WebhookCommand::RemoveSetAside(
             queue,
             SetAsideRemoval { first, last, resends },
@@ -214,7 +223,9 @@ impl AdminOperations {
         let count = last as u64 + 1;
         let detail = format!("{count} messages, through {through}");
         let exempt = self.without_change_rate();
-        exempt.audit(target.permit, &format!("{kind}.skip"), target.subject(), detail).await?;
+        exempt
+            .audit(target.permit, &format!("{kind}.skip"), target.subject(), Some(&target.tenant), detail)
+            .await?;
         self.propose_to_log(&LogCommand::Webhook(WebhookCommand::discard(id, listed[last].0))).await?;
         // An update makes the sender read its queue again at once.
         let tenant = target.tenant.clone();
@@ -251,7 +262,8 @@ impl AdminOperations {
         target: &QueueTarget<'_>,
         read: impl FnOnce(&dyn Reader, &WebhookSubscription) -> Result<T, ReadError> + Send + 'static,
     ) -> Result<(WebhookId, T), Error> {
-        let (reader, tenant) = (self.read(target.permit).await?, &target.tenant);
+        let reader = self.read(target.permit).await?;
+        let tenant = &target.tenant;
         let created = match &target.owner {
             Owner::Bridge(name) => query::bridge(&reader, tenant, name)?.map(|bridge| bridge.id),
             Owner::Webhook(name) => query::webhook(&reader, tenant, name)?.map(|webhook| webhook.id),
@@ -275,8 +287,9 @@ fn parse_id(field: &'static str, id: &str) -> Result<Position, Error> {
 }
 
 fn read_backlog(reader: &dyn Reader, subscription: &WebhookSubscription) -> Result<Listed, ReadError> {
-    let queue = (subscription.id.tenant.as_str(), subscription.queue);
-    let next = |after| Ok(log::messages(reader, queue, after, (1, 0))?.pop().map(|one| (one, String::new())));
+    let queue = subscription.queue_ref();
+    let limits = MessageLimits { messages_max: 1, bytes_max: 0 };
+    let next = |after| Ok(log::messages(reader, queue, after, limits)?.pop().map(|one| (one, String::new())));
     list(subscription.progress.until, &next)
 }
 
@@ -284,7 +297,8 @@ fn read_backlog(reader: &dyn Reader, subscription: &WebhookSubscription) -> Resu
 type NextMessage<'a> = &'a dyn Fn(Position) -> Result<Option<(WebhookMessage, String)>, ReadError>;
 
 fn list(mut after: Position, next: NextMessage<'_>) -> Result<Listed, ReadError> {
-    let (mut listed, mut bytes) = (Vec::new(), 0);
+    let mut listed = Vec::new();
+    let mut bytes = 0;
     while let Some((stored, reason)) = next(after)? {
         if listed.len() == LISTED_MESSAGES_MAX || bytes >= LISTED_BYTES_MAX {
             return Ok((listed, true));

@@ -76,7 +76,8 @@ impl AdminOperations {
         permit: AuthorizationProof<'_>,
         tenant: &TenantName,
     ) -> Result<HttpClient, Error> {
-        let (reader, tenant) = (self.read(permit).await?, tenant.clone());
+        let reader = self.read(permit).await?;
+        let tenant = tenant.clone();
         ensure_tenant_exists(&reader, &tenant)?;
         check_not_paused(&reader, &tenant)?;
         let client = run_blocking(move || Ok(http_client(&reader, &tenant)?)).await?;

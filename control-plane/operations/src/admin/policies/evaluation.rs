@@ -49,7 +49,8 @@ impl AdminOperations {
         let reader = self.read(permit).await?;
         let ClientPermissions { statements, rules, maps, is_open } =
             resolve_permissions(&ProposedState::new(&reader, writes), &client, self.now())?;
-        let (mut accepts_filtered, mut reads_events) = (false, false);
+        let mut accepts_filtered = false;
+        let mut reads_events = false;
         // `None` if the topic is unavailable to this client, because of a topic map or because it is an event.
         let decision = match &request {
             PolicyTestRequest::Connect => Some(rules.connect()),
@@ -136,7 +137,9 @@ pub(crate) fn resolve_permissions(
     };
     let policies =
         query::policies_of_client(reader, &client.tenant, client.device.as_ref(), &attributes.labels)?;
-    let (mut sources, mut statements, mut limits) = (Vec::new(), Vec::new(), Vec::new());
+    let mut sources = Vec::new();
+    let mut statements = Vec::new();
+    let mut limits = Vec::new();
     for (clients, policy) in policies.of(client.device.as_ref(), &attributes.labels) {
         sources.extend(policy.statements());
         let row = |text: String, filter: Option<String>| v1::PolicyStatement {

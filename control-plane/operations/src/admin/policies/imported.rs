@@ -12,7 +12,8 @@ const ANONYMOUS: &str = "mosquitto-anonymous-";
 
 /// Warns about the tenants in `scope` whose devices have the rights of anonymous clients.
 pub(crate) fn warning(reader: &dyn Reader, scope: Option<&TenantName>) -> Result<Option<String>, ReadError> {
-    let (mut affected, mut next) = (Vec::new(), None);
+    let mut affected = Vec::new();
+    let mut next = None;
     loop {
         let page = query::list_tenants(reader, PAGE_SIZE_MAX, next.as_ref())?;
         for tenant in page.items {

@@ -56,7 +56,8 @@ impl AdminOperations {
         tenant: &TenantName,
         name: &PolicyName,
     ) -> Result<(), Error> {
-        let (feature, reader) = (Feature::FilteredSubscriptions, self.read(permit).await?);
+        let feature = Feature::FilteredSubscriptions;
+        let reader = self.read(permit).await?;
         if !query::is_in_use(&reader, feature)?
             && query::policy(&reader, tenant, name)?.is_none()
             && query::policy_totals(&reader, tenant)?.0 >= POLICIES_PER_TENANT_INITIAL as u64
@@ -97,7 +98,8 @@ impl AdminOperations {
         caller: &AuthenticatedCaller,
         request: v1::PolicyName,
     ) -> Result<v1::ShowPolicyResponse, Error> {
-        let (tenant, name) = (parse("tenant", &request.tenant)?, parse("name", &request.name)?);
+        let tenant = parse("tenant", &request.tenant)?;
+        let name = parse("name", &request.name)?;
         let reader = self.read_in(caller, AdminAction::ShowPolicy, &tenant).await?;
         let policy = query::policy(&reader, &tenant, &name)?
             .ok_or_else(|| Error::NotFound { what: "policy", value: format!("{tenant}/{name}") })?;
@@ -187,7 +189,8 @@ impl PolicyOperation {
             }
             PolicyChange::Attach(request) => {
                 let tenant: TenantName = parse("tenant", &request.tenant)?;
-                let (policy, attached) = (parse("policy", &request.policy)?, !request.detach);
+                let policy = parse("policy", &request.policy)?;
+                let attached = !request.detach;
                 let attachment = request.clients.ok_or(ConvertError::missing("clients"))?.try_into()?;
                 (
                     AdminAction::AttachPolicy,

@@ -65,7 +65,8 @@ fn compare(
 ) -> Result<PolicyPreview, ReadError> {
     let states = [&query::policies_in_force(current, tenant)?, &query::policies_in_force(proposed, tenant)?];
     let mut comparison = PolicyComparison { states, known: BTreeMap::new() };
-    let (mut preview, mut next) = (PolicyPreview::default(), None);
+    let mut preview = PolicyPreview::default();
+    let mut next = None;
     if query::settings(current)?.admits_anonymous() {
         preview.anonymous = comparison.effect_on(None, &Labels::new());
     }

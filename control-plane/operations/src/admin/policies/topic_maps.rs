@@ -31,7 +31,8 @@ impl AdminOperations {
         request: v1::SetTopicMapRequest,
     ) -> Result<v1::SetTopicMapResponse, Error> {
         let map = request.map.ok_or(ConvertError::missing("map"))?;
-        let (tenant, theirs) = (parse("map.tenant", &map.tenant)?, map.theirs);
+        let tenant = parse("map.tenant", &map.tenant)?;
+        let theirs = map.theirs;
         let permit = self.access.permit_in(caller, AdminAction::DeleteTopicMap, &tenant)?;
         let maps = query::topic_maps(&self.read(permit).await?, &tenant)?;
         let map = maps.into_iter().find(|map| map.theirs() == theirs);

@@ -38,7 +38,8 @@ impl AdminOperations {
         filters: Vec<(SessionFilter, bool)>,
         in_the_log: Option<v1::SessionCount>,
     ) -> BrokerResponses<v1::SessionCount> {
-        let (mut nodes, mut missing) = (BTreeMap::new(), BTreeSet::new());
+        let mut nodes = BTreeMap::new();
+        let mut missing = BTreeSet::new();
         for (filter, discards) in filters {
             let counted = self.brokers.count_sessions(filter).await;
             missing.extend(counted.missing);

@@ -42,7 +42,8 @@ impl AdminOperations {
             let names = filter.names.iter().map(|name| parse("names", name)).collect::<Result<_, _>>()?;
             Page { items: self.devices_named(permit, tenant, names).await?, next: None }
         } else if filter.presence.is_empty() && filter.offline_ms == 0 {
-            let (reader, tenant) = (self.read(permit).await?, tenant.clone());
+            let reader = self.read(permit).await?;
+            let tenant = tenant.clone();
             let label = filter.label.as_ref().map(label).transpose()?;
             run_blocking(move || {
                 let label = label.as_ref().map(|(key, value)| (key, value));
@@ -52,7 +53,8 @@ impl AdminOperations {
         } else {
             Box::pin(self.devices_by_presence(permit, tenant, filter, token)).await?
         };
-        let (state, text) = (pages::optional_state(filter.state)?, filter.name_contains.to_lowercase());
+        let state = pages::optional_state(filter.state)?;
+        let text = filter.name_contains.to_lowercase();
         page.items.retain(|device| {
             state.is_none_or(|state| device.status.state == state)
                 && device.name.as_str().to_lowercase().contains(&text)
@@ -95,7 +97,8 @@ impl AdminOperations {
         tenant: &TenantName,
         names: BTreeSet<DeviceName>,
     ) -> Result<Vec<Device>, Error> {
-        let (reader, tenant) = (self.read(permit).await?, tenant.clone());
+        let reader = self.read(permit).await?;
+        let tenant = tenant.clone();
         run_blocking(move || {
             let find = |name| {
                 query::device(&reader, &tenant, name)?

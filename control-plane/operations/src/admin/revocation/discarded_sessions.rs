@@ -43,8 +43,8 @@ impl AdminOperations {
             return Ok(None);
         }
         let late = |_| Error::Unavailable("this replica is behind in the message log".to_owned());
-        let (states, now) =
-            (timeout(LOG_TIMEOUT, self.read_messages(permit, "")).await.map_err(late)??, self.now());
+        let states = timeout(LOG_TIMEOUT, self.read_messages(permit, "")).await.map_err(late)??;
+        let now = self.now();
         run_blocking(move || states.count(&filters, now).map(Some)).await
     }
 }
@@ -87,7 +87,8 @@ impl CredentialAndMessageState {
     /// Returns the credentials of the sessions that end with the tenant, authority or serial number in
     /// `filter`.
     fn credentials_of(&self, filter: &SessionFilter) -> Result<Vec<Fingerprint>, ReadError> {
-        let (mut found, mut failed) = (Vec::new(), Ok(()));
+        let mut found = Vec::new();
+        let mut failed = Ok(());
         let mut admissions = AdmissionEvaluator::new(&self.credentials)?;
         log::credentials(&self.messages, |fingerprint, tenant| {
             let fingerprint = Fingerprint(fingerprint.0);
@@ -135,7 +136,8 @@ impl CredentialAndMessageState {
         client: &revoq_message_log::Client<'_>,
         now: Millis,
     ) -> TopicMaps {
-        let (device, client_id) = (client.device.parse::<DeviceName>().ok(), Some(client.id.to_owned()));
+        let device = client.device.parse::<DeviceName>().ok();
+        let client_id = Some(client.id.to_owned());
         let client = ClientIdentity { tenant: tenant.clone(), device, client_id };
         evaluation::topic_maps(&self.credentials, &client, now).unwrap_or_default()
     }

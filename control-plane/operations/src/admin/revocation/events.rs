@@ -36,9 +36,12 @@ impl AdminOperations {
             let text = format!("revision {after} does not exist yet; restart from the current revision");
             return Err(ApiError::new(ErrorCode::OutOfRange, text));
         }
-        let (operations, caller, mut sent) = (self.clone(), caller.clone(), after);
+        let operations = self.clone();
+        let caller = caller.clone();
+        let mut sent = after;
         let events = self.fencing.events(after).map_err(ApiError::from).and_then(move |event| {
-            let (operations, caller) = (operations.clone(), caller.clone());
+            let operations = operations.clone();
+            let caller = caller.clone();
             async move { operations.visible_event(&caller, &event).await }
         });
         let events = events.filter(move |event| {
@@ -110,7 +113,9 @@ fn of_tenant(reader: &dyn Reader, event: &Event, tenant: &TenantName) -> Result<
     }
     // The actor of another tenant's command must stay hidden.
     let actor = if own > 0 { event.actor.clone() } else { String::new() };
-    let (revision, time, action) = (event.revision, event.time, event.action.clone());
+    let revision = event.revision;
+    let time = event.time;
+    let action = event.action.clone();
     Ok((own > 0 || !changes.is_empty()).then_some(Event { revision, time, actor, action, changes }))
 }
 

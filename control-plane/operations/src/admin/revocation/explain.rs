@@ -48,7 +48,9 @@ impl AdminOperations {
         request: v1::FirstUseRequest,
     ) -> Result<v1::ExplainResponse, Error> {
         let permit = self.access.permit(caller, AdminAction::ExplainFirstUse)?;
-        let (reader, scope, now) = (self.read(permit).await?, permit.tenant().cloned(), self.now());
+        let reader = self.read(permit).await?;
+        let scope = permit.tenant().cloned();
+        let now = self.now();
         let chain = UnregisteredCertificate::from_chain(request.chain.into_iter().map(Into::into))
             .ok_or_else(|| {
                 Error::invalid("chain", "", "give the chain that the client presents, leaf first")
@@ -73,7 +75,8 @@ impl AdminOperations {
         else {
             return Ok(Vec::new());
         };
-        let (mut admissions, now) = (AdmissionEvaluator::new(&reader)?, self.now());
+        let mut admissions = AdmissionEvaluator::new(&reader)?;
+        let now = self.now();
         let with_verdict = |credential| {
             let principal = admissions.principal(&credential)?;
             Ok((credential, admissions.view().verdict(&principal, now)))
@@ -92,7 +95,8 @@ fn first_use(
     chain: UnregisteredCertificate,
     now: Millis,
 ) -> Result<Check, Error> {
-    let (mut planner, fingerprint) = (FirstUsePlanner::new(reader)?, Fingerprint::of(&chain.leaf));
+    let mut planner = FirstUsePlanner::new(reader)?;
+    let fingerprint = Fingerprint::of(&chain.leaf);
     let unknown =
         || Error::NotFound { what: "first-use rule for certificate", value: fingerprint.to_string() };
     let refused = |cause: NotTaken| Check {
@@ -100,8 +104,8 @@ fn first_use(
         finding: cause.to_string(),
         passed: false,
     };
-    let (known, visible) =
-        (query::certificate_by_fingerprint(reader, &fingerprint)?, visible_authorities(reader, scope)?);
+    let known = query::certificate_by_fingerprint(reader, &fingerprint)?;
+    let visible = visible_authorities(reader, scope)?;
     match (visible.registering_authority(&chain, now), known) {
         // The response must not reveal whether another tenant has registered the certificate.
         (Err(cause @ NotTaken::Unlinked(_)), known)
@@ -134,7 +138,7 @@ fn first_use(
     let needs_approval = taken.needs_approval;
     let mut dry_run = BatchDryRun::new(reader, Revision(reader.applied() + 1), now);
     let planned =
-        plan_registration(reader, &mut planner, matched, (signer::device::parse(&chain.leaf)?, chain.leaf));
+        plan_registration(reader, &mut planner, matched, signer::device::parse(&chain.leaf)?, chain.leaf);
     let (finding, passed) = match planned.and_then(|operation| Ok(dry_run.add(&[operation])?)) {
         Ok(()) if needs_approval => ("it would await approval".to_owned(), false),
         Ok(()) => ("it would be registered".to_owned(), true),
@@ -159,7 +163,8 @@ fn visible_authorities(
 fn checks(reader: &dyn Reader, certificate: &Certificate, now: Millis) -> Result<Vec<Check>, ReadError> {
     let mut admissions = AdmissionEvaluator::new(reader)?;
     let principal = admissions.principal(&DeviceCredential::Certificate(Box::new(certificate.clone())))?;
-    let (view, standing) = (admissions.view(), query::certificate_statuses(reader, certificate)?);
+    let view = admissions.view();
+    let standing = query::certificate_statuses(reader, certificate)?;
     let cause = match view.verdict(&principal, now) {
         AdmissionVerdict::Allow => None,
         AdmissionVerdict::Deny(cause) => Some(cause),
@@ -172,8 +177,8 @@ fn checks(reader: &dyn Reader, certificate: &Certificate, now: Millis) -> Result
         // A hold does not explain the rejection of a revoked certificate.
         if !listing.is_hold() || standing.certificate.state < State::Revoked {
             let state = if listing.is_hold() { State::Suspended } else { State::Revoked };
-            let (subject, finding) =
-                (crl::subject(tenant, &listing.source), format!("{state}: {}", listing.reason));
+            let subject = crl::subject(tenant, &listing.source);
+            let finding = format!("{state}: {}", listing.reason);
             all.push(Check { subject, finding, passed: false });
         }
     }
@@ -256,7 +261,8 @@ fn predecessor(
         return Ok(Some(state(format!("predecessor {denied}"), Some(status))));
     }
     if let Some(denial) = view.predecessor_denial(principal) {
-        let (subject, finding) = (format!("predecessor's {denial}"), denial.state().to_string());
+        let subject = format!("predecessor's {denial}");
+        let finding = denial.state().to_string();
         return Ok(Some(Check { subject, finding, passed: false }));
     }
     Ok(renewals::succession(reader, id)?.map(|link| Check {

@@ -27,7 +27,9 @@ impl AdminOperations {
                 transition: Transition::Reactivate,
                 ..
             } if self.state.is_in_use(Feature::Format7) => {
-                let (reader, tenant, selector) = (self.read(permit).await?, tenant.clone(), selector.clone());
+                let reader = self.read(permit).await?;
+                let tenant = tenant.clone();
+                let selector = selector.clone();
                 run_blocking(move || of_selector(&reader, &tenant, &selector)).await
             }
             _ => Ok(None),

@@ -29,7 +29,8 @@ pub(super) struct ChangeInParts<'a> {
 impl<'a> ChangeInParts<'a> {
     pub(super) fn new(
         operations: &'a AdminOperations,
-        (permit, tenant): (AuthorizationProof<'a>, &'a TenantName),
+        permit: AuthorizationProof<'a>,
+        tenant: &'a TenantName,
         id: u64,
         dry_run: bool,
     ) -> ChangeInParts<'a> {

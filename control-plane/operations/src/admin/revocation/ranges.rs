@@ -17,11 +17,12 @@ impl AdminOperations {
     pub(super) async fn or_in_ranges<'a>(
         &'a self,
         permit: AuthorizationProof<'a>,
-        request: (Operation, bool),
+        operation: Operation,
+        dry_run: bool,
         result: Result<TransitionOutcome, Error>,
         warnings: &'a mut Vec<String>,
     ) -> Result<TransitionOutcome, Error> {
-        let (Operation::Transition { selector, transition, comment }, dry_run) = request else {
+        let Operation::Transition { selector, transition, comment } = operation else {
             return result;
         };
         let (Selector::Label { tenant, .. } | Selector::IssuedBefore { tenant, .. }) = &selector else {
@@ -33,10 +34,12 @@ impl AdminOperations {
         {
             return result;
         }
-        let (reader, whole) = (self.read(permit).await?, selector.clone());
-        let mut change = ChangeInParts::new(self, (permit, tenant), random_id()?, dry_run);
+        let reader = self.read(permit).await?;
+        let whole = selector.clone();
+        let mut change = ChangeInParts::new(self, permit, tenant, random_id()?, dry_run);
         for range in run_blocking(move || Ok(query::selector_ranges(&reader, &whole)?)).await? {
-            let (selector, comment) = (selector.clone(), comment.clone());
+            let selector = selector.clone();
+            let comment = comment.clone();
             change.add(vec![Operation::TransitionRange { selector, range, transition, comment }]).await?;
         }
         let sessions = change.sessions(warnings).await;

@@ -38,7 +38,7 @@ impl AdminOperations {
         check_comment(&comment)?;
         ensure_tenant_exists(&self.read(permit).await?, &tenant)?;
         let id = if change_id == 0 { random_id()? } else { change_id };
-        let mut change = ChangeInParts::new(self, (permit, &tenant), id, dry_run);
+        let mut change = ChangeInParts::new(self, permit, &tenant, id, dry_run);
         let cuts = matches!(action, Action::Suspend(_));
         let is_undo = matches!(action, Action::Undo(_));
         let earlier = if dry_run { ChangeCounts::default() } else { change.committed().await? };
@@ -73,7 +73,9 @@ impl AdminOperations {
         comment: &str,
     ) -> Result<Option<String>, Error> {
         device_filter::check(filter)?;
-        let (tenant, mut origins, mut token) = (change.tenant, SuspensionOrigins::default(), None);
+        let tenant = change.tenant;
+        let mut origins = SuspensionOrigins::default();
+        let mut token = None;
         loop {
             let page = self.matching_devices(change.permit, tenant, filter, token).await?;
             for devices in page.items.chunks(BATCH_SIZE) {
@@ -113,7 +115,8 @@ impl AdminOperations {
         revision: Revision,
         comment: &str,
     ) -> Result<Option<String>, Error> {
-        let (tenant, reader) = (undo.tenant, self.read(undo.permit).await?);
+        let tenant = undo.tenant;
+        let reader = self.read(undo.permit).await?;
         if suspensions::precedes_recovery(&reader, revision)? {
             return Err(Error::Precondition(format!(
                 "revision {revision} precedes a recovery, which may have lost later suspensions of the same devices; \
@@ -122,9 +125,12 @@ impl AdminOperations {
         }
         let change = suspensions::change_at(&reader, tenant, revision)?;
         drop(reader);
-        let (mut token, mut is_found, mut others) = (None, false, BTreeMap::new());
+        let mut token = None;
+        let mut is_found = false;
+        let mut others = BTreeMap::new();
         loop {
-            let (reader, of) = (self.read(undo.permit).await?, tenant.clone());
+            let reader = self.read(undo.permit).await?;
+            let of = tenant.clone();
             let page =
                 run_blocking(move || Ok(suspensions::held_by(&reader, &of, change, token.as_ref())?)).await?;
             for held in page.items.chunks(BATCH_SIZE) {
@@ -136,7 +142,9 @@ impl AdminOperations {
                     others.extend(
                         holders.iter().filter(|of| of.change != change).map(|of| (of.change, of.revision)),
                     );
-                    let (tenant, target, comment) = (tenant.clone(), target.clone(), comment.to_owned());
+                    let tenant = tenant.clone();
+                    let target = target.clone();
+                    let comment = comment.to_owned();
                     operations.push(Operation::UndoSuspension { tenant, target, change, comment });
                 }
                 undo.add(operations).await?;

@@ -106,7 +106,8 @@ impl AdminOperations {
         dry_run: bool,
         planned: impl FnOnce(&dyn Reader) -> Result<Vec<Operation>, Error> + Send + 'static,
     ) -> Result<Option<String>, Error> {
-        let (caller, reader) = (permit.caller(), self.read(permit).await?);
+        let caller = permit.caller();
+        let reader = self.read(permit).await?;
         let threshold = stored_threshold(&reader)?;
         if threshold.is_none() && self.expected_count.is_none() {
             return Ok(None);
@@ -118,8 +119,8 @@ impl AdminOperations {
         if dry_run && self.expected_count.is_none() {
             return Ok(Some(problem));
         }
-        let (problem, is_administrator) =
-            (format!("nothing changed: {problem}"), has_role(caller, Role::Administrator));
+        let problem = format!("nothing changed: {problem}");
+        let is_administrator = has_role(caller, Role::Administrator);
         if is_administrator {
             return Err(Error::UnexpectedCount(problem));
         }
@@ -145,9 +146,11 @@ impl AdminOperations {
         reader: StateReader,
         planned: impl FnOnce(&dyn Reader) -> Result<Vec<Operation>, Error> + Send + 'static,
     ) -> Result<Reach, Error> {
-        let (actor, time) = (caller.to_string(), self.state.clock.stamp());
+        let actor = caller.to_string();
+        let time = self.state.clock.stamp();
         run_blocking(move || {
-            let (revision, mut reach) = (Revision(reader.applied() + 1), Reach::default());
+            let revision = Revision(reader.applied() + 1);
+            let mut reach = Reach::default();
             for operation in planned(&reader)? {
                 let applied =
                     revoq_state::apply(&reader, revision, &Command::new(&actor, time, operation.clone()))?;
@@ -169,7 +172,8 @@ fn problem(
     threshold: Option<u64>,
     expected: Option<u64>,
 ) -> Option<String> {
-    let (count, key) = (reach.changed, REVOCATION_THRESHOLD.key);
+    let count = reach.changed;
+    let key = REVOCATION_THRESHOLD.key;
     match expected {
         // `revoqctl` relies on this for a list that it splits into requests below the threshold.
         Some(_) if !has_role(caller, Role::Administrator) => {

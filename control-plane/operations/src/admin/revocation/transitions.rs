@@ -149,7 +149,8 @@ impl AdminOperations {
             warnings::of_empty_selection(&operation).filter(|_| done.credentials + done.unchanged == 0),
         );
         if is_counted {
-            let (event, mut cut) = (self.dry_run_operation(&before, permit, operation)?.event, Vec::new());
+            let event = self.dry_run_operation(&before, permit, operation)?.event;
+            let mut cut = Vec::new();
             let count = successors::count(&before, event.as_ref(), &mut cut)?;
             done.credentials += count;
             done.warnings.extend(successors::warning(count).filter(|_| !cut.is_empty()));
@@ -198,7 +199,7 @@ impl AdminOperations {
         } else {
             self.commit_transition(permit, operation.clone(), is_denial).await
         };
-        let done = self.or_in_ranges(permit, (operation, dry_run), done, &mut warnings).await;
+        let done = self.or_in_ranges(permit, operation, dry_run, done, &mut warnings).await;
         let done = match (self.or_repeat(permit, dry_run, done).await, precautions) {
             (Err(error @ Error::Refused(_)), Some(precautions)) => {
                 return Err(Error::Precondition(format!("{error}. However, {precautions}")));
@@ -302,7 +303,8 @@ pub(crate) fn check_comment(comment: &str) -> Result<(), Error> {
 
 /// Returns filters for the sessions that an event cuts, each with whether offline sessions are discarded too.
 pub(crate) fn denied_session_filters(event: &Event) -> Vec<(SessionFilter, bool)> {
-    let (mut ended, mut cut) = (Vec::new(), Vec::new());
+    let mut ended = Vec::new();
+    let mut cut = Vec::new();
     let mut filters = Vec::new();
     for change in &event.changes {
         match change {

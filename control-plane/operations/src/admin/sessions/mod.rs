@@ -13,7 +13,7 @@ use revoq_proto::cause::{CauseCode, CauseField};
 use revoq_proto::current as v1;
 use revoq_proto::session_search::{SessionOrder, SessionSearch};
 use revoq_replica::Error;
-use revoq_replica::brokers::sessions::{BrokerResponses, SessionFilter};
+use revoq_replica::brokers::sessions::{BrokerResponses, SessionFilter, SessionPosition};
 use revoq_rows::Reader;
 use revoq_state::query::{self, SelectorMatches};
 
@@ -191,7 +191,8 @@ impl AdminOperations {
         self.audit(
             permit,
             "session.disconnect",
-            (format!("sessions of {subject}"), named.as_ref().or(permit.tenant())),
+            format!("sessions of {subject}"),
+            named.as_ref().or(permit.tenant()),
             detail,
         )
         .await?;
@@ -265,12 +266,12 @@ fn newest_refusals(
 }
 
 /// Returns the connection ID and the node of the previous page's last session.
-fn parse_position(token: &str) -> Result<(u64, u64), Error> {
+fn parse_position(token: &str) -> Result<SessionPosition, Error> {
     let number = |digits: &str| u64::from_str_radix(digits, 16).ok();
     let halves = token.split_at_checked(16).filter(|_| token.len() == 32);
     match halves.and_then(|(connection, node)| number(connection).zip(number(node))) {
-        Some(position) => Ok(position),
-        None if token.is_empty() => Ok((0, 0)),
+        Some((connection, node)) => Ok(SessionPosition { connection, node }),
+        None if token.is_empty() => Ok(SessionPosition::default()),
         None => Err(Error::invalid("page_token", token, "use the value from the previous page, or omit it")),
     }
 }
@@ -307,7 +308,8 @@ mod tests {
             ..Default::default()
         };
         for (count, expected) in [(3_000, &["silent"][..]), (4_000, &["b0", "b1", "silent"][..])] {
-            let (items, missing) = ((0..count).map(refusal).collect(), vec!["silent".to_owned()]);
+            let items = (0..count).map(refusal).collect();
+            let missing = vec!["silent".to_owned()];
             assert_eq!(newest_refusals(BrokerResponses { items, missing }).missing, expected);
         }
     }

@@ -35,11 +35,7 @@ impl AdminOperations {
             let mut sessions = Vec::new();
             for (device, id) in &page.clients {
                 let mut budget = (MESSAGES_COUNTED_MAX / ROWS, BYTES_COUNTED_MAX / ROWS as u64);
-                sessions.extend(states.describe(
-                    (&Client { tenant, device, id }, &mask),
-                    &mut budget,
-                    now,
-                )?);
+                sessions.extend(states.describe(&Client { tenant, device, id }, &mask, &mut budget, now)?);
             }
             // A client ID can be an access token, which must not appear in a URL.
             let next_page_token = match &page.next {

@@ -7,7 +7,7 @@ use revoq_api::{AdminAction, AuthenticatedCaller};
 use revoq_consensus::StateReader;
 use revoq_credentials::{DeviceName, Fingerprint, Millis, NodeId, State, TenantName};
 use revoq_message_log::query::{self as log, PersistentSession, SubscriptionInfo};
-use revoq_message_log::{Client, DiscardTarget, LogCommand, Position};
+use revoq_message_log::{Client, DiscardTarget, LogCommand, Position, SessionRef};
 use revoq_proto::convert::{parse, parse_optional};
 use revoq_proto::v1;
 use revoq_proto::v1::kept_session::Subscription;
@@ -84,7 +84,8 @@ impl AdminOperations {
         let reach = tenant.as_ref().map_or(AccessTarget::Visible, AccessTarget::Tenant);
         let permit = self.access.permit_on(caller, AdminAction::ShowSessions, reach)?;
         let tenant = tenant.or_else(|| permit.tenant().cloned());
-        let (states, now) = (self.read_messages(permit, SESSIONS_NOT_IN_LOG).await?, self.now());
+        let states = self.read_messages(permit, SESSIONS_NOT_IN_LOG).await?;
+        let now = self.now();
         let mask = self.token_mask().await;
         run_blocking(move || states.search(tenant.as_ref(), &request, &mask, now)).await
     }
@@ -103,12 +104,14 @@ impl AdminOperations {
         {
             return Ok(vec![None; connections.len()]);
         }
-        let (states, now) = (self.read_messages(permit, SESSIONS_NOT_IN_LOG).await?, self.now());
+        let states = self.read_messages(permit, SESSIONS_NOT_IN_LOG).await?;
+        let now = self.now();
         let mask = self.token_mask().await;
         let describe = move |one: &v1::Session| {
             let client = Client { tenant: &one.tenant, device: &one.device, id: &one.client_id };
             states.describe(
-                (&client, &mask),
+                &client,
+                &mask,
                 &mut (MESSAGES_COUNTED_MAX / count, BYTES_COUNTED_MAX / count as u64),
                 now,
             )
@@ -142,7 +145,8 @@ impl AdminOperations {
         }
         let real_id = self.real_id(permit, &request).await?;
         self.audit_purge(permit, &session).await?;
-        let (number, disconnects) = (Position(session.session), request.disconnect);
+        let number = Position(session.session);
+        let disconnects = request.disconnect;
         let client = Client { id: &real_id, ..client(&request) };
         self.discard(&DiscardTarget::Session { client, number, disconnects }).await?;
         // Report an unknown outcome: a caller that is told that nothing happened would retry.
@@ -163,10 +167,12 @@ impl AdminOperations {
         request: &v1::PurgeSessionRequest,
         number: u64,
     ) -> Result<Option<v1::KeptSession>, Error> {
-        let (states, now) = (self.read_messages(permit, SESSIONS_NOT_IN_LOG).await?, self.now());
-        let (request, mask) = (request.clone(), self.token_mask().await);
+        let states = self.read_messages(permit, SESSIONS_NOT_IN_LOG).await?;
+        let now = self.now();
+        let request = request.clone();
+        let mask = self.token_mask().await;
         let found = run_blocking(move || {
-            states.describe((&client(&request), &mask), &mut (MESSAGES_COUNTED_MAX, BYTES_COUNTED_MAX), now)
+            states.describe(&client(&request), &mask, &mut (MESSAGES_COUNTED_MAX, BYTES_COUNTED_MAX), now)
         });
         Ok(found.await?.filter(|found| number == 0 || found.session == number))
     }
@@ -177,7 +183,8 @@ impl AdminOperations {
         request: &v1::PurgeSessionRequest,
     ) -> Result<String, Error> {
         let states = self.read_messages(permit, SESSIONS_NOT_IN_LOG).await?;
-        let (request, mask) = (request.clone(), self.token_mask().await);
+        let request = request.clone();
+        let mask = self.token_mask().await;
         run_blocking(move || Ok(mask.real_id(&states, &client(&request))?)).await
     }
 
@@ -194,7 +201,7 @@ impl AdminOperations {
         let at_least = if session.has_more { "at least " } else { "" };
         let detail = format!("client {client_id}, with {at_least}{messages} waiting messages");
         self.without_change_rate()
-            .audit(permit, "session.purge", (subject, Some(&tenant.parse()?)), detail)
+            .audit(permit, "session.purge", subject, Some(&tenant.parse()?), detail)
             .await
     }
 
@@ -254,8 +261,8 @@ impl CredentialAndMessageState {
         let mut found = v1::ShowSessionsResponse { time_ms: now.0, ..Default::default() };
         // An empty token precedes every tenant.
         let from = SessionSearchCursor::from(criteria.page_token.as_str());
-        let (mut scan_budget, mut counted) =
-            (SESSIONS_SCANNED_MAX, (MESSAGES_COUNTED_MAX, BYTES_COUNTED_MAX));
+        let mut scan_budget = SESSIONS_SCANNED_MAX;
+        let mut counted = (MESSAGES_COUNTED_MAX, BYTES_COUNTED_MAX);
         let tenants = match tenant {
             Some(tenant) => vec![tenant.to_string()],
             None => log::tenants(&self.messages)?,
@@ -269,20 +276,21 @@ impl CredentialAndMessageState {
             }
             let after = from.device.as_deref().filter(|_| from.tenant == tenant);
             let owner = token.as_ref().filter(|token| token.tenant.as_str() == tenant);
-            let (devices, next) = match criteria
-                .device
-                .clone()
-                .or_else(|| owner.map(|token| token.device.to_string()))
-            {
-                Some(device) => (vec![device], None),
-                None => {
-                    let most = (room, &mut scan_budget);
-                    log::devices_with_client_id(&self.messages, &tenant, &criteria.client_id, after, most)?
-                }
-            };
+            let (devices, next) =
+                match criteria.device.clone().or_else(|| owner.map(|token| token.device.to_string())) {
+                    Some(device) => (vec![device], None),
+                    None => log::devices_with_client_id(
+                        &self.messages,
+                        &tenant,
+                        &criteria.client_id,
+                        after,
+                        room,
+                        &mut scan_budget,
+                    )?,
+                };
             for device in devices {
                 let client = Client { tenant: &tenant, device: &device, id: &criteria.client_id };
-                found.sessions.extend(self.describe((&client, mask), &mut counted, now)?);
+                found.sessions.extend(self.describe(&client, mask, &mut counted, now)?);
             }
             if next.is_some() {
                 found.next_page_token = SessionSearchCursor { tenant, device: next }.to_string();
@@ -296,14 +304,16 @@ impl CredentialAndMessageState {
     /// remaining budget for counting backlogs.
     pub(crate) fn describe(
         &self,
-        (client, mask): (&Client<'_>, &TokenMask),
+        client: &Client<'_>,
+        mask: &TokenMask,
         (messages, bytes): &mut (usize, u64),
         now: Millis,
     ) -> Result<Option<v1::KeptSession>, Error> {
         let id = mask.real_id(self, client)?;
         let client = &Client { id: &id, ..*client };
         let Some(stored) = log::persistent_session(&self.messages, client)? else { return Ok(None) };
-        let backlog = log::backlog(&self.messages, (client.tenant, stored.number), (*messages, *bytes))?;
+        let session = SessionRef { tenant: client.tenant, number: stored.number };
+        let backlog = log::backlog(&self.messages, session, *messages, *bytes)?;
         *messages = messages.saturating_sub(usize::try_from(backlog.messages).unwrap_or(usize::MAX));
         *bytes = bytes.saturating_sub(backlog.bytes);
         let node = stored.holder.map(|holder| self.node(holder.node)).transpose()?;

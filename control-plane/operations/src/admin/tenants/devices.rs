@@ -22,7 +22,8 @@ impl AdminOperations {
         request: v1::CreateDeviceRequest,
     ) -> Result<v1::CreateDeviceResponse, Error> {
         let tenant = parse("tenant", &request.tenant)?;
-        let (name, labels) = (request.name.parse()?, labels("labels", &request.labels)?);
+        let name = request.name.parse()?;
+        let labels = labels("labels", &request.labels)?;
         let permit = self.access.permit_in(caller, AdminAction::CreateDevice, &tenant)?;
         let created = self.now();
         let device =
@@ -38,7 +39,8 @@ impl AdminOperations {
         caller: &AuthenticatedCaller,
         request: v1::SetLabelsRequest,
     ) -> Result<v1::ChangeResponse, Error> {
-        let (tenant, name) = (parse("tenant", &request.tenant)?, request.name.parse()?);
+        let tenant = parse("tenant", &request.tenant)?;
+        let name = request.name.parse()?;
         let remove = request.remove.iter().map(|key| parse("remove", key)).collect::<Result<Vec<_>, _>>()?;
         let set = labels("set", &request.set)?;
         let permit = self.access.permit_in(caller, AdminAction::SetLabels, &tenant)?;
@@ -86,7 +88,8 @@ impl AdminOperations {
         if found.len() == limit || matches!(found.as_slice(), [only] if only.name.as_str() == text) {
             return Ok(found);
         }
-        let (tenant, text) = (tenant.clone(), text.to_owned());
+        let tenant = tenant.clone();
+        let text = text.to_owned();
         run_blocking(move || {
             let search =
                 DeviceSearch { text: &text, label: None, state: None, among: None, order: DeviceOrder::Name };
@@ -106,7 +109,8 @@ impl AdminOperations {
         caller: &AuthenticatedCaller,
         request: v1::DeviceName,
     ) -> Result<v1::ShowDeviceResponse, Error> {
-        let (tenant, name) = (parse("tenant", &request.tenant)?, request.name.parse()?);
+        let tenant = parse("tenant", &request.tenant)?;
+        let name = request.name.parse()?;
         let reader = self.read_in(caller, AdminAction::ShowDevice, &tenant).await?;
         let device = query::device(&reader, &tenant, &name)?
             .ok_or_else(|| Error::NotFound { what: "device", value: format!("{tenant}/{name}") })?;

@@ -47,7 +47,8 @@ impl AdminOperations {
 
 /// Returns every tenant, sorted by name.
 pub(super) fn all(reader: &dyn Reader) -> Result<Vec<Tenant>, ReadError> {
-    let (mut tenants, mut token) = (Vec::new(), None);
+    let mut tenants = Vec::new();
+    let mut token = None;
     loop {
         let page = query::list_tenants(reader, PAGE_SIZE_MAX, token.as_ref())?;
         tenants.extend(page.items);

@@ -21,7 +21,8 @@ impl DeviceQueries for AdminOperations {
         limit: usize,
     ) -> Result<Vec<DeviceCredential>, ApiError> {
         let permit = self.access.permit(caller, AdminAction::ShowCertificate)?;
-        let (reader, tenant) = (self.read(permit).await?, permit.tenant().cloned());
+        let reader = self.read(permit).await?;
+        let tenant = permit.tenant().cloned();
         Ok(run_blocking(move || Ok(search::credentials(&reader, tenant.as_ref(), &query, limit)?)).await?)
     }
 

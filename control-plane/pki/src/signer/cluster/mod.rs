@@ -92,8 +92,10 @@ impl ClusterAuthority {
     pub fn open(signer: SealedKeySigner, cluster: &Cluster) -> Result<ClusterAuthority, Error> {
         let (issuing, sealed_key) = unpack(&cluster.sealed_authority_key)
             .ok_or_else(|| Error::corrupt("the cluster authority", "the issuing certificate is truncated"))?;
-        let (issuing, sealed_key) = (issuing.to_vec(), sealed_key.to_vec());
-        let (root, renewals) = (cluster.authority_der.clone(), AuthorityRenewals::default());
+        let issuing = issuing.to_vec();
+        let sealed_key = sealed_key.to_vec();
+        let root = cluster.authority_der.clone();
+        let renewals = AuthorityRenewals::default();
         Ok(ClusterAuthority { signer, root, issuing, sealed_key, renewals })
     }
 
@@ -201,7 +203,8 @@ impl ClusterAuthority {
     }
 
     fn sign(&self, mut leaf: LeafProfile, now: Millis) -> Result<Vec<Vec<u8>>, Error> {
-        let (end, is_replica) = (validity(&self.issuing)?.not_after, leaf.usage == LeafKeyUsage::Both);
+        let end = validity(&self.issuing)?.not_after;
+        let is_replica = leaf.usage == LeafKeyUsage::Both;
         if !is_replica {
             if end <= now {
                 return Err(Error::Precondition(format!(

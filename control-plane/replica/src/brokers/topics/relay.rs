@@ -108,7 +108,8 @@ impl BrokerNodes {
         request: &v1::PublishMessageRequest,
         slot: Option<&Arc<RequestSlot>>,
     ) -> Option<Relayed> {
-        let (mut watchers, now) = (self.fencing.watchers.all(), moment());
+        let mut watchers = self.fencing.watchers.all();
+        let now = moment();
         // A healthy node renews its lease three times per period. One that has missed a renewal is tried last.
         let settings = self.state.stale_read().ok().and_then(|state| query::settings(&state).ok());
         let silence_max = settings.unwrap_or_default().lease / 2;
@@ -151,8 +152,8 @@ impl BrokerNodes {
     fn stream_to(&self, address: String) -> mpsc::Sender<UnsentRequest> {
         let mut streams = self.relays.replicas.lock();
         let stream = streams.entry(address).or_insert_with_key(|address| {
-            let ((sender, requests), (messages, outbound)) =
-                (mpsc::channel(REQUESTS_MAX), mpsc::channel(QUEUED_MAX));
+            let (sender, requests) = mpsc::channel(REQUESTS_MAX);
+            let (messages, outbound) = mpsc::channel(QUEUED_MAX);
             let channel = self.state.peers.channel(address);
             self.tasks.spawn(async move {
                 let open =
@@ -247,8 +248,8 @@ impl PublishRelay for RelayService {
         let AuthenticatedCaller::Broker { node, .. } = caller(&request) else {
             return Err(Status::permission_denied("only broker nodes may publish for the API"));
         };
-        let ((sender, requests), (messages, outbound)) =
-            (mpsc::channel(REQUESTS_MAX), mpsc::channel(QUEUED_MAX));
+        let (sender, requests) = mpsc::channel(REQUESTS_MAX);
+        let (messages, outbound) = mpsc::channel(QUEUED_MAX);
         let mut streams = self.0.relays.brokers.lock();
         streams.retain(|_, stream| !stream.is_closed());
         streams.insert(node.0, sender);
@@ -260,9 +261,11 @@ impl PublishRelay for RelayService {
         &self,
         request: Request<Streaming<v1::RelayedMessage>>,
     ) -> Result<Response<Self::ForwardStream>, Status> {
-        let (brokers, (results, outbound)) = (Arc::clone(&self.0), mpsc::channel(QUEUED_MAX));
+        let brokers = Arc::clone(&self.0);
+        let (results, outbound) = mpsc::channel(QUEUED_MAX);
         let forward = move |v1::RelayedMessage { number, request }| {
-            let (brokers, results) = (Arc::clone(&brokers), results.clone());
+            let brokers = Arc::clone(&brokers);
+            let results = results.clone();
             async move {
                 let result = brokers.relay_here(&request.unwrap_or_default(), None).await;
                 let sent = results.send(v1::RelayedResult { number, result }).await;

@@ -28,7 +28,8 @@ impl BrokerNodes {
     pub fn follow<C>(
         self: &Arc<BrokerNodes>,
         followed: &FollowSelector,
-        (tap, tapped): (MessageTap, mpsc::Receiver<v1::PeerTapped>),
+        tap: MessageTap,
+        tapped: mpsc::Receiver<v1::PeerTapped>,
         check: C,
     ) -> ReceiverStream<Result<v1::FollowUpdate, Status>>
     where
@@ -64,7 +65,8 @@ impl BrokerNodes {
         holder: Option<TenantName>,
         copies: mpsc::Sender<v1::PeerTapped>,
     ) {
-        let (mut tasks, mut asked) = (JoinSet::new(), HashMap::<u64, AbortHandle>::new());
+        let mut tasks = JoinSet::new();
+        let mut asked = HashMap::<u64, AbortHandle>::new();
         loop {
             // Retry replicas whose stream has ended. Their address may have changed.
             asked.retain(|_, task| !task.is_finished());

@@ -109,7 +109,8 @@ impl ArchivedAudit {
     /// Logs and lists the denials after the revision `kept`, and the revisions whose denials are unknown.
     pub(super) async fn denials_after(self, kept: u64) -> Result<Vec<String>, Error> {
         run_blocking(move || {
-            let (mut list, mut count) = (Vec::new(), 0_usize);
+            let mut list = Vec::new();
+            let mut count = 0_usize;
             let end = self.scan(kept, &mut |item| {
                 if let Some(denial) = item.denial() {
                     warn!("the restore drops {denial}");
@@ -132,7 +133,8 @@ impl ArchivedAudit {
         mut after: u64,
         visit: &mut dyn FnMut(AuditItem<'_>) -> ControlFlow<()>,
     ) -> Result<u64, Error> {
-        let (mut segments, mut end) = (Vec::<Segment>::new(), after);
+        let mut segments = Vec::<Segment>::new();
+        let mut end = after;
         for segment in &self.catalog.segments {
             if segment.name.last > end {
                 end = segment.name.last;

@@ -28,14 +28,16 @@ pub(super) struct BackupReader {
 impl BackupReader {
     /// `total_bytes` includes any segments that follow.
     pub(super) fn open(
-        (path, file): (PathBuf, BackupFile),
+        path: PathBuf,
+        file: BackupFile,
         secrets: &[Secret],
         total_bytes: u64,
     ) -> Result<(BackupReader, Keyring), Error> {
         let unusable = |reason| Error::Backup { path: path.clone(), reason };
         let (summary, mut chunks) = open_backup(secrets, file).map_err(unusable)?;
         let keyring = Zeroizing::new(chunks.next_chunk().map_err(unusable)?.unwrap_or_default());
-        let (progress, rows) = (RestoreProgress::new(total_bytes), Vec::new().into_iter());
+        let progress = RestoreProgress::new(total_bytes);
+        let rows = Vec::new().into_iter();
         Ok((BackupReader { summary, progress, path, chunks, rows }, Keyring::decode(&keyring)?))
     }
 

@@ -26,8 +26,10 @@ const SCRATCH_DIRECTORY: &str = "archived";
 /// was read completely.
 pub(crate) async fn catch_up(
     survivor: &mut Survivor,
-    (data, keyring): (&DataDirectory, &Keyring),
-    (sources, memory): (&[RestoreSource], MemoryBudget),
+    data: &DataDirectory,
+    keyring: &Keyring,
+    sources: &[RestoreSource],
+    memory: MemoryBudget,
 ) -> Result<(), Error> {
     let path = data.state().join(SCRATCH_DIRECTORY);
     if path.exists() {
@@ -61,7 +63,7 @@ pub(crate) async fn catch_up(
             continue;
         };
         let scratch = ScratchStore::create(path.clone(), memory)?;
-        let merged = merge(survivor, (data, keyring), (source, &archive, &plan), &scratch.store).await;
+        let merged = merge(survivor, data, keyring, source, &archive, &plan, &scratch.store).await;
         scratch.close().await;
         merged.map_err(advise)?;
     }
@@ -73,7 +75,9 @@ async fn needed_files(
     state: StateReader,
     keyring: &Keyring,
 ) -> Result<Option<(Archive, Plan)>, Error> {
-    let (own, applied, digest) = (history(&state, keyring)?, state.applied(), state.digest());
+    let own = history(&state, keyring)?;
+    let applied = state.applied();
+    let digest = state.digest();
     let has_keys = query::sealing_keys(&state)?.needed().all(|id| keyring.key(id).is_ok());
     let (archive, catalog) = source.list().await?;
     catalog.check_cluster(own.cluster)?;
@@ -103,11 +107,14 @@ async fn needed_files(
 
 async fn merge(
     survivor: &mut Survivor,
-    (data, keyring): (&DataDirectory, &Keyring),
-    (source, archive, plan): (&RestoreSource, &Archive, &Plan),
+    data: &DataDirectory,
+    keyring: &Keyring,
+    source: &RestoreSource,
+    archive: &Archive,
+    plan: &Plan,
     scratch: &Store,
 ) -> Result<(), Error> {
-    let archived = rebuild_plan(source, (archive, plan), scratch).await?;
+    let archived = rebuild_plan(source, archive, plan, scratch).await?;
     if history(&archived.reader()?, &archived.keyring)? != history(&survivor.reader()?, keyring)? {
         return Err(archived.base.unusable("this backup is from another cluster or epoch: move it away"));
     }

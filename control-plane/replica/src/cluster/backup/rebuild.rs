@@ -63,7 +63,7 @@ pub struct RebuiltState {
 pub async fn rebuild(source: &RestoreSource, store: &Store) -> Result<RebuiltState, Error> {
     if source.is_archive() {
         let (archive, catalog) = source.list().await?;
-        return rebuild_plan(source, (&archive, &source.plan(&catalog, None)?), store).await;
+        return rebuild_plan(source, &archive, &source.plan(&catalog, None)?, store).await;
     }
     let file = File::open(&source.path).map_err(|error| {
         let text = format!(
@@ -79,14 +79,15 @@ pub async fn rebuild(source: &RestoreSource, store: &Store) -> Result<RebuiltSta
         return Err(source.unusable("a backup file holds only one revision: name its directory instead"));
     }
     let bytes = file.metadata().map_err(Error::file(&source.path))?.len();
-    let base =
-        BackupReader::open((source.path.clone(), Box::new(BufReader::new(file))), &source.secrets, bytes)?;
-    RebuiltState::load(base, store).await?.finish()
+    let (base, keyring) =
+        BackupReader::open(source.path.clone(), Box::new(BufReader::new(file)), &source.secrets, bytes)?;
+    RebuiltState::load(base, keyring, store).await?.finish()
 }
 
 pub(super) async fn rebuild_plan(
     source: &RestoreSource,
-    (archive, plan): (&Archive, &Plan),
+    archive: &Archive,
+    plan: &Plan,
     store: &Store,
 ) -> Result<RebuiltState, Error> {
     let path = archive.location().path(&plan.base.name);
@@ -96,13 +97,14 @@ pub(super) async fn rebuild_plan(
         Error::Backup { path, reason } => Error::Backup { path, reason: format!("{reason}. {BASE_ADVICE}") },
         error => error,
     };
-    let base = BackupReader::open(
-        (path.into(), Box::new(archive.download(&plan.base))),
+    let (base, keyring) = BackupReader::open(
+        path.into(),
+        Box::new(archive.download(&plan.base)),
         &source.secrets,
         plan.bytes(),
     )
     .map_err(advise)?;
-    let mut state = RebuiltState::load(base, store).await.map_err(advise)?;
+    let mut state = RebuiltState::load(base, keyring, store).await.map_err(advise)?;
     let own = history(&state.reader()?, &state.keyring)?;
     let first = plan.segments.first().map(|segment| segment.name);
     if plan.cluster.is_some_and(|cluster| cluster != own.cluster)
@@ -139,10 +141,7 @@ fn archived_writes(
 }
 
 impl RebuiltState {
-    async fn load(
-        (mut base, keyring): (BackupReader, Keyring),
-        store: &Store,
-    ) -> Result<RebuiltState, Error> {
+    async fn load(mut base: BackupReader, keyring: Keyring, store: &Store) -> Result<RebuiltState, Error> {
         let seed = store.begin_seed(GROUP)?;
         seed.write(&mut base).await?;
         let header = &base.summary.header;
@@ -162,7 +161,8 @@ impl RebuiltState {
             .until(source.until.unwrap_or(u64::MAX));
         self.seed.write(archived_writes(archive, &mut changes, &mut self.base)).await?;
         if let Some(end) = changes.end() {
-            let (header, digest) = (end.header, Some(Fingerprint(end.header.digest)));
+            let header = end.header;
+            let digest = Some(Fingerprint(end.header.digest));
             self.point = RestorePoint { revision: header.name.last, time: header.time, digest };
             self.keyring = Arc::new(Keyring::decode(&end.keyring)?);
         }
@@ -194,8 +194,8 @@ impl RebuiltState {
         else {
             return Ok(self);
         };
-        let (other, own) =
-            (RestoreSource::whole(path, source.secrets.clone()), history(&self.reader()?, &self.keyring)?);
+        let other = RestoreSource::whole(path, source.secrets.clone());
+        let own = history(&self.reader()?, &self.keyring)?;
         let listed = other.list().await;
         match listed.and_then(|(archive, catalog)| Ok((archive, catalog.chain(own, self.point.revision)?))) {
             Ok((_, segments)) if segments.is_empty() => {}
@@ -212,7 +212,8 @@ impl RebuiltState {
     fn finish(self) -> Result<RebuiltState, Error> {
         self.seed
             .set_origin(self.point.revision, self.point.digest.map(|digest| digest.0).unwrap_or_default())?;
-        let (reader, known) = (self.reader()?, features::known());
+        let reader = self.reader()?;
+        let known = features::known();
         let unknown: Vec<_> =
             query::features(&reader)?.into_iter().filter(|name| !known.contains(name)).collect();
         if !unknown.is_empty() {

@@ -26,7 +26,8 @@ use crate::state::{AWAITS_REPLAY, MESSAGES_GROUP};
 /// Fills the data directory of the first replica. Returns `member` with its node number and cluster name.
 #[boxed]
 pub async fn restore(
-    (roster, memory): (Option<&Roster>, MemoryBudget),
+    roster: Option<&Roster>,
+    memory: MemoryBudget,
     source: &RestoreSource,
     data: &DataDirectory,
     mut member: ReplicaMetadata,
@@ -46,7 +47,7 @@ pub async fn restore(
         data.write_keyring(&key.encode())?;
         mark_recent_certificates(&seed, now).await?;
         let bootstrapper = RestoreBootstrapper { roster, data, key, now, is_drill: source.is_drill, dropped };
-        let beginning = bootstrapper.begin(&seed.reader()?, (point, archive, &base.summary), &mut member)?;
+        let beginning = bootstrapper.begin(&seed.reader()?, point, archive, &base.summary, &mut member)?;
         seed.finish(beginning).await?;
         Ok::<_, Error>((point, base))
     };
@@ -60,7 +61,7 @@ pub async fn restore(
         // Like a recovered log, the restored message log starts above the last index of the lost log, however
         // old the backup is.
         let time = base.summary.header.time;
-        let index = epoch::first_index((applied, time), now);
+        let index = epoch::first_index(applied, time, now);
         let beginning =
             Beginning { index, node: member.node, address: member.address.clone(), writes: Vec::new() };
         let store = Store::open_with(data.messages(), memory.message_store())?;
@@ -107,7 +108,9 @@ impl RestoreBootstrapper<'_> {
     fn begin(
         self,
         reader: &StateReader,
-        (point, archive, summary): (RestorePoint, Option<RestoredArchive>, &Summary),
+        point: RestorePoint,
+        archive: Option<RestoredArchive>,
+        summary: &Summary,
         member: &mut ReplicaMetadata,
     ) -> Result<Beginning, Error> {
         let RestoreBootstrapper { roster, data, key, now, is_drill, dropped } = self;
@@ -121,8 +124,9 @@ impl RestoreBootstrapper<'_> {
         // `Restore` assigns the node number.
         let node = replica.node(NodeId::default(), member, now)?;
         let replicas = roster.map(Roster::seats).unwrap_or_default();
-        let (revision, time) = (Revision(point.revision), point.time);
-        let index = epoch::first_index((revision.0, time), now);
+        let revision = Revision(point.revision);
+        let time = point.time;
+        let index = epoch::first_index(revision.0, time, now);
         let mut state = RestoredState { backup: reader, changes: WriteBuffer::default(), index, now };
         let restored =
             state.apply(Operation::Restore { node, replicas, ticket_keys, revision, time, archive })?;
@@ -168,7 +172,9 @@ impl RestoredState<'_> {
     /// Stores and audits an option of the restore.
     fn record_option(&mut self, write: Write, action: &str, detail: String) -> Result<(), Error> {
         self.changes.extend(vec![write]);
-        let (action, subject, code) = (action.to_owned(), "cluster".to_owned(), "ok".to_owned());
+        let action = action.to_owned();
+        let subject = "cluster".to_owned();
+        let code = "ok".to_owned();
         self.apply(Operation::RecordRefusal { action, subject, code, detail, target: None }).map(drop)
     }
 }

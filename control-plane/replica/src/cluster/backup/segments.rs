@@ -68,7 +68,8 @@ impl SegmentSender {
         if self.state.is_drill() {
             return Err(Error::Precondition(DRILL.to_owned()));
         }
-        let (history, target) = (history(&reader, &self.key)?, reader.applied());
+        let history = history(&reader, &self.key)?;
+        let target = reader.applied();
         if request.cluster.is_some_and(|cluster| cluster != history.cluster.0) {
             return Err(Error::Precondition(FOREIGN.to_owned()));
         }
@@ -81,7 +82,8 @@ impl SegmentSender {
         }
         drop(reader);
         let Some(keyring) = self.keyring_in(&request.backup_start) else { return Ok(Some(OTHER_SECRET)) };
-        let (mut after, mut digest) = (request.after, request.digest.to_vec());
+        let mut after = request.after;
+        let mut digest = request.digest.to_vec();
         loop {
             let page = match self.state.group.journal(after, SEGMENT_BYTES) {
                 Err(revoq_consensus::Error::Compacted { .. }) => return Ok(Some(COMPACTED)),

@@ -81,7 +81,9 @@ struct BackupWriter<'a> {
 
 impl BackupWriter<'_> {
     fn rows(&mut self, reader: &StateReader, is_last: bool) -> Result<(), Error> {
-        let (mut rows, mut bytes, mut sent) = (Vec::<BackupRow>::new(), 0, Ok(()));
+        let mut rows = Vec::<BackupRow>::new();
+        let mut bytes = 0;
+        let mut sent = Ok(());
         let read = reader.each_row(|key, value| {
             rows.push((key.to_vec().into(), value.to_vec().into()));
             bytes += key.len() + value.len();

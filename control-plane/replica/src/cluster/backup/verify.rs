@@ -68,7 +68,8 @@ pub async fn verify(
         Ok(earlier) => earlier,
         Err(reason) => return Ok(Verification { point, compared: Err(reason) }),
     };
-    let (name, mut opens) = (earlier.base.name.clone(), false);
+    let name = earlier.base.name.clone();
+    let mut opens = false;
     for secret in &source.secrets {
         opens |= archive.can_open(&name, secret).await?;
     }
@@ -115,7 +116,7 @@ impl TrialRestore<'_> {
             .map_err(|error| Error::Precondition(format!("{error}; set TMPDIR to a writable directory")))?;
         let trial = async {
             let state = match plan {
-                Some(plan) => rebuild_plan(self.source, plan, &scratch.store).await?,
+                Some((archive, plan)) => rebuild_plan(self.source, archive, plan, &scratch.store).await?,
                 None => rebuild(self.source, &scratch.store).await?,
             };
             inspect(state).await

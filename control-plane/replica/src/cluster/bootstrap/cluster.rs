@@ -32,7 +32,8 @@ pub struct NewCluster {
 
 /// Generates keys and certificates, and writes them to the data directory.
 pub fn create_cluster(
-    (name, roster): (Option<&str>, Option<&Roster>),
+    name: Option<&str>,
+    roster: Option<&Roster>,
     data: &DataDirectory,
     member: impl FnOnce(u64, String) -> ReplicaMetadata,
     now: Millis,

@@ -91,7 +91,8 @@ impl Cluster {
     }
 
     async fn update_keyring(&self, change: impl FnOnce(&mut KeysById) + Send + 'static) -> Result<(), Error> {
-        let (keyring, data) = (self.seal.clone(), self.state.data.clone());
+        let keyring = self.seal.clone();
+        let data = self.state.data.clone();
         run_blocking(move || keyring.update(change, |encoded| data.write_keyring(encoded))).await
     }
 }

@@ -161,7 +161,8 @@ impl RaftGroupSurvey {
         if self.leader.is_some() {
             return None;
         }
-        let (kind, command) = (self.kind, self.kind.recovery_command());
+        let kind = self.kind;
+        let command = self.kind.recovery_command();
         if self.has_quorum() {
             return Some(format!(
                 "{kind} is electing a leader; if this lasts, check the network between the replicas"

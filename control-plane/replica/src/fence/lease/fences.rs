@@ -31,8 +31,8 @@ struct FenceMonitor {
     last_hash: Option<u64>,
     complete: bool,
     next_update: Instant,
-    /// The same instant on both clocks, so that reported times stay stable when the wall clock is adjusted.
-    begun: (MonotonicTime, u64),
+    /// Keeps the reported times stable when the wall clock is adjusted.
+    begun: ClockAnchor,
 }
 
 impl LeaseKeeper {
@@ -59,7 +59,7 @@ impl LeaseKeeper {
             last_hash: None,
             complete: false,
             next_update: Instant::now(),
-            begun: (moment(), self.clock.now().0),
+            begun: ClockAnchor { monotonic: moment(), wall_ms: self.clock.now().0 },
             keeper: Arc::clone(self),
         };
         Ok(unfold(Some(monitor), |monitor| async move {
@@ -97,7 +97,8 @@ impl FenceMonitor {
     /// Returns the update to send now, or else when to check again if nothing changes.
     fn check(&mut self) -> Result<FenceCheck, Status> {
         let now = moment();
-        let (nodes, target) = (&mut self.waiting, self.target);
+        let nodes = &mut self.waiting;
+        let target = self.target;
         let (until, lines) = self.keeper.leases(|leases| {
             if leases.term() != Some(self.term) {
                 return Err(leader_changed());
@@ -151,11 +152,7 @@ fn wake_after(moment: Option<MonotonicTime>, now: MonotonicTime) -> Instant {
     Instant::now() + left + Duration::from_millis(1)
 }
 
-fn fence_node(
-    line: NodeFenceStatus,
-    applied: Option<MonotonicTime>,
-    begun: (MonotonicTime, u64),
-) -> FenceNode {
+fn fence_node(line: NodeFenceStatus, applied: Option<MonotonicTime>, begun: ClockAnchor) -> FenceNode {
     let (state, until) = match line.status {
         FenceStatus::Waiting { until } => (FenceState::Waiting, Some(until)),
         FenceStatus::Confirmed => (FenceState::Confirmed, None),
@@ -171,14 +168,24 @@ fn fence_node(
         sessions_cut: line.cut.map_or(0, |cut| cut.sessions),
         gate_micros: line.cut.map_or(0, |cut| micros(cut.gate)),
         confirmed_micros: confirmed.map_or(0, |(received, applied)| micros(received.saturating_sub(applied))),
-        until_ms: until.map_or(0, |until| wall_at(until, begun)),
+        until_ms: until.map_or(0, |until| begun.wall_at(until)),
         exited: line.status == FenceStatus::Exited,
         declared_dead_by: line.declared_dead_by.unwrap_or_default(),
     }
 }
 
-/// Converts a moment to wall-clock time, given one instant on both clocks.
-pub(crate) fn wall_at(moment: MonotonicTime, (then, then_ms): (MonotonicTime, u64)) -> u64 {
-    let (ahead, behind) = (millis(moment.saturating_sub(then)), millis(then.saturating_sub(moment)));
-    then_ms.saturating_add(ahead).saturating_sub(behind)
+/// The same instant on both clocks.
+#[derive(Clone, Copy)]
+pub(super) struct ClockAnchor {
+    pub(super) monotonic: MonotonicTime,
+    pub(super) wall_ms: u64,
+}
+
+impl ClockAnchor {
+    /// Converts a moment to wall-clock time.
+    pub(super) fn wall_at(self, moment: MonotonicTime) -> u64 {
+        let ahead = millis(moment.saturating_sub(self.monotonic));
+        let behind = millis(self.monotonic.saturating_sub(moment));
+        self.wall_ms.saturating_add(ahead).saturating_sub(behind)
+    }
 }

@@ -55,7 +55,7 @@ pub(super) struct LeaseTable {
 }
 
 impl LeaseTable {
-    fn record_history(&mut self, (revision, history): (u64, Vec<PastSetting>)) {
+    fn record_history(&mut self, revision: u64, history: &[PastSetting]) {
         self.settings_at = revision;
         for changes in history.chunk_by(|a, b| a.revision == b.revision) {
             for past in changes {
@@ -312,8 +312,8 @@ impl LeaseKeeper {
         if table.restored != restored {
             // A broker may still use an earlier value of a setting, if it has not received the change yet.
             self.backend.each_event_after(table.settings_at, &mut |event| self.marks.record(event))?;
-            if let Some(history) = self.backend.lease_history()? {
-                table.record_history(history);
+            if let Some((revision, history)) = self.backend.lease_history()? {
+                table.record_history(revision, &history);
             }
             self.take_settings(table);
             let (revision, settings) = self.backend.settings()?;

@@ -7,7 +7,6 @@ mod served;
 mod status;
 
 pub(crate) use backend::LeaseBackend;
-pub(crate) use fences::wall_at;
 pub(crate) use keeper::LeaseKeeper;
 pub(crate) use leader_tasks::{DueLeaderTasks, run_leader_tasks};
 pub(crate) use served::LeaseGrantSink;

@@ -7,8 +7,8 @@ use revoq_lease::{NodeLeaseState, NodeLeaseStatus};
 use revoq_proto::v1::BrokerLease;
 use tonic::Status;
 
+use super::fences::ClockAnchor;
 use super::keeper::{LeaseKeeper, not_leader};
-use super::wall_at;
 use crate::clock::moment;
 
 /// The extra time that an absent broker gets to renew its lease, because a new leader may not have heard from
@@ -18,7 +18,8 @@ const ABSENT_AFTER: Duration = Duration::from_secs(2);
 impl LeaseKeeper {
     /// Returns the leader's lease status of each broker. Fails if this replica is not the leader.
     pub fn status(&self) -> Result<Vec<BrokerLease>, Status> {
-        let (now, wall) = (moment(), self.clock.now().0);
+        let now = moment();
+        let anchor = ClockAnchor { monotonic: now, wall_ms: self.clock.now().0 };
         self.with(|table| {
             table.leases.term().ok_or_else(not_leader)?;
             let lease = |line: NodeLeaseStatus| BrokerLease {
@@ -27,7 +28,7 @@ impl LeaseKeeper {
                 status: line.state.name().to_owned(),
                 revision: line.revision,
                 sessions: line.sessions,
-                lease_until_ms: line.until.map_or(0, |until| wall_at(until, (now, wall))),
+                lease_until_ms: line.until.map_or(0, |until| anchor.wall_at(until)),
                 is_leaving: line.state == NodeLeaseState::Fresh
                     && table.served.get(&line.node).is_some_and(|served| served.is_leaving),
                 no_link_to: match (line.state, table.served.get(&line.node)) {

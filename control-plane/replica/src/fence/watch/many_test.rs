@@ -14,7 +14,8 @@ use super::snapshot::tests::state;
 /// Reads until the event at revision `last`. Returns the revisions of all events, and the number of
 /// snapshots.
 async fn read_to(broker: &mut TestBroker, last: u64) -> (Vec<u64>, usize) {
-    let (mut seen, mut snapshots) = (Vec::new(), 0);
+    let mut seen = Vec::new();
+    let mut snapshots = 0;
     while seen.last() != Some(&last) {
         let heard = broker.receive_summary().await;
         match heard.split_once(' ').expect("a kind and revisions") {

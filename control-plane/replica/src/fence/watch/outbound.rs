@@ -124,8 +124,8 @@ impl OutboundWatchStream {
             if let Some(message) = self.ready()? {
                 self.watcher.taken();
                 let clock = &self.context.clock;
-                let (time_ms, cluster_time_ms) =
-                    (clock.local().now().0, clock.verified().unwrap_or_default().0);
+                let time_ms = clock.local().now().0;
+                let cluster_time_ms = clock.verified().unwrap_or_default().0;
                 return Ok(ControlMessage { message: Some(message), time_ms, cluster_time_ms });
             }
             if self.wants_snapshot.is_none() {

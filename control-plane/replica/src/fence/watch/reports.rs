@@ -77,7 +77,8 @@ mod tests {
 
     #[test]
     fn nodes_wait_until_the_others_have_reported_or_had_their_time() {
-        let (reports, at) = (DenialReports::default(), MonotonicTime::from_secs);
+        let reports = DenialReports::default();
+        let at = MonotonicTime::from_secs;
         let delayed =
             |now| [AHEAD, BEHIND, RESTARTED].map(|node| reports.delays(at(now), node, &[AHEAD, BEHIND]));
         reports.record_return(at(100), BEHIND, false);

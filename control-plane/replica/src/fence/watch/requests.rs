@@ -74,8 +74,8 @@ mod tests {
     #[test]
     fn a_message_is_not_published_after_its_caller_times_out() {
         let mut requests = PendingBrokerRequests::default();
-        let (late, mut receiver) =
-            (requests.publish(PublishRequest::default()), requests.publish(PublishRequest::default()));
+        let late = requests.publish(PublishRequest::default());
+        let mut receiver = requests.publish(PublishRequest::default());
         drop(late);
         let Some(Message::Publish(publish)) = requests.next() else { panic!("expected a publish request") };
         assert!(requests.next().is_none());

@@ -34,7 +34,8 @@ pub(crate) async fn enforce_timeouts(context: Arc<WatchContext>, stop: Cancellat
             _ = checks.tick() => {}
             () = stop.cancelled() => return,
         }
-        let (now, lease) = (moment(), context.liaison.lease());
+        let now = moment();
+        let lease = context.liaison.lease();
         // Hold the permits until all streams are closed, so that a broker that is waiting for a permit sees
         // no partial result.
         let mut permits = Vec::new();
@@ -73,7 +74,8 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn silent_and_stalled_brokers_are_disconnected() {
         let watcher = BrokerWatcher::new(NodeId(7), IncarnationId([1; 16]), &Hello::default());
-        let (short, long) = (Duration::from_secs(5), Duration::from_secs(60));
+        let short = Duration::from_secs(5);
+        let long = Duration::from_secs(60);
         let after = |seconds, lease| {
             disconnect_reason(&watcher, moment() + Duration::from_secs(seconds), lease).map(|(why, _)| why)
         };

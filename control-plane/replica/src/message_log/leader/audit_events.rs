@@ -157,8 +157,8 @@ mod tests {
     /// The revisions of the fence events after an audit entry.
     fn fences_after(state: &TestState, after: u64) -> Vec<u64> {
         let settings = query::event_settings(&state.store).expect("reads");
-        let (mut revisions, mut cursor) =
-            (Vec::new(), AuditCursor { credentials: last_entry(state), fences: after });
+        let mut revisions = Vec::new();
+        let mut cursor = AuditCursor { credentials: last_entry(state), fences: after };
         while cursor.fences < cursor.credentials {
             let batch =
                 next_events(&state.store, &settings, cursor, state.revision, Millis(0)).expect("reads");

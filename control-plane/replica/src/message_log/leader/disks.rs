@@ -32,7 +32,8 @@ impl ReplicaDiskReports {
         let reports =
             join_all(status.members.iter().map(|member| query(&context.cluster.state, member, status.node)))
                 .await;
-        let (previous, is_redundant) = (std::mem::take(&mut self.0), status.members.len() >= 3);
+        let previous = std::mem::take(&mut self.0);
+        let is_redundant = status.members.len() >= 3;
         for (member, report) in status.members.iter().zip(reports) {
             let report =
                 report.map(|report| DiskSpace { spare: report.spare_bytes, used: report.message_log_bytes });

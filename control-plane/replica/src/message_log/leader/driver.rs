@@ -107,7 +107,8 @@ impl LeaderDriver {
     /// that earlier leaders committed, and the rows of all nodes that they may have granted a lease.
     pub(super) async fn begin(context: Arc<LeaderContext>, term: u64) -> Result<LeaderDriver, Error> {
         let published = context.machine.subscribe();
-        let (group, cluster) = (&context.group, &context.cluster);
+        let group = &context.group;
+        let cluster = &context.cluster;
         cluster.state.group.read_barrier().await?;
         cluster.state.verify_time().await;
         // Deadlines computed from a slow clock would all expire at once when a majority corrects the time.
@@ -130,8 +131,10 @@ impl LeaderDriver {
             cluster.state.group.brokers()?.1,
         );
         let own_commands = mpsc::channel(OWN_COMMANDS_MAX);
-        let ((urgent, urgent_commands), will_fired) = (mpsc::channel(1), Arc::new(Notify::new()));
-        let (mut tasks, ended) = (JoinSet::new(), LeaderTaskResult::TaskEnded);
+        let (urgent, urgent_commands) = mpsc::channel(1);
+        let will_fired = Arc::new(Notify::new());
+        let mut tasks = JoinSet::new();
+        let ended = LeaderTaskResult::TaskEnded;
         tasks.spawn(purges::follow(Arc::clone(&context), own_commands.0.clone()).boxed().map(ended));
         tasks.spawn(quotas::commit_limits(Arc::clone(&context), urgent.clone()).map(Ok).boxed().map(ended));
         tasks.spawn(quotas::evict(Arc::clone(&context), own_commands.0.clone()).boxed().map(ended));
@@ -169,11 +172,14 @@ impl LeaderDriver {
     /// # Errors
     /// An entry was lost, or the state cannot be read. The caller starts over with a new driver.
     pub(super) async fn run(&mut self, stream_events: &mut StreamEventReceiver) -> Result<(), Error> {
-        let (term, mut leadership) = (self.term, self.context.group.leadership());
-        let (mut checks, mut sweeps) = (every(CHECK_INTERVAL), every(SWEEP_INTERVAL));
+        let term = self.term;
+        let mut leadership = self.context.group.leadership();
+        let mut checks = every(CHECK_INTERVAL);
+        let mut sweeps = every(SWEEP_INTERVAL);
         let mut deposed = pin!(leadership.wait_for(|now| !now.is_leader || now.term != term).map(|_| ()));
         let mut nodes = self.context.cluster.fencing.leases.watch_nodes();
-        let (mut timer, mut timer_at) = (pin!(sleep(Duration::ZERO)), None);
+        let mut timer = pin!(sleep(Duration::ZERO));
+        let mut timer_at = None;
         loop {
             self.drain(&stream_events.room).await?;
             let due = self.leader.next_timeout();
@@ -271,7 +277,8 @@ impl LeaderDriver {
         let Some(served) = self.served.get_mut(&node) else { return };
         let (parts, filters) = mpsc::channel(1);
         served.filters = Some(filters);
-        let (stream, context) = (served.link.stream, Arc::clone(&self.context));
+        let stream = served.link.stream;
+        let context = Arc::clone(&self.context);
         let is_resumed = served.is_resumed;
         let turn = Arc::clone(&self.announcing).acquire_owned();
         self.tasks.spawn(async move {
@@ -321,7 +328,8 @@ impl LeaderDriver {
 
     fn sweep(&mut self) {
         if let Some(mut finder) = self.sweep_finder.take() {
-            let (context, own_commands) = (Arc::clone(&self.context), self.own_commands.0.clone());
+            let context = Arc::clone(&self.context);
+            let own_commands = self.own_commands.0.clone();
             self.tasks.spawn(
                 run_blocking(move || Ok((reads::sweep(&context, &mut finder, &own_commands)?, finder)))
                     .map(LeaderTaskResult::Swept),
@@ -331,7 +339,8 @@ impl LeaderDriver {
 
     /// Passes the effects of applied entries to the state machine, and updates the metrics.
     fn handle_applied_effects(&mut self, AppliedEffects { applied, entries }: &AppliedEffects) {
-        let (now, metrics) = (moment(), &self.context.cluster.state.counts.messages);
+        let now = moment();
+        let metrics = &self.context.cluster.state.counts.messages;
         for (index, effects) in entries.iter().filter(|(index, _)| *index > self.applied) {
             self.leader.handle_applied(now, *index, effects);
             self.consumers.handle_effects(effects);
@@ -410,7 +419,8 @@ impl LeaderDriver {
     fn handle_stream_event(&mut self, event: BrokerStreamEvent) -> Result<(), Error> {
         match event {
             BrokerStreamEvent::Opened(process, link, items) => {
-                let (node, stream) = (process.node, link.stream);
+                let node = process.node;
+                let stream = link.stream;
                 self.open(process, link, &items)?;
                 self.handle_stream_event(BrokerStreamEvent::Frame { node, stream, items })?;
             }

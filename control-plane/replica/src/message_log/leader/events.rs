@@ -41,7 +41,8 @@ pub(super) async fn follow(
     context: Arc<LeaderContext>,
     commands: mpsc::Sender<LeaderCommand>,
 ) -> Result<(), Error> {
-    let (mut state, mut log) = (context.cluster.state.group.applied(), context.group.applied());
+    let mut state = context.cluster.state.group.applied();
+    let mut log = context.group.applied();
     let mut progress = EventProgress::default();
     loop {
         state.mark_unchanged();
@@ -67,7 +68,8 @@ pub(super) async fn follow(
 
 /// Returns the commands that are due, or `None` if the message log is up to date.
 fn check(context: &LeaderContext, progress: &mut EventProgress) -> Result<Option<Vec<LeaderCommand>>, Error> {
-    let (log, state) = (context.group.reader()?, context.cluster.state.stale_read()?);
+    let log = context.group.reader()?;
+    let state = context.cluster.state.stale_read()?;
     if !query::compat::has_events(&log)? {
         return Ok(Some(Vec::new()));
     }
@@ -99,7 +101,8 @@ fn next_batch(
     stored: AuditCursor,
     progress: &mut EventProgress,
 ) -> Result<EventBatch, Error> {
-    let (completed, now) = (credentials::kept_fences(state)?.until, context.cluster.state.clock.now());
+    let completed = credentials::kept_fences(state)?.until;
+    let now = context.cluster.state.clock.now();
     let batch = audit_events::next_events(state, settings, stored, completed, now)?;
     if settings.values().any(Option::is_some) {
         let read = batch.from.fences.max(progress.skipped);
@@ -112,7 +115,8 @@ fn next_batch(
 
 /// The cluster's value comes after the tenants' values, so that it never applies to a tenant that has its own.
 fn setting_changes(log: &dyn Reader, wanted: &EventSettings) -> Result<Vec<LeaderCommand>, Error> {
-    let (mut committed, mut changes) = (query::event_settings(log)?, Vec::new());
+    let mut committed = query::event_settings(log)?;
+    let mut changes = Vec::new();
     for (tenant, since) in wanted.iter().rev() {
         let is_enabled = Some(since.is_some());
         if committed.remove(tenant) != is_enabled {

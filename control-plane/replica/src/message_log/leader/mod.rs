@@ -219,7 +219,8 @@ mod tests {
 
     #[test]
     fn a_session_that_arrives_late_does_not_stop_the_removal_of_a_tenant() {
-        let (mut rows, process) = (MemoryStore::new(), Process { node: 1, incarnation: [1; 16] });
+        let mut rows = MemoryStore::new();
+        let process = Process { node: 1, incarnation: [1; 16] };
         let forget = LeaderCommand::DiscardTenant { tenant: "gone".to_owned() };
         let claim = ClaimCommand {
             client: Client { tenant: "gone", device: "", id: "late" },

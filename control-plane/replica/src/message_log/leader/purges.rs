@@ -81,7 +81,9 @@ pub(super) async fn follow(
         cursor.needs_scan = scan_at.is_some();
         tokio::select! {
             batch = events.next() => {
-                let (batch, mut purges, mut scope) = (batch.unwrap_or_default(), Vec::new(), ScanScope::default());
+                let batch = batch.unwrap_or_default();
+                let mut purges = Vec::new();
+                let mut scope = ScanScope::default();
                 for event in batch.iter().flatten() {
                     purges.extend(listed_purges(event));
                     scope.add(event);
@@ -124,7 +126,8 @@ pub(super) async fn follow(
 /// Returns the stored cursor, unless it refers to a credential state that has been replaced.
 fn first_cursor(context: &LeaderContext, stored: Option<PurgeCursor>) -> Result<PurgeCursor, Error> {
     let state = &context.cluster.state;
-    let (epoch, applied) = (state.epoch()?.0, state.stale_read()?.applied());
+    let epoch = state.epoch()?.0;
+    let applied = state.stale_read()?.applied();
     if let Some(stored) = stored.filter(|stored| stored.epoch == epoch && stored.revision <= applied) {
         return Ok(stored);
     }
@@ -226,12 +229,14 @@ async fn discard_deleted_tenants(
 
 /// Returns a purge for each credential in `scope` that has sessions but is permanently invalid.
 fn find_purges(context: &LeaderContext, mut scope: ScanScope) -> Result<Vec<PurgeCredentialCommand>, Error> {
-    let (state, sessions) = (context.cluster.state.stale_read()?, context.group.reader()?);
+    let state = context.cluster.state.stale_read()?;
+    let sessions = context.group.reader()?;
     if scope.is_everything {
         scope.tenants =
             log::tenants(&sessions)?.iter().filter_map(|name| Some((name.parse().ok()?, None))).collect();
     }
-    let (mut admissions, mut purges) = (AdmissionEvaluator::new(&state)?, Vec::new());
+    let mut admissions = AdmissionEvaluator::new(&state)?;
+    let mut purges = Vec::new();
     for (tenant, changes) in scope.tenants {
         let dependents =
             changes.map(|changes| dependents::certificates(&state, &tenant, &changes)).transpose()?;
@@ -253,7 +258,8 @@ fn find_purges(context: &LeaderContext, mut scope: ScanScope) -> Result<Vec<Purg
 /// Returns the credentials that have sessions, although their permanent denial has been pruned. Restored messages
 /// can be that much older than the credential state.
 fn pruned_with_sessions(state: &dyn Reader, sessions: &dyn Reader) -> Result<Vec<Fingerprint>, ReadError> {
-    let (mut found, mut page) = (Vec::new(), query::pruned_denials(state, None)?);
+    let mut found = Vec::new();
+    let mut page = query::pruned_denials(state, None)?;
     while !page.is_empty() {
         for denial in &page {
             if log::has_sessions(sessions, &revoq_message_log::Fingerprint(denial.fingerprint.0))?

@@ -61,8 +61,9 @@ impl QuotaCheckPacer {
 
 /// Keeps the committed limits and the quota metrics up to date. Returns when the driver has stopped.
 pub(super) async fn commit_limits(context: Arc<LeaderContext>, commands: mpsc::Sender<LeaderCommand>) {
-    let (mut disks, mut warned_at, mut pacer) =
-        (ReplicaDiskReports::default(), None, QuotaCheckPacer::new(&context));
+    let mut disks = ReplicaDiskReports::default();
+    let mut warned_at = None;
+    let mut pacer = QuotaCheckPacer::new(&context);
     loop {
         let spaces = disks.survey(&context).await;
         let low = spaces.iter().find(|(_, space)| space.spare == 0).map(|(node, _)| *node);
@@ -76,7 +77,8 @@ pub(super) async fn commit_limits(context: Arc<LeaderContext>, commands: mpsc::S
                  enlarge its volume, or purge sessions (`revoqctl session queues` lists the largest queues)"
             );
         }
-        let (state, spaces) = (Arc::clone(&context), spaces.into_values().collect::<Vec<_>>());
+        let state = Arc::clone(&context);
+        let spaces = spaces.into_values().collect::<Vec<_>>();
         match run_periodic_read(move || review(&state, &spaces)).await {
             Ok(QuotaCheckResult { changes, queued_bytes, used_ratio }) => {
                 context.cluster.state.counts.messages.set_usage(queued_bytes, used_ratio);
@@ -93,7 +95,8 @@ pub(super) async fn commit_limits(context: Arc<LeaderContext>, commands: mpsc::S
 }
 
 fn review(context: &LeaderContext, disks: &[DiskSpace]) -> Result<QuotaCheckResult, Error> {
-    let (log, mut review) = (context.group.reader()?, QuotaCheckResult::default());
+    let log = context.group.reader()?;
+    let mut review = QuotaCheckResult::default();
     let mut tenants = Vec::new();
     for tenant in query::tenants(&log)? {
         let sums = query::tenant_usage(&log, &tenant)?;
@@ -158,7 +161,8 @@ pub(super) async fn evict(
     let mut pacer = QuotaCheckPacer::new(&context);
     loop {
         pacer.wait().await;
-        let (context, commands) = (Arc::clone(&context), commands.clone());
+        let context = Arc::clone(&context);
+        let commands = commands.clone();
         run_periodic_read(move || submit_evictions(&context, &commands)).await?;
     }
 }
@@ -174,7 +178,8 @@ fn submit_evictions(context: &LeaderContext, commands: &mpsc::Sender<LeaderComma
         // Messages that no session needs are deleted first. If that frees enough space, the evictions do
         // nothing.
         let sweeps = query::sweepable_queues(&log, &tenant)?.into_iter();
-        let sweeps: Vec<_> = sweeps.map(|queue| SweepableQueue::new(&tenant, queue)).collect();
+        let sweeps: Vec<_> =
+            sweeps.map(|(filter, until)| SweepableQueue::new(&tenant, filter, until)).collect();
         context.batches(&sweeps)?.map(LeaderCommand::Sweep).for_each(submit);
         query::evictions(&log, &tenant, context.cluster.state.clock.stamp().0, |evict| {
             submit(LeaderCommand::Evict(evict));

@@ -89,7 +89,9 @@ pub(super) fn filters(
                 ..InitialStreamStatePart::default()
             })
     })?;
-    let (mut filters, mut shared, mut sizes) = (Vec::new(), Vec::new(), (0, 0));
+    let mut filters = Vec::new();
+    let mut shared = Vec::new();
+    let mut sizes = (0, 0);
     let is_full = |size: &mut usize, more: usize| {
         *size = if *size + more < FILTER_BYTES { *size + more } else { 0 };
         *size == 0
@@ -128,7 +130,8 @@ pub(super) fn sweep(
     commands: &mpsc::Sender<LeaderCommand>,
 ) -> Result<Vec<TenantUsage>, Error> {
     let reader = context.group.reader()?;
-    let (mut sums, sweeps) = (Vec::new(), finder.find(&reader)?);
+    let mut sums = Vec::new();
+    let sweeps = finder.find(&reader)?;
     for tenant in query::tenants(&reader)? {
         sums.push(query::tenant_usage(&reader, &tenant)?);
     }

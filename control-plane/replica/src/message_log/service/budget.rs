@@ -88,10 +88,13 @@ impl ResponseBudget {
         node: u64,
         read: impl Fn() -> Result<T, Error> + Send + Sync + 'static,
     ) -> Result<Response<T>, Error> {
-        let (read, share) = (Arc::new(read), self.shared.share_of(node));
-        let (mut reserved, mut deadline) = (None::<BudgetPermits>, None);
+        let read = Arc::new(read);
+        let share = self.shared.share_of(node);
+        let mut reserved = None::<BudgetPermits>;
+        let mut deadline = None;
         loop {
-            let (read, turn) = (Arc::clone(&read), Arc::clone(&self.reads).acquire_owned().await);
+            let read = Arc::clone(&read);
+            let turn = Arc::clone(&self.reads).acquire_owned().await;
             let (reply, turn) = run_blocking(move || Ok((read()?, turn))).await?;
             let bytes = reply.encoded_len();
             let charge = u32::try_from(bytes).unwrap_or(u32::MAX).min(self.shared.share);
@@ -248,7 +251,8 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_read_waits_until_the_bytes_of_another_are_sent() {
         let counts = ReplicaCounters::default();
-        let (budget, mut unsent) = (ResponseBudget::new(BUDGET, counts.clone()), Vec::new());
+        let budget = ResponseBudget::new(BUDGET, counts.clone());
+        let mut unsent = Vec::new();
         for node in 1..=4 {
             let (_, bytes, extensions) = respond(&budget, node, BUDGET).await.expect("it fits").into_parts();
             let mut response = http::Response::new(Body::new(http_body_util::Full::new(bytes)));

@@ -64,7 +64,8 @@ impl MessagesService {
         request: Request<Q>,
         reply: impl Fn(&StateReader, &Q) -> Result<T, Error> + Send + Sync + 'static,
     ) -> Result<Response<T>, Status> {
-        let (node, request) = (node(&request)?, request.into_inner());
+        let node = node(&request)?;
+        let request = request.into_inner();
         let group = self.messages.serving()?;
         group.wait_applied(Position(at_least).index(), CATCH_UP_TIMEOUT).await.map_err(Error::from)?;
         Ok(self.budget.respond(node, move || reply(&group.reader()?, &request)).await?)
@@ -104,8 +105,10 @@ impl Service for MessagesService {
         &self,
         request: Request<v1::RetainedRequest>,
     ) -> Result<Response<v1::RetainedReply>, Status> {
-        let (node, request) = (node(&request)?, request.into_inner());
-        let (group, snapshots) = (self.messages.serving()?, self.messages.snapshots()?);
+        let node = node(&request)?;
+        let request = request.into_inner();
+        let group = self.messages.serving()?;
+        let snapshots = self.messages.snapshots()?;
         let is_current = request.is_current;
         let reader = if let Some(pinned) = snapshots.pinned.get(Instant::now(), Position(request.at).index())
         {
@@ -118,7 +121,8 @@ impl Service for MessagesService {
             group.wait_applied(at_least, CATCH_UP_TIMEOUT).await.map_err(Error::from)?;
             Arc::new(group.reader().map_err(Error::from)?)
         };
-        let (state, further) = (Arc::clone(&reader), request.further_filters.len());
+        let state = Arc::clone(&reader);
+        let further = request.further_filters.len();
         let response = self.budget.respond(node, move || replies::retained(&state, &request)).await?;
         let has_more = replies::has_more(response.get_ref(), further);
         if is_current && has_more && snapshots.pinned.pin(Instant::now(), reader.applied(), reader) {
@@ -143,7 +147,8 @@ impl MessageReads for MessagesService {
         &self,
         request: Request<v1::SmallReadsRequest>,
     ) -> Result<Response<v1::SmallReadsReply>, Status> {
-        let (mut at_least, mut is_current) = (0, false);
+        let mut at_least = 0;
+        let mut is_current = false;
         for read in request.get_ref().reads.iter().flat_map(|read| &read.read) {
             match read {
                 Read::Session(session) => at_least = at_least.max(session.at_least),

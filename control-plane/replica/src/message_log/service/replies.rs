@@ -2,8 +2,10 @@
 
 use prost::Message as _;
 use revoq_consensus::StateReader;
-use revoq_message_log::query::{self, QueuedMessage, SessionResumeState, StoredRetainedMessage};
-use revoq_message_log::{Client, Position};
+use revoq_message_log::query::{
+    self, MessageLimits, QueuedMessage, SessionResumeState, StoredRetainedMessage,
+};
+use revoq_message_log::{Client, Position, SessionRef};
 use revoq_mqtt::{Topic, TopicFilter};
 use revoq_proto::v1::resume_reply::{Exchange, Subscription};
 use revoq_proto::v1::retained_reply::RetainedMessage;
@@ -34,7 +36,7 @@ pub(super) fn small(reader: &StateReader, request: &v1::SmallReadsRequest) -> v1
             Read::Session(request) => resume(reader, request).ok().map(Reply::Session),
             Read::Retained(request) if request.further_filters.len() >= SMALL_READ_MAX => None,
             Read::Retained(request) => {
-                retained_within(reader, request, (SMALL_READ_MAX, 1)).ok().map(Reply::Retained)
+                retained_within(reader, request, SMALL_READ_MAX, 1).ok().map(Reply::Retained)
             }
         });
         // A result that is left out counts too, which bounds the work of the call.
@@ -57,15 +59,15 @@ pub(super) fn has_more(reply: &v1::RetainedReply, further_filters: usize) -> boo
 
 pub(super) fn resume(reader: &StateReader, request: &v1::ResumeRequest) -> Result<v1::ResumeReply, Error> {
     let v1::ResumeRequest { tenant, session, device, client_id, is_paged, after, .. } = request;
-    let session = Position(*session);
+    let session = SessionRef { tenant, number: Position(*session) };
     let stored = query::session(reader, &Client { tenant, device, id: client_id })?;
-    let stored = stored.filter(|stored| stored.number == session);
+    let stored = stored.filter(|stored| stored.number == session.number);
     let stored = stored.ok_or_else(|| Error::NotFound { what: "session", value: client_id.clone() })?;
     if !request.messages.is_empty() {
         return Ok(v1::ResumeReply { messages: messages(reader, request)?, ..Default::default() });
     }
     let bytes_max = if *is_paged { PAGE_BYTES_MAX } else { UNPAGED_BYTES_MAX };
-    let (subscriptions, has_more) = query::subscriptions(reader, (tenant, session), after, bytes_max)?;
+    let (subscriptions, has_more) = query::subscriptions(reader, session, after, bytes_max)?;
     let queues = (after.is_empty() && !has_more).then(|| query::queues_of(&subscriptions));
     let mut reply = v1::ResumeReply {
         next: subscriptions.last().filter(|_| has_more).map(|last| last.filter.clone()).unwrap_or_default(),
@@ -73,7 +75,7 @@ pub(super) fn resume(reader: &StateReader, request: &v1::ResumeRequest) -> Resul
         streams_opened: stored.streams_opened,
         ..Default::default()
     };
-    let is_complete = !after.is_empty() || add_in_flight(reader, (tenant, session), bytes_max, &mut reply)?;
+    let is_complete = !after.is_empty() || add_in_flight(reader, session, bytes_max, &mut reply)?;
     if !is_paged && (has_more || !is_complete) {
         let why = "the session is too large for this broker node to resume: upgrade the node";
         return Err(Error::Precondition(why.to_owned()));
@@ -90,20 +92,22 @@ pub(super) fn resume(reader: &StateReader, request: &v1::ResumeRequest) -> Resul
 /// Adds all in-flight packets to a reply, with as many of their messages as fit. Returns whether all fit.
 fn add_in_flight(
     reader: &StateReader,
-    (tenant, session): (&str, Position),
+    session: SessionRef<'_>,
     bytes_max: usize,
     reply: &mut v1::ResumeReply,
 ) -> Result<bool, Error> {
-    let SessionResumeState { received, exchanges, floor, .. } = query::in_flight(reader, tenant, session)?;
+    let SessionResumeState { received, exchanges, floor, .. } =
+        query::in_flight(reader, session.tenant, session.number)?;
     (reply.received, reply.floor) = (received.into_iter().map(u32::from).collect(), floor.0);
-    let (mut bytes, mut is_complete) = (reply.encoded_len(), true);
+    let mut bytes = reply.encoded_len();
+    let mut is_complete = true;
     for revoq_message_log::InFlightMessage { packet_id, message, is_at_least_once } in exchanges {
         let message = match message {
             Some(position) if bytes >= bytes_max => {
                 is_complete = false;
                 Some(reference(position))
             }
-            Some(position) => in_flight_message(reader, (tenant, session), position)?,
+            Some(position) => in_flight_message(reader, session, position)?,
             None => None,
         };
         bytes += message.as_ref().map_or(0, StoredMessage::encoded_len);
@@ -118,9 +122,11 @@ fn add_in_flight(
 
 /// Reads the requested in-flight messages in order, until the page is full.
 fn messages(reader: &StateReader, request: &v1::ResumeRequest) -> Result<Vec<StoredMessage>, Error> {
-    let (mut messages, mut bytes) = (Vec::new(), 0);
+    let mut messages = Vec::new();
+    let mut bytes = 0;
+    let session = SessionRef { tenant: &request.tenant, number: Position(request.session) };
     for position in request.messages.iter().copied().map(Position) {
-        let message = in_flight_message(reader, (&request.tenant, Position(request.session)), position)?;
+        let message = in_flight_message(reader, session, position)?;
         let message = message.unwrap_or_else(|| reference(position));
         bytes += message.encoded_len();
         messages.push(message);
@@ -133,12 +139,12 @@ fn messages(reader: &StateReader, request: &v1::ResumeRequest) -> Result<Vec<Sto
 
 fn in_flight_message(
     reader: &StateReader,
-    (tenant, session): (&str, Position),
+    session: SessionRef<'_>,
     position: Position,
 ) -> Result<Option<StoredMessage>, Error> {
-    Ok(match query::in_flight_copy(reader, (tenant, session), position)? {
+    Ok(match query::in_flight_copy(reader, session, position)? {
         Some(copy) => Some(StoredMessage { message: copy.into(), is_delivery: true, ..reference(position) }),
-        None => query::message(reader, tenant, position)?.map(stored_message),
+        None => query::message(reader, session.tenant, position)?.map(stored_message),
     })
 }
 
@@ -167,7 +173,8 @@ fn stored_message(waiting: QueuedMessage) -> StoredMessage {
 }
 
 pub(super) fn pages(reader: &StateReader, request: &v1::PagesRequest) -> Result<v1::PagesReply, Error> {
-    let (mut pages, mut bytes) = (Vec::with_capacity(request.pages.len()), 0);
+    let mut pages = Vec::with_capacity(request.pages.len());
+    let mut bytes = 0;
     for request in &request.pages {
         let next = if bytes < PAGE_BYTES_MAX {
             page(reader, request)?
@@ -182,12 +189,15 @@ pub(super) fn pages(reader: &StateReader, request: &v1::PagesRequest) -> Result<
 
 fn page(reader: &StateReader, request: &v1::PageRequest) -> Result<v1::PageReply, Error> {
     let v1::PageRequest { tenant, session, after, messages_max, bytes_max, .. } = request;
-    let most = (at_most(*messages_max, PAGE_MESSAGES_MAX), at_most(*bytes_max, PAGE_BYTES_MAX));
+    let most = MessageLimits {
+        messages_max: at_most(*messages_max, PAGE_MESSAGES_MAX),
+        bytes_max: at_most(*bytes_max, PAGE_BYTES_MAX),
+    };
     if let Some(group) = request.group {
-        let messages = query::offline_member_messages(reader, (tenant, group), most)?;
+        let messages = query::offline_member_messages(reader, tenant, group, most)?;
         return Ok(v1::PageReply { messages: messages.into_iter().map(stored_message).collect(), until: 0 });
     }
-    let session = (tenant.as_str(), Position(*session));
+    let session = SessionRef { tenant, number: Position(*session) };
     let page = query::page(reader, session, Position(*after), reader.applied(), most)?;
     let messages = page.messages.into_iter().map(stored_message).collect();
     Ok(v1::PageReply { messages, until: page.until.0 })
@@ -205,24 +215,26 @@ pub(super) fn retained(
     reader: &StateReader,
     request: &v1::RetainedRequest,
 ) -> Result<v1::RetainedReply, Error> {
-    retained_within(reader, request, (PAGE_MESSAGES_MAX, RETAINED_QUERIES_MAX))
+    retained_within(reader, request, PAGE_MESSAGES_MAX, RETAINED_QUERIES_MAX)
 }
 
 fn retained_within(
     reader: &StateReader,
     request: &v1::RetainedRequest,
-    (limit, queries): (usize, usize),
+    limit: usize,
+    queries: usize,
 ) -> Result<v1::RetainedReply, Error> {
     let v1::RetainedRequest { tenant, filter, after, messages_max, further_filters, .. } = request;
     let limit = at_most(*messages_max, limit);
-    let mut reply = retained_page(reader, tenant, filter, after, (limit, queries))?;
-    let (mut messages, mut bytes) = (reply.messages.len(), reply.encoded_len());
+    let mut reply = retained_page(reader, tenant, filter, after, limit, queries)?;
+    let mut messages = reply.messages.len();
+    let mut bytes = reply.encoded_len();
     for filter in further_filters.iter().take(FURTHER_FILTERS_MAX) {
         let is_incomplete = !reply.further.last().unwrap_or(&reply).next.is_empty();
         if is_incomplete || messages >= limit || bytes >= PAGE_BYTES_MAX / 2 {
             break;
         }
-        let further = retained_page(reader, tenant, filter, "", (limit - messages, queries))?;
+        let further = retained_page(reader, tenant, filter, "", limit - messages, queries)?;
         (messages, bytes) = (messages + further.messages.len(), bytes + further.encoded_len());
         reply.further.push(further);
     }
@@ -234,7 +246,8 @@ fn retained_page(
     tenant: &str,
     filter: &str,
     after: &str,
-    (limit, queries): (usize, usize),
+    limit: usize,
+    queries: usize,
 ) -> Result<v1::RetainedReply, Error> {
     let filter: TopicFilter =
         filter.parse().map_err(|_| Error::invalid("filter", filter, "it must be a topic filter"))?;

@@ -32,7 +32,8 @@ pub(super) struct OfflineSessionStatistics {
 impl OfflineSessionStatistics {
     /// Starts a count in the background, if one is due and the state has changed.
     pub(super) fn refresh(self: &Arc<OfflineSessionStatistics>, group: Group) {
-        let (statistics, start) = (Arc::clone(self), Instant::now());
+        let statistics = Arc::clone(self);
+        let start = Instant::now();
         let due = Arc::clone(&self.due).try_lock_owned().ok();
         let Some(mut due) = due.filter(|due| due.is_none_or(|due| due <= start)) else { return };
         let applied = *group.applied().borrow();
@@ -72,7 +73,8 @@ impl OfflineSessionStatistics {
 }
 
 fn count(group: &Group) -> Result<HashMap<String, OfflineSessionCounts>, Error> {
-    let (reader, mut offline) = (group.reader()?, HashMap::new());
+    let reader = group.reader()?;
+    let mut offline = HashMap::new();
     if query::are_sessions_counted(&reader)? {
         return Ok(offline);
     }

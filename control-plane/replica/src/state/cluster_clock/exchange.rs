@@ -33,7 +33,8 @@ const CHECKPOINT_INTERVAL_MS: u64 = 60_000;
 /// Keeps cluster time current, stores it and logs skew, until `stop`.
 #[boxed]
 pub async fn run(state: Arc<CredentialState>, stop: CancellationToken) {
-    let (mut log, mut saved) = (ClockSkewLogger::default(), Millis(0));
+    let mut log = ClockSkewLogger::default();
+    let mut saved = Millis(0);
     while stop.run_until_cancelled(state.exchange_clocks()).await.is_some() {
         log.report(&state);
         if let Some(time) = state.clock.verified()
@@ -112,7 +113,8 @@ impl CredentialState {
         let response = timeout(ROUND_TRIP_MAX, client.clock(v1::PeerClockRequest {})).await.ok()?;
         let round_trip = self.clock.tick() - sent;
         let reply = response.ok()?.into_inner();
-        let (wall, verified) = (Millis(reply.wall_ms), optional_time(reply.verified_ms));
+        let wall = Millis(reply.wall_ms);
+        let verified = optional_time(reply.verified_ms);
         // The timeout does not fire if this process was stopped after the response had arrived.
         let is_precise = Duration::from_millis(round_trip) <= ROUND_TRIP_MAX;
         is_precise

@@ -81,7 +81,8 @@ impl ClusterClock {
     /// Stores the time in the data directory, if it is verified.
     #[boxed]
     pub async fn save(&self, data: &DataDirectory) -> Result<(), Error> {
-        let (clock, data) = (self.clone(), data.clone());
+        let clock = self.clone();
+        let data = data.clone();
         run_blocking(move || {
             let _saving = clock.saving.lock();
             let current = clock.with(|time, local| time.checkpoint(local));
@@ -102,7 +103,8 @@ impl ClusterClock {
 
     /// Whether the last round confirmed the time, all `other_voters` responded, and no clock is skewed.
     fn is_steady(&self, other_voters: impl Iterator<Item = u64>) -> bool {
-        let (local, state) = (read(&self.local), self.state.lock());
+        let local = read(&self.local);
+        let state = self.state.lock();
         let agrees = |wall, monotonic| {
             state.time.skew(wall, monotonic).is_some_and(|skew| skew.unsigned_abs() <= SKEW_TOLERANCE_MS)
         };

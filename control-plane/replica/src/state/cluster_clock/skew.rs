@@ -51,7 +51,8 @@ impl CredentialState {
     }
 
     fn own_clock_warning(&self) -> Option<String> {
-        let (skew, node) = (describe(self.clock.skew())?, self.group.status().node);
+        let skew = describe(self.clock.skew())?;
+        let node = self.group.status().node;
         if self.is_only_voter() {
             return Some(format!(
                 "the clock of replica {node} has jumped, and is {skew} cluster time; correct it, or, if it is right, \

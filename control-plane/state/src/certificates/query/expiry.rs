@@ -7,6 +7,7 @@ use revoq_rows::{ReadError, Reader};
 
 use crate::certificates::keys;
 use crate::keys::table;
+use crate::read::KeyRange;
 
 /// The key range of the certificate rows that the index by expiry time may lack.
 pub(crate) fn unindexed(reader: &dyn Reader) -> Result<(Vec<u8>, Vec<u8>), ReadError> {
@@ -20,6 +21,9 @@ pub fn is_indexed(reader: &dyn Reader) -> Result<bool, ReadError> {
 }
 
 /// The key range of a tenant's index entries for a period.
-pub(crate) fn index_range(tenant: &TenantName, period: &RangeInclusive<Millis>) -> (Vec<u8>, Vec<u8>) {
-    (keys::expiring(tenant, *period.start()), keys::expiring(tenant, period.end().plus(1)))
+pub(crate) fn index_range(tenant: &TenantName, period: &RangeInclusive<Millis>) -> KeyRange {
+    KeyRange {
+        from: keys::expiring(tenant, *period.start()),
+        to: keys::expiring(tenant, period.end().plus(1)),
+    }
 }

@@ -19,7 +19,7 @@ use super::rows::Registration;
 use crate::format::format_3;
 use crate::keys::name_hashes;
 use crate::limits::{CERTIFICATES_PER_DEVICE_MAX, PAGE_SIZE_MAX, count};
-use crate::read::{Page, page, row};
+use crate::read::{KeyRange, Page, page, row};
 use crate::recovery::query::restored;
 use crate::{authorities, format, tenants};
 
@@ -113,7 +113,7 @@ pub fn list_certificates(
         filter.device.is_none() && token.is_none_or(|token| token.0.starts_with(&keys::EXPIRING));
     let range = match &filter.expires {
         Some(period) if may_use_index && expiry::is_indexed(reader)? => expiry::index_range(tenant, period),
-        _ => revoq_rows::prefix(prefix),
+        _ => KeyRange::prefix(prefix),
     };
     page::list_range(reader, range, size, token, |key, _| {
         let certificate = row_by_id(reader, &id_from_index_key(key)?)?;
@@ -168,7 +168,8 @@ pub(crate) fn partition_samples(
     issuer: &Fingerprint,
 ) -> Result<Vec<Certificate>, ReadError> {
     let (mut from, to) = revoq_rows::prefix(keys::partitions(tenant, issuer));
-    let (length, mut samples) = (from.len() + size_of::<Fingerprint>(), Vec::new());
+    let length = from.len() + size_of::<Fingerprint>();
+    let mut samples = Vec::new();
     while let Some((mut key, _)) = reader.scan(&from, &to, 1)?.pop() {
         samples.extend(certificate_by_id(reader, &id_from_index_key(&key)?)?);
         key.truncate(length);
@@ -269,7 +270,7 @@ pub(crate) fn rows_by_serial(
     };
     let mut certificates = Vec::new();
     for prefix in prefixes {
-        certificates.extend(rows_of_index(reader, revoq_rows::prefix(prefix), SELECTOR_MATCH_MAX + 1)?);
+        certificates.extend(rows_of_index(reader, &KeyRange::prefix(prefix), SELECTOR_MATCH_MAX + 1)?);
     }
     Ok(certificates)
 }
@@ -282,7 +283,7 @@ pub(crate) fn rows_by_der_serial(
     serial: &Serial,
     limit: usize,
 ) -> Result<Vec<Certificate>, ReadError> {
-    let read = |index| rows_of_index(reader, revoq_rows::prefix(keys::with_serial(index, serial)), limit);
+    let read = |index| rows_of_index(reader, &KeyRange::prefix(keys::with_serial(index, serial)), limit);
     let mut found = read(keys::issuer(issuer))?;
     found.extend(read(keys::registered_by(issuer))?.into_iter().filter(|other| other.issuer != issuer));
     Ok(found)
@@ -297,16 +298,16 @@ pub(crate) fn rows_of_device(
     // releases read no more than the limit.
     let reads_all = format_3::reads_excess_certificates(reader)?;
     let most = if reads_all { usize::MAX } else { CERTIFICATES_PER_DEVICE_MAX as usize };
-    rows_of_index(reader, revoq_rows::prefix(keys::of_device(tenant, device)), most)
+    rows_of_index(reader, &KeyRange::prefix(keys::of_device(tenant, device)), most)
 }
 
 /// The certificates in a range of an index, at most `limit`.
 pub(crate) fn rows_of_index(
     reader: &dyn Reader,
-    (from, to): (Vec<u8>, Vec<u8>),
+    range: &KeyRange,
     limit: usize,
 ) -> Result<Vec<Certificate>, ReadError> {
-    let entries = reader.scan(&from, &to, limit)?;
+    let entries = reader.scan(&range.from, &range.to, limit)?;
     entries.iter().map(|(key, _)| row_by_id(reader, &id_from_index_key(key)?)).collect()
 }
 

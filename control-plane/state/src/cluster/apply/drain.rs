@@ -41,7 +41,8 @@ fn drain(
     let drained = Drained { name: name.clone(), since: transaction.time, duration_ms };
     transaction.put(keys::drained(name), &drained);
     transaction.changes.push(Change::Drained(drained));
-    let (subject, detail) = (format!("node {name}"), format!("within {within}"));
+    let subject = format!("node {name}");
+    let detail = format!("within {within}");
     transaction.audit(subject).detail(detail);
     Ok(OperationResult::one())
 }

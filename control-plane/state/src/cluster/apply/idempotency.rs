@@ -23,7 +23,8 @@ pub(crate) fn make_room(
     transaction: &mut CommandTransaction<'_>,
     once: &IdempotentRequest,
 ) -> Result<(), Error> {
-    let (from, to) = (keys::requests_until(Millis(0)), keys::requests_until(transaction.time.plus(1)));
+    let from = keys::requests_until(Millis(0));
+    let to = keys::requests_until(transaction.time.plus(1));
     let expired = transaction.scan(&from, &to, PRUNE_MAX)?;
     // A refusal would undo the pruning, and the outcomes that are left may be the tenant's expired ones.
     let tenant = once.tenant.filter(|_| expired.len() < PRUNE_MAX);

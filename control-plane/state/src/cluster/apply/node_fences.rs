@@ -73,7 +73,8 @@ fn new_row(transaction: &CommandTransaction<'_>, id: NodeId) -> Result<NodeFence
     if node.kind != NodeKind::Broker {
         return Err(Refusal::precondition(format!("node {id}"), "is a replica", "name a broker node").into());
     }
-    let (state, revision) = (NodeFencing::Pending, transaction.revision);
+    let state = NodeFencing::Pending;
+    let revision = transaction.revision;
     Ok(NodeFence { node: id, name: node.name, joined: node.revision, state, revision, is_removed: false })
 }
 

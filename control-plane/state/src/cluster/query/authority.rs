@@ -30,7 +30,8 @@ pub fn previous_authority_users(
     reader: &dyn Reader,
     now: Millis,
 ) -> Result<(Vec<Node>, Vec<Administrator>), ReadError> {
-    let (renewals, mut nodes) = (authority_renewals(reader)?, Vec::new());
+    let renewals = authority_renewals(reader)?;
+    let mut nodes = Vec::new();
     for node in super::nodes(reader)? {
         if awaits_confirmation(reader, &renewals, node.id)? {
             nodes.push(node);

@@ -55,7 +55,8 @@ pub fn stored_outcome(
 /// Whether a published message may store its idempotency key. The last tenth of the limit is reserved for other
 /// requests, so that messages cannot block a revocation that has a key. An expired outcome always makes room.
 pub fn has_room_for_message_key(reader: &dyn Reader, time: Millis) -> Result<bool, ReadError> {
-    let (from, to) = (keys::requests_until(Millis(0)), keys::requests_until(time.plus(1)));
+    let from = keys::requests_until(Millis(0));
+    let to = keys::requests_until(time.plus(1));
     Ok(stored_outcome_count(reader)? < REQUESTS_KEPT_MAX * 9 / 10 || !reader.scan(&from, &to, 1)?.is_empty())
 }
 

@@ -10,7 +10,7 @@ use crate::error::Error;
 use crate::format::format_3;
 use crate::lifecycle::authorities::links::{check_at_most, update_denial};
 use crate::limits::LINKED_PER_AUTHORITY_MAX;
-use crate::read::row;
+use crate::read::{KeyRange, row};
 use crate::transaction::CommandTransaction;
 use crate::{authorities, certificates};
 
@@ -83,8 +83,8 @@ pub(crate) fn update_linked_denials(
     if format_3::has_authority_paths(transaction)? {
         return Ok(());
     }
-    let (from, to) = revoq_rows::prefix(authorities::keys::linked(&authority.tenant, &authority.name));
-    for certificate in rows_of_index(transaction, (from, to), LINKED_PER_AUTHORITY_MAX)? {
+    let range = KeyRange::prefix(authorities::keys::linked(&authority.tenant, &authority.name));
+    for certificate in rows_of_index(transaction, &range, LINKED_PER_AUTHORITY_MAX)? {
         update_denial(transaction, &certificate)?;
     }
     Ok(())

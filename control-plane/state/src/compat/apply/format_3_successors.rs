@@ -83,7 +83,8 @@ fn revoke(
     id: CertificateId,
     reason: RevocationReason,
 ) -> Result<(), ReadError> {
-    let (mut unvisited, mut revoked) = (successors(transaction, &id)?, Vec::new());
+    let mut unvisited = successors(transaction, &id)?;
+    let mut revoked = Vec::new();
     while let Some(id) = unvisited.pop() {
         let successor = row_by_id(transaction, &id)?;
         if let Ok(status) = transitions::next(transaction, successor.status, Transition::Revoke(reason))? {
@@ -100,7 +101,8 @@ fn revoke(
 
 /// Places or lifts the hold on all direct and indirect successors.
 fn hold(transaction: &mut CommandTransaction<'_>, id: CertificateId, holds: bool) -> Result<(), ReadError> {
-    let (mut unvisited, mut changed) = (vec![(id, holds)], Vec::new());
+    let mut unvisited = vec![(id, holds)];
+    let mut changed = Vec::new();
     while let Some((predecessor, holds)) = unvisited.pop() {
         for id in successors(transaction, &predecessor)? {
             if is_held(transaction, &id)? != holds {
@@ -126,7 +128,8 @@ fn update_denial(
 /// Removes a deleted certificate from its chain. Its predecessor takes over its successors.
 fn unlink(transaction: &mut CommandTransaction<'_>, certificate: &Certificate) -> Result<(), ReadError> {
     let id = &certificate.id;
-    let (own, orphans) = (succession(transaction, id)?, successors(transaction, id)?);
+    let own = succession(transaction, id)?;
+    let orphans = successors(transaction, id)?;
     if !orphans.is_empty() {
         transaction.delete(certificates::keys::successors(id));
         transaction.delete(exchange_key(certificate));

@@ -37,8 +37,8 @@ pub(super) fn certificate(
     if registration.is_none() && authority.is_some() {
         return Ok(());
     }
-    let (registration, der) =
-        (registration.unwrap_or_default(), certificates::query::certificate_der(transaction, id)?);
+    let registration = registration.unwrap_or_default();
+    let der = certificates::query::certificate_der(transaction, id)?;
     links::index_by_issuer(transaction, &certificate, &registration)?;
     if let Some(revoked) = unseen::revocation_of(transaction, tenant, &der)? {
         entries::update_leaf(transaction, id, Some(revoked.reason))?;

@@ -25,7 +25,7 @@ use crate::read::row;
 use crate::recovery::apply::lost_certificates;
 use crate::recovery::apply::lost_certificates::pending;
 use crate::recovery::apply::restore::OPENING_DETAIL;
-use crate::transaction::CommandTransaction;
+use crate::transaction::{CommandTransaction, RevisionTime};
 use crate::{audit, authorities, certificates, lifecycle, recovery, tenants};
 
 pub(super) fn audit_entry(
@@ -42,11 +42,14 @@ pub(super) fn audit_entry(
         let from = lost_certificates::entry_time(transaction, last)?;
         lost_certificates::add_gap(
             transaction,
-            HistoryGap::new(entry.revision, (last, from), entry.time, true),
+            HistoryGap::new(entry.revision, last, from, entry.time, true),
         )?;
     }
     if entry.action == "replay" && entry.detail.starts_with(OPENING_DETAIL) {
-        lost_certificates::note_opening(transaction, (entry.revision, entry.time))?;
+        lost_certificates::note_opening(
+            transaction,
+            RevisionTime { revision: entry.revision, time: entry.time },
+        )?;
     }
     keep_replaced_rule(transaction, &entry)?;
     match operation(&entry) {
@@ -132,7 +135,7 @@ fn past_transition(
     {
         keep_rule(transaction, &deleted, deleted.first_use.as_ref())?;
     }
-    let at = (entry.revision, replay::original_time(entry));
+    let at = RevisionTime { revision: entry.revision, time: replay::original_time(entry) };
     if pending::note(transaction, selector, transition, at, entry.time)?
         && let Selector::Device { tenant, name } = selector
         && tenants::query::device(transaction, tenant, name)?.is_none()

@@ -97,7 +97,8 @@ fn audit_entry(
         && certificates::query::row_by_fingerprint(transaction, &certificate.fingerprint)?.is_none()
         && revocation::query::denied(transaction, &certificate.fingerprint)?.is_none()
     {
-        let (fingerprint, not_after) = (certificate.fingerprint, certificate.not_after);
+        let fingerprint = certificate.fingerprint;
+        let not_after = certificate.not_after;
         let denial = Denial { fingerprint, state: State::Deleted, reason: None, not_after };
         denials::set(transaction, fingerprint, Some(denial))?;
     }

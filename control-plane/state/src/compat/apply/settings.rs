@@ -141,7 +141,8 @@ fn set_quota(
     let old = query::quota_settings(transaction, tenant)?;
     let mut new = old;
     new.set(definition, value).map_err(Refusal::from)?;
-    let (before, after) = (old.or(inherited).show(definition), new.or(inherited).show(definition));
+    let before = old.or(inherited).show(definition);
+    let after = new.or(inherited).show(definition);
     let subject = settings::subject(tenant, key);
     if expected.is_some_and(|expected| expected != before) {
         return Err(Refusal::precondition(subject, "has changed meanwhile", "read it again").into());
@@ -180,7 +181,8 @@ fn set_events(
     transaction: &mut CommandTransaction<'_>,
     change: &EventSettingChange,
 ) -> Result<OperationResult, Error> {
-    let (tenant, subject) = (change.tenant.as_ref(), change.subject());
+    let tenant = change.tenant.as_ref();
+    let subject = change.subject();
     check_length("setting", change.value.as_ref().map_or(0, String::len), SETTING_BYTES_MAX)?;
     if let Some(tenant) = tenant {
         read::expect_found(tenants::query::tenant(transaction, tenant)?, "tenant", tenant.as_str())?;
@@ -190,8 +192,8 @@ fn set_events(
     if change.before.as_ref().is_some_and(|expected| expected != before) {
         return Err(Refusal::precondition(subject, "has changed meanwhile", "read it again").into());
     }
-    let (key, row) =
-        (keys::event_setting(tenant), |since| EventSettingRow { tenant: tenant.cloned(), since });
+    let key = keys::event_setting(tenant);
+    let row = |since| EventSettingRow { tenant: tenant.cloned(), since };
     match change.value.as_deref() {
         None => transaction.delete(key),
         Some(OFF) => transaction.put(key, &row(None)),
@@ -215,7 +217,9 @@ fn set_switch(
     transaction: &mut CommandTransaction<'_>,
     change: &SwitchChange,
 ) -> Result<OperationResult, Error> {
-    let (tenant, value, subject) = (change.tenant.as_ref(), change.value.as_deref(), change.subject());
+    let tenant = change.tenant.as_ref();
+    let value = change.value.as_deref();
+    let subject = change.subject();
     check_length("setting", value.map_or(0, str::len), SETTING_BYTES_MAX)?;
     if let Some(tenant) = tenant {
         read::expect_found(tenants::query::tenant(transaction, tenant)?, "tenant", tenant.as_str())?;
@@ -232,7 +236,8 @@ fn set_message_access(
     transaction: &mut CommandTransaction<'_>,
     change: &MessageAccessChange,
 ) -> Result<OperationResult, Error> {
-    let (tenant, subject) = (&change.tenant, change.subject());
+    let tenant = &change.tenant;
+    let subject = change.subject();
     check_length("setting", change.value.as_ref().map_or(0, String::len), SETTING_BYTES_MAX)?;
     read::expect_found(tenants::query::tenant(transaction, tenant)?, "tenant", tenant.as_str())?;
     let value = change.value.as_deref().map(MessageAccess::parse).transpose().map_err(Refusal::from)?;

@@ -15,7 +15,7 @@ use super::rules::NEEDS_CONFIRMATION;
 use super::{rules, unknown_issuers};
 use crate::certificates::NewCertificate;
 use crate::compat::{keys, query};
-use crate::recovery::apply::lost_certificates::pending;
+use crate::recovery::apply::lost_certificates::pending::{self, Issuance};
 use crate::recovery::apply::lost_certificates::registrations::{LostPeriod, denial_in_force};
 use crate::recovery::query::gaps;
 use crate::transaction::CommandTransaction;
@@ -56,7 +56,8 @@ impl Reregistration {
         lost: &LostRegistration,
         device: &Device,
     ) -> Result<(), ReadError> {
-        let (tenant, mut prefixes) = (&device.tenant, Vec::new());
+        let tenant = &device.tenant;
+        let mut prefixes = Vec::new();
         let own = keys::reregistration(&certificate.fingerprint, &certificate.id);
         if lost.time < self.issued && !transaction.exists(&own)? {
             prefixes.push(certificates::keys::issued(keys::time_aliases(tenant), self.issued));
@@ -85,7 +86,8 @@ impl Reregistration {
         }
         let key = keys::aliased_device(tenant, &device.name);
         let earlier = read::row::<AliasedDevice>(transaction, &key)?.map_or(0, |row| row.aliases);
-        let (changed, aliases) = (transaction.revision, earlier + prefixes.len() as u64);
+        let changed = transaction.revision;
+        let aliases = earlier + prefixes.len() as u64;
         transaction.put(key, &AliasedDevice { changed, aliases });
         let total = query::alias_count(transaction)? + prefixes.len() as u64;
         transaction.put(keys::alias_count(), &total);
@@ -108,13 +110,8 @@ impl Reregistration {
             let name = (!self.names.contains(name)).then_some(name);
             let mut labels = labels.clone();
             labels.retain(|key, value| !self.labels.contains(&(key.clone(), value.clone())));
-            let missed = pending::of_identity(
-                reader,
-                &self.device.0,
-                (name, &labels),
-                (lost.time, lost.gap),
-                self.granted,
-            )?;
+            let issuance = Issuance { time: lost.time, gap: Some(lost.gap) };
+            let missed = pending::of_identity(reader, &self.device.0, name, &labels, issuance, self.granted)?;
             denials.extend(denial_in_force(name.and(*state), &missed));
         }
         let strongest = denials.into_iter().max_by_key(|denial| *denial != Transition::Suspend);
@@ -230,8 +227,8 @@ pub(crate) fn note_denial(
     transaction: &mut CommandTransaction<'_>,
     certificate: &Certificate,
 ) -> Result<(), ReadError> {
-    let (key, changed) =
-        (keys::aliased_device(&certificate.tenant, &certificate.device), transaction.revision);
+    let key = keys::aliased_device(&certificate.tenant, &certificate.device);
+    let changed = transaction.revision;
     if let Some(row) = read::row::<AliasedDevice>(transaction, &key)? {
         transaction.put(key, &AliasedDevice { changed, ..row });
     }

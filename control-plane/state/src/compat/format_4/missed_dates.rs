@@ -28,7 +28,8 @@ pub(crate) fn note(
     transition: Transition,
 ) -> Result<(), ReadError> {
     let Selector::IssuedBefore { tenant, .. } = selector else { return Ok(()) };
-    let (time, mut gaps) = (transaction.effective_time, recovery::query::gaps(transaction)?);
+    let time = transaction.effective_time;
+    let mut gaps = recovery::query::gaps(transaction)?;
     // A replayed denial preceded the recovery that replays it.
     gaps.pop_if(|_| time != transaction.time);
     if transition != Transition::Reactivate

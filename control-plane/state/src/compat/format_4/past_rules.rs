@@ -111,9 +111,12 @@ pub(crate) fn path<'a>(
     chain: impl Iterator<Item = &'a [u8]>,
 ) -> Result<NamedPath, ReadError> {
     let mut names = Vec::from_iter(chain.filter_map(CertificateSummary::of).map(|one| one.issuer));
-    let (mut rules, mut searched, mut trusted) = (Vec::new(), BTreeSet::new(), Vec::new());
+    let mut rules = Vec::new();
+    let mut searched = BTreeSet::new();
+    let mut trusted = Vec::new();
     let linked = BTreeSet::from_iter(authorities);
-    let (mut deleted, mut linked_names) = (Vec::new(), BTreeSet::new());
+    let mut deleted = Vec::new();
+    let mut linked_names = BTreeSet::new();
     for Authority { name, der, first_use, status, changed, .. } in
         read::rows(reader, authorities::keys::authorities(tenant), usize::MAX)?
     {

@@ -17,7 +17,7 @@ use super::past_rules::NamedPath;
 use crate::certificates::rows::authorities_above;
 use crate::certificates::{NewCertificate, Registration};
 use crate::compat::keys;
-use crate::recovery::apply::lost_certificates::pending;
+use crate::recovery::apply::lost_certificates::pending::{self, Issuance};
 use crate::recovery::apply::lost_certificates::registrations::{LostPeriod, denial_in_force, lost_labels};
 use crate::revocation::crl::CrlSource;
 use crate::revocation::query::crls;
@@ -47,9 +47,11 @@ pub(super) struct Identity {
 impl LostRegistration {
     fn of(
         reader: &dyn Reader,
-        (tenant, authority): (&TenantName, Option<&AuthorityName>),
+        tenant: &TenantName,
+        authority: Option<&AuthorityName>,
         registration: Option<&Registration>,
-        (LostPeriod { gap, time }, der): (LostPeriod, &[u8]),
+        LostPeriod { gap, time }: LostPeriod,
+        der: &[u8],
         own: Option<(DeviceName, Labels)>,
     ) -> Result<LostRegistration, ReadError> {
         let authorities = authorities_above(authority, registration);
@@ -65,9 +67,9 @@ impl LostRegistration {
         new: &NewCertificate,
         period: LostPeriod,
     ) -> Result<LostRegistration, ReadError> {
-        let (owner, registration) = ((&new.tenant, new.authority.as_ref()), new.registration.as_ref());
+        let registration = new.registration.as_ref();
         let own = new.taken.as_ref().map(|taken| (new.device.clone(), taken.labels.clone()));
-        LostRegistration::of(reader, owner, registration, (period, &new.der), own)
+        LostRegistration::of(reader, &new.tenant, new.authority.as_ref(), registration, period, &new.der, own)
     }
 
     /// Also returns the certificate's device. Returns `None` if this cluster has issued the certificate.
@@ -83,8 +85,16 @@ impl LostRegistration {
         ) else {
             return Ok(None);
         };
-        let (owner, der) = ((tenant, authority.as_ref()), certificates::query::certificate_der(reader, id)?);
-        let lost = LostRegistration::of(reader, owner, Some(&registration), (period, &der), None)?;
+        let der = certificates::query::certificate_der(reader, id)?;
+        let lost = LostRegistration::of(
+            reader,
+            tenant,
+            authority.as_ref(),
+            Some(&registration),
+            period,
+            &der,
+            None,
+        )?;
         Ok(Some((lost, device)))
     }
 
@@ -168,15 +178,9 @@ impl LostRegistration {
         upper: Option<&AuthorityName>,
     ) -> Result<bool, ReadError> {
         let may_be_above = |of: &Authority| upper == Some(&of.name) || self.path.has_deleted(of);
+        let issuance = Issuance { time: self.time, gap: Some(self.gap) };
         for Identity { name, labels, state } in identities {
-            let missed = pending::of_certificate(
-                reader,
-                new,
-                (name, labels),
-                (self.time, Some(self.gap)),
-                false,
-                may_be_above,
-            )?;
+            let missed = pending::of_certificate(reader, new, name, labels, issuance, false, may_be_above)?;
             if denial_in_force(state.filter(|_| *name != new.device), &missed).is_some() {
                 return Ok(true);
             }

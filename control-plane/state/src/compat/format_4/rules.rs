@@ -156,7 +156,8 @@ fn confirm_rule(
     authority: &Authority,
     before: Option<&Authority>,
 ) -> Result<(), ReadError> {
-    let (Authority { tenant, name, .. }, now) = (authority, transaction.revision);
+    let Authority { tenant, name, .. } = authority;
+    let now = transaction.revision;
     let is_needed = needs_confirmation(transaction, authority)?;
     if (authority.first_use.is_none() && !is_needed)
         || !format::derives_denials(transaction)?

@@ -50,7 +50,8 @@ fn require_confirmation(
     tenant: &TenantName,
     name: &AuthorityName,
 ) -> Result<(), ReadError> {
-    let (key, needed) = (keys::issuer_confirmation(tenant, name), transaction.revision);
+    let key = keys::issuer_confirmation(tenant, name);
+    let needed = transaction.revision;
     if !transaction.exists(&key)?
         && authorities::query::authority(transaction, tenant, name)?.is_none_or(|of| of.sealed_key.is_none())
     {
@@ -84,7 +85,8 @@ pub(crate) fn confirm(
     tenant: &TenantName,
     name: &AuthorityName,
 ) -> Result<OperationResult, Error> {
-    let (path, subject) = (format!("{tenant}/{name}"), format!("authority {tenant}/{name}"));
+    let path = format!("{tenant}/{name}");
+    let subject = format!("authority {tenant}/{name}");
     let authority: Option<Authority> = read::row(transaction, &authorities::keys::authority(tenant, name))?;
     if read::expect_found(authority, "authority", &path)?.sealed_key.is_some()
         || !recovery::query::tracks_lost_certificates(transaction)?

@@ -45,11 +45,13 @@ pub(crate) fn operation(entry: &AuditEntry) -> Option<Operation> {
         "tenant.create" => Operation::CreateTenant { name: subject.strip_prefix("tenant ")?.parse().ok()? },
         "device.create" => {
             let (tenant, name) = subject.strip_prefix("device ")?.split_once('/')?;
-            let (tenant, name) = (tenant.parse().ok()?, name.parse().ok()?);
+            let tenant = tenant.parse().ok()?;
+            let name = name.parse().ok()?;
             Operation::CreateDevice { tenant, name, labels: labels(detail)? }
         }
         "setting.set" => {
-            let (key, value) = (subject.strip_prefix("setting ")?.to_owned(), Some(after.clone()));
+            let key = subject.strip_prefix("setting ")?.to_owned();
+            let value = Some(after.clone());
             Operation::set_setting(key, value.filter(|value| !value.is_empty()), None)
         }
         "administrator.add" => Operation::AddAdministratorWithin { administrator: administrator(entry)? },
@@ -77,7 +79,8 @@ pub(crate) fn rule(text: &str) -> Option<FirstUse> {
     let (_, text) = text.split_once(", device ")?;
     let text = text.strip_suffix(", direct only").unwrap_or(text);
     let text = text.strip_suffix(", existing devices").unwrap_or(text);
-    let (mut end, mut labels) = (text.len(), BTreeMap::new());
+    let mut end = text.len();
+    let mut labels = BTreeMap::new();
     // A separator that no label follows is part of a template.
     for (start, separator) in text.rmatch_indices(", label ") {
         if let Some((key, template)) = text[start + separator.len()..end].split_once('=')

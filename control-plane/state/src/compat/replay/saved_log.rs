@@ -120,7 +120,8 @@ pub fn precaution_for_labels(
     if !has_skipped && changed.map_or(Ok(true), |revision| epoch::is_earlier(reader, revision))? {
         return Ok(None);
     }
-    let (selector, comment) = (selector.clone(), comment.clone());
+    let selector = selector.clone();
+    let comment = comment.clone();
     let operation = Operation::Transition { selector, transition: Transition::Suspend, comment };
     Ok(Some(ReplayAction { operation: Some(operation), is_lost: true }))
 }

@@ -37,7 +37,8 @@ pub(crate) fn apply(
             complete(transaction, tenant, name, chain)?;
             // Replaces the entry of a new authority, which does not identify the whole chain.
             transaction.entries.clear();
-            let (fingerprint, end) = (Fingerprint::of(&chain.certificate), chain.not_after);
+            let fingerprint = Fingerprint::of(&chain.certificate);
+            let end = chain.not_after;
             let detail = format!("fingerprint {fingerprint}, until {end}, chain {}", chain.digest());
             transaction.audit(subject).detail(detail);
         }

@@ -82,7 +82,8 @@ pub(crate) fn refresh_successors(
     transaction: &mut CommandTransaction<'_>,
     first: &CertificateId,
 ) -> Result<(), ReadError> {
-    let (mut unvisited, mut is_changed) = (successors(transaction, first)?, false);
+    let mut unvisited = successors(transaction, first)?;
+    let mut is_changed = false;
     while let Some(id) = unvisited.pop() {
         let successor = row_by_id(transaction, &id)?;
         let inherited = derive(transaction, &successor)?;

@@ -100,14 +100,14 @@ fn add_own_path(
     paths: &mut Vec<PredecessorPath>,
 ) -> Result<(), ReadError> {
     let Certificate { id, tenant, authority, .. } = certificate;
-    let (registration, all) =
-        (certificates::query::registration(reader, id)?, all_authorities(reader, tenant)?);
+    let registration = certificates::query::registration(reader, id)?;
+    let all = all_authorities(reader, tenant)?;
     if all.iter().any(|one| Some(&one.name) == authority.as_ref() && one.sealed_key.is_some()) {
         authorities.extend(authority.clone());
         return Ok(());
     }
-    let (registration, sample) =
-        (registration.unwrap_or_default(), certificates::query::certificate_der(reader, id)?);
+    let registration = registration.unwrap_or_default();
+    let sample = certificates::query::certificate_der(reader, id)?;
     let linked: BTreeSet<_> = authority.iter().cloned().chain(registration.authorities).collect();
     if sample.is_empty() {
         // It was restored without its DER, so any external authority may be above it.
@@ -158,8 +158,8 @@ pub(super) fn announce(
     let Certificate { tenant, fingerprint, status, .. } = certificate;
     let state =
         revocation::query::denied(transaction, fingerprint)?.map_or(status.state, |denial| denial.state);
-    let (old, new) =
-        (lineages::of_certificate(transaction, fingerprint)?, lineage.filter(|_| state < State::Revoked));
+    let old = lineages::of_certificate(transaction, fingerprint)?;
+    let new = lineage.filter(|_| state < State::Revoked);
     if old != new {
         publish(transaction, LineageChange::Certificate(*fingerprint, new))?;
         count(transaction, tenant, new, |counts| counts.current += 1)?;

@@ -17,7 +17,7 @@ use crate::error::Error;
 use crate::lifecycle::revocation::{denials, transitions};
 use crate::limits::{CERTIFICATES_PER_DEVICE_MAX, DENIED_AFTER_EXPIRY_MS, PRUNE_MAX, UNUSED_SUCCESSORS_MAX};
 use crate::plan::due::is_denied;
-use crate::read::{expect_found, row};
+use crate::read::{KeyRange, expect_found, row};
 use crate::transaction::{CommandTransaction, OperationResult, check_limit};
 use crate::{admission, authorities, certificates, format, tenants};
 
@@ -28,7 +28,8 @@ pub(crate) fn apply(
     match command {
         RenewalCommand::SetPolicy { tenant, policy } => set_policy(transaction, tenant, policy.as_ref()),
         &RenewalCommand::CreateToken { ref tenant, ref device, fingerprint, not_after } => {
-            let (tenant, device) = (tenant.clone(), device.clone());
+            let tenant = tenant.clone();
+            let device = device.clone();
             let token = EnrolmentToken { tenant, device, fingerprint, not_after, certificate: None };
             enrolment_tokens::create(transaction, &token)
         }
@@ -136,8 +137,8 @@ fn prune(
     let Some(device) = tenants::query::device(transaction, &new.tenant, &new.device)? else { return Ok(()) };
     let has_room = device.certificates < CERTIFICATES_PER_DEVICE_MAX;
     let expired_before = if has_room { now.minus(DENIED_AFTER_EXPIRY_MS) } else { now };
-    let of_device = revoq_rows::prefix(certificates::keys::of_device(&new.tenant, &new.device));
-    for old in certificates::query::rows_of_index(transaction, of_device, usize::MAX)? {
+    let of_device = KeyRange::prefix(certificates::keys::of_device(&new.tenant, &new.device));
+    for old in certificates::query::rows_of_index(transaction, &of_device, usize::MAX)? {
         if old.not_after < expired_before
             && old.status.reason == Some(RevocationReason::Superseded)
             && old.authority.is_some()

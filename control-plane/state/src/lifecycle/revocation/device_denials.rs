@@ -17,7 +17,8 @@ pub(crate) fn set(
     if !format::derives_denials(transaction)? {
         return Ok(());
     }
-    let (key, is_deleted) = (revocation::keys::denied_device(tenant, name), status.state == State::Deleted);
+    let key = revocation::keys::denied_device(tenant, name);
+    let is_deleted = status.state == State::Deleted;
     let old: Option<DeviceDenial> = row(transaction, &key)?;
     // Without a recovery, every certificate has a row and is deleted with its device.
     let was_deleted = old.as_ref().is_some_and(|old| old.was_deleted)

@@ -26,7 +26,9 @@ pub(super) fn follow_authority(
     authority: &Authority,
     transition: Transition,
 ) -> Result<bool, ReadError> {
-    let (tenant, subject, own) = (&authority.tenant, subject(authority), authority.status.state);
+    let tenant = &authority.tenant;
+    let subject = subject(authority);
+    let own = authority.status.state;
     let old = lineages::exemption(transaction, tenant, &subject)?;
     let inherited = old.map_or(own, |old| old.state);
     if inherited >= State::Revoked || !format::derives_denials(transaction)? {

@@ -26,7 +26,8 @@ pub(crate) fn record_changes(transaction: &mut CommandTransaction<'_>) -> Result
     if transaction.changes.is_empty() || !transaction.uses(Feature::PublishedRevocation)? {
         return Ok(());
     }
-    let (revision, time) = (transaction.revision, transaction.time);
+    let revision = transaction.revision;
+    let time = transaction.time;
     transaction.put(revocation::keys::status_changed(), &revision);
     let changed: Vec<_> = transaction.changes.iter().filter_map(changed_row).collect();
     for (row_key, is_denied) in changed {

@@ -36,7 +36,8 @@ pub(crate) fn revoke(
     check_length("issuer", revoked.issuer.len(), DISTINGUISHED_NAME_BYTES_MAX)?;
     check_length("issuer key", revoked.issuer_key.len(), CERTIFICATE_BYTES_MAX)?;
     expect_found(tenants::query::tenant(transaction, &revoked.tenant)?, "tenant", revoked.tenant.as_str())?;
-    let (key, subject) = (revocation::keys::revoked_serial(revoked), revoked.to_string());
+    let key = revocation::keys::revoked_serial(revoked);
+    let subject = revoked.to_string();
     if !exemptions::follow_serial(transaction, revoked, true)? {
         return Err(Refusal::Illegal { subject, from: State::Revoked, to: State::Revoked }.into());
     }

@@ -54,8 +54,8 @@ impl<'a> Reached<'a> {
         awaited_approval: bool,
     ) -> Result<(), ReadError> {
         if transaction.uses(Feature::Format7)? {
-            let (key, holders) =
-                (keys::suspension(self.tenant, &self.target), vec![self.holder(transaction)]);
+            let key = keys::suspension(self.tenant, &self.target);
+            let holders = vec![self.holder(transaction)];
             transaction
                 .put(key, &Suspension { target: self.target, holders, is_repeated: false, awaited_approval });
         }
@@ -71,7 +71,8 @@ impl<'a> Reached<'a> {
         if transition != Transition::Suspend {
             return Ok(());
         }
-        let (key, holder) = (keys::suspension(self.tenant, &self.target), self.holder(transaction));
+        let key = keys::suspension(self.tenant, &self.target);
+        let holder = self.holder(transaction);
         let stored = row::<Suspension>(transaction, &key)?;
         if let Some(mut suspension) = stored.filter(|of| !of.is_held_by(holder.change)) {
             match holder.is_bulk && suspension.holders.len() < SUSPENSION_HOLDERS_MAX {

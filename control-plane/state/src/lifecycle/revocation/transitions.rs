@@ -29,7 +29,7 @@ use crate::lifecycle::logins::{jwt, passwords, tokens};
 use crate::limits::COMMENT_BYTES_MAX;
 use crate::recovery::apply::lost_certificates::pending;
 use crate::revocation::suspension::SelectorRange;
-use crate::transaction::{AuditEntryDraft, CommandTransaction, OperationResult, check_length};
+use crate::transaction::{AuditEntryDraft, CommandTransaction, OperationResult, RevisionTime, check_length};
 use crate::{authorities, certificates, format, lifecycle, logins, policies, read, sso, tenants, webhooks};
 
 pub(crate) fn change(
@@ -68,7 +68,8 @@ pub(crate) fn change(
 /// Changes a part of a selection by label or time. The first part also covers what the index does not list.
 pub(crate) fn change_range(
     transaction: &mut CommandTransaction<'_>,
-    (selector, range): (&Selector, &SelectorRange),
+    selector: &Selector,
+    range: &SelectorRange,
     transition: Transition,
     comment: &str,
 ) -> Result<OperationResult, Error> {
@@ -89,7 +90,7 @@ fn note_pending(
     selector: &Selector,
     transition: Transition,
 ) -> Result<bool, ReadError> {
-    let at = (transaction.revision, transaction.effective_time);
+    let at = RevisionTime { revision: transaction.revision, time: transaction.effective_time };
     pending::note(transaction, selector, transition, at, transaction.time)
 }
 
@@ -253,7 +254,8 @@ fn change_authority(
     mut authority: Authority,
     transition: Transition,
 ) -> Result<(OperationResult, AuditEntryDraft), Error> {
-    let (subject, before) = (exemptions::subject(&authority), authority.status.state);
+    let subject = exemptions::subject(&authority);
+    let before = authority.status.state;
     let reaches_successors = exemptions::follow_authority(transaction, &authority, transition)?;
     let status = next(transaction, authority.status, transition)?;
     if status.is_ok() || reaches_successors {

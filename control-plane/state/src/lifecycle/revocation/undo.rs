@@ -14,7 +14,8 @@ use crate::{certificates, logins, tenants};
 /// Lifts the suspension unless something else holds it. The audit entry is that of a reactivation.
 pub(crate) fn apply(
     transaction: &mut CommandTransaction<'_>,
-    (tenant, target): (&TenantName, &SuspensionTarget),
+    tenant: &TenantName,
+    target: &SuspensionTarget,
     change: ChangeId,
     comment: &str,
 ) -> Result<OperationResult, Error> {

@@ -22,7 +22,8 @@ const FIRST_CA_KEY: usize = 200;
 
 pub(super) static CAS: LazyLock<[GeneratedCertificate; 5]> = LazyLock::new(|| {
     std::array::from_fn(|ca| {
-        let (mut own, above) = (params(NAMES[ca], ca + 1), matches!(ca, LINE | REKEYED).then_some(ROOT));
+        let mut own = params(NAMES[ca], ca + 1);
+        let above = matches!(ca, LINE | REKEYED).then_some(ROOT);
         own.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
         let signer = above.unwrap_or(ca);
         let issuer = Issuer::new(params(NAMES[signer], 0), key_pair(FIRST_CA_KEY + signer));
@@ -57,7 +58,9 @@ pub(super) fn leaf(
     now: Millis,
 ) -> NewCertificate {
     const ED25519: [u8; 5] = [6, 3, 0x2b, 0x65, 0x70];
-    let (mut own, mut issuer, key) = (params("leaf", 0), params(NAMES[ca], 0), usize::from(serial[0]));
+    let mut own = params("leaf", 0);
+    let mut issuer = params(NAMES[ca], 0);
+    let key = usize::from(serial[0]);
     own.serial_number = Some(SerialNumber::from_slice(serial));
     own.not_before =
         rcgen::date_time_ymd(1970, 1, 1) + std::time::Duration::from_millis(now.0 - BACKDATED_MS);

@@ -107,7 +107,8 @@ fn jwt_principal(cluster: &mut ModelCluster, text: &str) -> Option<Principal> {
     if jwt.is_first_use {
         cluster.commit(JwtStep::FirstUse { device: jwt.device.clone() }.on(&tenant(), &name("i", 0))).ok()?;
     }
-    let (credential, secret) = (TransportCredential::Anonymous, Some(SecretCredential::from(&jwt)));
+    let credential = TransportCredential::Anonymous;
+    let secret = Some(SecretCredential::from(&jwt));
     Some(Principal { tenant: tenant(), device: Some(jwt.device), credential, secret })
 }
 

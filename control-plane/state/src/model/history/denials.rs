@@ -26,28 +26,38 @@ fn reason(ban: Ban) -> RevocationReason {
     }
 }
 
+/// A transition, and the ban that it imposes. A reactivation imposes none.
+#[derive(Clone, Copy)]
+pub(super) struct ModelTransition {
+    pub(super) transition: Transition,
+    pub(super) ban: Option<Ban>,
+}
+
 impl History {
     pub(super) fn transition(&mut self) {
         let change = self.draw_transition();
-        if let Some(selection) = self.select(change.0) {
-            self.commit_transition(change, selection);
+        if let Some((how, operation, selected)) = self.select(change.transition) {
+            self.commit_transition(change, &how, operation, selected);
         }
     }
 
-    pub(super) fn draw_transition(&mut self) -> (Transition, Option<Ban>) {
+    pub(super) fn draw_transition(&mut self) -> ModelTransition {
         let revocation = REVOCATIONS[self.random.below(REVOCATIONS.len())];
-        match self.random.below(10) {
+        let (transition, ban) = match self.random.below(10) {
             0..3 => (Transition::Suspend, Some(Ban::Suspended)),
             3..6 => (Transition::Reactivate, None),
             6..8 => (Transition::Revoke(reason(revocation)), Some(revocation)),
             _ => (Transition::Delete, Some(Ban::Deleted)),
-        }
+        };
+        ModelTransition { transition, ban }
     }
 
     pub(super) fn commit_transition(
         &mut self,
-        (transition, ban): (Transition, Option<Ban>),
-        (how, operation, selected): (String, Operation, Vec<Basis>),
+        ModelTransition { transition, ban }: ModelTransition,
+        how: &str,
+        operation: Operation,
+        selected: Vec<Basis>,
     ) {
         let retired = self.credentials(|index| {
             let row = self.clients[index].row(&self.cluster);
@@ -83,7 +93,9 @@ impl History {
     /// Returns the kind of a selector, its operation, and what the operator means by it.
     fn select(&mut self, transition: Transition) -> Option<(String, Operation, Vec<Basis>)> {
         self.favor_same_target();
-        let (tenant, comment, device) = (tenant(), String::new(), self.random.below(DEVICES));
+        let tenant = tenant();
+        let comment = String::new();
+        let device = self.random.below(DEVICES);
         let ca = [ROOT, ROOT, ROOT, LINE, LINE, REKEYED, OWN][self.random.below(7)];
         let (selector, selected) = match self.random.below(24) {
             0 if matches!(transition, Transition::Suspend | Transition::Reactivate) => {
@@ -130,9 +142,11 @@ impl History {
 
     fn issued_before(&mut self, ca: usize, transition: Transition) -> Option<(Selector, Vec<Basis>)> {
         let last = self.pick(|_| true)?;
-        let (time, ca) = (self.clients[last].issued.plus(1), self.random.one_in(2).then_some(ca));
+        let time = self.clients[last].issued.plus(1);
+        let ca = self.random.one_in(2).then_some(ca);
         let selected = self.credentials(|index| {
-            let (client, origin) = (&self.clients[index], &self.promises.credentials[index]);
+            let client = &self.clients[index];
+            let origin = &self.promises.credentials[index];
             let is_below = |ca| {
                 origin.signers.contains(&ca)
                     || (transition == Transition::Reactivate && origin.possible.contains(&ca))
@@ -221,7 +235,8 @@ impl History {
         if source.is_some_and(|source| source.holds().any(|hold| hold.lockout.is_some())) {
             self.promises.grant(Basis::Tenant);
         }
-        let (result, entries) = (self.run_import(ca), self.lists[&ca].clone());
+        let result = self.run_import(ca);
+        let entries = self.lists[&ca].clone();
         self.trace.push(format!("import the CRL of CA {ca}: {entries:?}, {result:?}"));
         let ever_held = self.ever_held.entry(ca).or_default();
         ever_held.extend(entries.iter().filter(|(_, ban)| **ban == Ban::HeldBy(ca)).map(|(basis, _)| *basis));
@@ -248,7 +263,8 @@ impl History {
     }
 
     fn run_import(&mut self, ca: usize) -> Result<(), Error> {
-        let (source, now) = (name("l", ca), self.cluster.time);
+        let source = name("l", ca);
+        let now = self.cluster.time;
         self.cluster.finish_migration();
         let config = CrlSourceConfig { issuer: CAS[ca].der.clone(), ..fixtures::config(0) };
         self.cluster.commit(CrlStep::Configure { config }.on(&tenant(), &source))?;

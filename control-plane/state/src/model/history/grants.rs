@@ -63,7 +63,8 @@ impl History {
     pub(super) fn add_client(&mut self, holds: Held, provenance: Provenance, how: &str) {
         let Provenance { device, signers, .. } = &provenance;
         self.trace.push(format!("{} of device {device} is {how}, {signers:?}", self.clients.len()));
-        let (seed, issued) = (self.random.0, self.cluster.time);
+        let seed = self.random.0;
+        let issued = self.cluster.time;
         self.clients.push(Client {
             seed,
             issued,
@@ -146,7 +147,9 @@ impl History {
 
     /// Adds a password or a token, which creates a missing device implicitly.
     pub(super) fn add_secret(&mut self, owner: usize) {
-        let (tenant, device, unique) = (tenant(), name("d", owner), certificates::serial(self.clients.len()));
+        let tenant = tenant();
+        let device = name("d", owner);
+        let unique = certificates::serial(self.clients.len());
         let (how, holds, operation) = if self.random.one_in(2) {
             let token =
                 Box::new(NewToken { fingerprint: Fingerprint::of(&unique), tenant, device, not_after: None });
@@ -166,15 +169,16 @@ impl History {
 
     /// The provider issues JWTs whether or not the cluster trusts it.
     pub(super) fn issue_jwt(&mut self, device: usize) {
-        let (key, now) = (self.random.below(JWT_KEYS), self.cluster.time.0 / 1_000);
+        let key = self.random.below(JWT_KEYS);
+        let now = self.cluster.time.0 / 1_000;
         let claims = json!({
             "iss": "provider", "aud": "mqtt", "sub": format!("d{device}"), "jti": self.clients.len().to_string(),
             "iat": now, "exp": now + 1_000_000,
         });
-        let (signers, possible) =
-            (vec![Basis::JwtIssuer, Basis::JwtKey(key)], vec![Basis::DeviceName(device)]);
+        let signers = vec![Basis::JwtIssuer, Basis::JwtKey(key)];
+        let possible = vec![Basis::DeviceName(device)];
         let provenance = Provenance { device, signers, possible, ..Provenance::default() };
-        self.add_client(Held::Jwt(sign((key, key), &claims)), provenance, "a JWT");
+        self.add_client(Held::Jwt(sign(key, key, &claims)), provenance, "a JWT");
     }
 
     pub(super) fn commit_jwt(&mut self, step: JwtStep) -> bool {
@@ -195,14 +199,14 @@ impl History {
             variant: None,
             sealed_authorization: None,
         };
-        let keys = |first| (first..JWT_KEYS).map(|key| public_key((key, key))).collect();
+        let keys = |first| (first..JWT_KEYS).map(|key| public_key(key, key)).collect();
         let key = self.random.below(JWT_KEYS);
         if self.commit_jwt(JwtStep::Create { config, keys: keys(0) }) {
             self.trace.push("trust the JWT issuer".to_owned());
             self.promises.confirmed.bans.retain(|(basis, _)| *basis != Basis::JwtIssuer);
             self.promises.grant(Basis::JwtIssuer);
         } else if self.random.one_in(3) {
-            if self.commit_jwt(JwtStep::RemoveKey { thumbprint: public_key((key, key)).thumbprint() }) {
+            if self.commit_jwt(JwtStep::RemoveKey { thumbprint: public_key(key, key).thumbprint() }) {
                 self.trace.push(format!("remove JWT key {key}"));
                 self.promises.deny(Basis::JwtKey(key), Ban::Revoked);
             }

@@ -2,11 +2,12 @@
 
 use super::certificates::{self, ROOT};
 use super::clients::Held;
+use super::denials::ModelTransition;
 use super::recoveries::Recovery;
 use super::{DEVICES, History, Script, Step, tenant};
 use crate::model::SeededRng;
 use crate::model::cluster::READ_SUCCEEDS;
-use crate::model::promises::{Ban, Basis, Provenance};
+use crate::model::promises::{Basis, Provenance};
 use crate::model::steps::name;
 use crate::recovery::RecoveryStep;
 use crate::recovery::reports::ChangesSinceRecovery;
@@ -38,7 +39,8 @@ impl Script {
             (&[History::register_and_recover], 1),
             (&CHANGES, 12),
         ];
-        let (mut random, mut steps) = (SeededRng(seed), Vec::new());
+        let mut random = SeededRng(seed);
+        let mut steps = Vec::new();
         for (kinds, count) in phases {
             steps.extend(
                 (0..count).map(|_| (kinds[random.below(kinds.len())], random.below(usize::MAX) as u64)),
@@ -188,17 +190,14 @@ impl History {
     fn reactivate_label(&mut self) {
         self.confirm_recovery();
         let (selector, selected) = self.labelled();
-        self.change_selected((Transition::Reactivate, None), selector, selected);
+        let change = ModelTransition { transition: Transition::Reactivate, ban: None };
+        self.change_selected(change, selector, selected);
     }
 
-    fn change_selected(
-        &mut self,
-        change: (Transition, Option<Ban>),
-        selector: Selector,
-        selected: Vec<Basis>,
-    ) {
+    fn change_selected(&mut self, change: ModelTransition, selector: Selector, selected: Vec<Basis>) {
         let how = selector.to_string();
-        let operation = Operation::Transition { selector, transition: change.0, comment: String::new() };
-        self.commit_transition(change, (how, operation, selected));
+        let operation =
+            Operation::Transition { selector, transition: change.transition, comment: String::new() };
+        self.commit_transition(change, &how, operation, selected);
     }
 }

@@ -167,7 +167,8 @@ impl History {
     fn step(&mut self, kind: Step, seed: u64) -> Result<(), String> {
         self.random = SeededRng(seed);
         self.cluster.time = self.cluster.time.plus(if self.random.one_in(3) { 900_000 } else { 1_000 });
-        let (device, was_upgraded) = (self.random.below(DEVICES), self.is_upgraded());
+        let device = self.random.below(DEVICES);
+        let was_upgraded = self.is_upgraded();
         let missing: Vec<usize> = (0..DEVICES).filter(|device| self.device(*device).is_none()).collect();
         kind(self, device);
         while self.is_upgraded() && self.cluster.upkeep() {}

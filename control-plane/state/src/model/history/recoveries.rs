@@ -76,8 +76,8 @@ impl History {
 
     pub(super) fn recover_by(&mut self, recovery: Recovery) {
         use Recovery::*;
-        let (SavedState { cluster: saved, confirmed }, lost) =
-            (self.saved.clone(), self.cluster.store.clone());
+        let SavedState { cluster: saved, confirmed } = self.saved.clone();
+        let lost = self.cluster.store.clone();
         match recovery {
             RestoreWithoutLog => self.cluster.restore_with_log(&saved, &saved.store),
             RestoreAndReplay => self.cluster.restore_with_log(&saved, &lost),

@@ -73,9 +73,11 @@ fn format_7() -> Vec<Operation> {
             before: None,
         })
     };
-    let (device, transition) = (Selector::Device { tenant: t(), name: name("u") }, Transition::Suspend);
+    let device = Selector::Device { tenant: t(), name: name("u") };
+    let transition = Transition::Suspend;
     let suspend = Operation::Transition { selector: device.clone(), transition, comment: "c".into() };
-    let (target, change) = (SuspensionTarget::Selected(device), ChangeId::Batches(7));
+    let target = SuspensionTarget::Selected(device);
+    let change = ChangeId::Batches(7);
     let selector = Selector::Label { tenant: t(), key: name("site"), value: name("u") };
     vec![
         set(None, "quota_devices", "1000"),
@@ -153,7 +155,8 @@ pub(super) fn leaf(index: u8, device: &str) -> NewCertificate {
 
 fn password(username: &str) -> Operation {
     let verifier = Verifier::new(vec![1; 16], 4_096, [1; 32], [2; 32]).expect("in range");
-    let (username, device) = (name(username), name("d"));
+    let username = name(username);
+    let device = name("d");
     let password = NewPassword { tenant: t(), username, device, verifier, client_id: None, as_token: None };
     Operation::SetPassword { password: password.into() }
 }
@@ -213,7 +216,8 @@ fn configuration() -> Vec<Operation> {
     };
     let map = TopicMap::new("a/#", "b/${device}/#").expect("a topic map");
     let webhook = |step| Operation::Webhook(WebhookOperation { tenant: t(), name: name("w"), step });
-    let (url, sealed_secret) = (Some("https://hooks.example/a".to_owned()), Some(vec![1].into()));
+    let url = Some("https://hooks.example/a".to_owned());
+    let sealed_secret = Some(vec![1].into());
     let options = WebhookOptions { url, sealed_secret, batch_size: Some(1), sealed_authorization: None };
     vec![
         set("message_access", "withhold"),
@@ -237,7 +241,8 @@ fn configuration() -> Vec<Operation> {
 }
 
 fn nodes(first: u64) -> Vec<Operation> {
-    let (node, kind) = (NodeId(2), NodeKind::Broker);
+    let node = NodeId(2);
+    let kind = NodeKind::Broker;
     let new = |text, number| NewNode { name: name(text), kind, address: None, fingerprint: hash(number) };
     let fence = |step| Operation::FenceNode { node, step };
     let kept = |end| KeptFenceNode {
@@ -284,10 +289,13 @@ fn nodes(first: u64) -> Vec<Operation> {
 
 fn access() -> Vec<Operation> {
     let user = |text, number, tenant, shows| {
-        let (name, fingerprint) = (name(text), hash(number));
+        let name = name(text);
+        let fingerprint = hash(number);
         Administrator { name, role: Role::Operator, fingerprint, not_after: END, tenant, shows }
     };
-    let (link, cookie, not_after) = (hash(7), hash(8), END);
+    let link = hash(7);
+    let cookie = hash(8);
+    let not_after = END;
     let [action, subject, code, detail] = ["suspend", "device t/d", "forbidden", "why"].map(String::from);
     vec![
         Operation::AddAdministrator { administrator: user("a", 10, Some(t()), None) },
@@ -308,7 +316,8 @@ fn single_sign_on(key: SealingKeyId) -> Vec<Operation> {
     let provider = SsoProvider { sealed_secret: key.label(vec![1]), ..SsoProvider::default() };
     let mapping = SsoMapping { tenant: None, group: "g".into(), role: Role::Operator };
     let sign_in = |number| {
-        let (cookie, person) = (hash(number), SsoPerson { subject: "1".into(), name: "p".into() });
+        let cookie = hash(number);
+        let person = SsoPerson { subject: "1".into(), name: "p".into() };
         let session = SsoSession { cookie, person, mapping: mapping.clone(), used: END, not_after: END };
         SsoStep::SignIn(session.into(), provider.fingerprint())
     };
@@ -327,7 +336,8 @@ fn single_sign_on(key: SealingKeyId) -> Vec<Operation> {
 }
 
 fn issuance() -> Vec<Operation> {
-    let (spki, certificate) = (PKI.cas[4].parsed.spki.clone(), PKI.cas[4].der.clone());
+    let spki = PKI.cas[4].parsed.spki.clone();
+    let certificate = PKI.cas[4].der.clone();
     let request = AuthorityRequest {
         tenant: t(),
         name: name("sub"),
@@ -387,7 +397,9 @@ fn recovery(first: u64) -> Vec<Operation> {
     let value =
         SealedValue { table: SealedTable::Authorities, tenant: t(), name: name("own"), sealed: vec![4] };
     let NewCertificate { id, tenant, device, authority, fingerprint, serial, not_after, .. } = leaf(14, "e");
-    let (issued, is_suspended, revision) = (START, true, Revision(first));
+    let issued = START;
+    let is_suspended = true;
+    let revision = Revision(first);
     let recalled = RecalledCertificate {
         id,
         tenant,
@@ -436,7 +448,9 @@ fn recovery(first: u64) -> Vec<Operation> {
 
 fn cluster_authority(sealed_with: SealingKeyId) -> Vec<Operation> {
     // The restore has skipped a million node ids.
-    let (replica, node, generation) = (NodeId(1_000_003), NodeId(1_000_004), 2);
+    let replica = NodeId(1_000_003);
+    let node = NodeId(1_000_004);
+    let generation = 2;
     let token = JoinToken { hash: [2; 32], kind: NodeKind::Broker, uses_left: None, expires: END };
     let broker = NewNode { name: name("d"), kind: NodeKind::Broker, address: None, fingerprint: hash(30) };
     let cluster = Cluster { name: "model".into(), authority_der: vec![3], sealed_authority_key: vec![4] };

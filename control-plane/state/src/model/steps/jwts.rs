@@ -10,6 +10,7 @@ use serde_json::json;
 use super::{CheckResult, DAY, DEVICES, ModelTestRun, READ_SUCCEEDS, TransitionTarget, name, tenant_name};
 use crate::limits::JWT_CLOCK_SKEW_MS;
 use crate::logins::JwtStep;
+use crate::model::reference::ModelDevice;
 use crate::query;
 use revoq_credentials::login::jwt::{JwtAlgorithm, JwtIssuerConfig, JwtKey, JwtKeyMaterial};
 use revoq_credentials::*;
@@ -65,13 +66,13 @@ fn key_pair(key: usize) -> Ed25519KeyPair {
 }
 
 /// A JWT, signed with a key under a key id.
-pub(in crate::model) fn sign((kid, key): (usize, usize), claims: &serde_json::Value) -> String {
+pub(in crate::model) fn sign(kid: usize, key: usize, claims: &serde_json::Value) -> String {
     let header = json!({"alg": "EdDSA", "kid": kid.to_string()});
     let signed = [&header, claims].map(|part| URL_SAFE_NO_PAD.encode(part.to_string())).join(".");
     format!("{signed}.{}", URL_SAFE_NO_PAD.encode(key_pair(key).sign(signed.as_bytes())))
 }
 
-pub(in crate::model) fn public_key((kid, key): (usize, usize)) -> JwtKey {
+pub(in crate::model) fn public_key(kid: usize, key: usize) -> JwtKey {
     let material = JwtKeyMaterial::Ed25519(key_pair(key).public_key().as_ref().to_vec());
     JwtKey { id: Some(kid.to_string()), algorithm: None, material }
 }
@@ -88,7 +89,8 @@ impl ModelTestRun {
             2..4 => self.change_keys(tenant),
             4..7 => self.change_issuer_state(tenant),
             7 => {
-                let (id, reason) = (self.random.below(IDS), RevocationReason::Unspecified);
+                let id = self.random.below(IDS);
+                let reason = RevocationReason::Unspecified;
                 if self.commit_jwt(
                     tenant,
                     JwtStep::RevokeId { id: id.to_string(), reason, comment: String::new() },
@@ -130,7 +132,7 @@ impl ModelTestRun {
                     tenant,
                     ReferenceIssuer { status: Status::ACTIVE, config: config.clone(), keys: [0, 1] },
                 );
-                JwtStep::Create { config, keys: [(0, 0), (1, 1)].map(public_key).into() }
+                JwtStep::Create { config, keys: [public_key(0, 0), public_key(1, 1)].into() }
             }
         };
         assert!(self.commit_jwt(tenant, step), "the settings are valid");
@@ -141,11 +143,11 @@ impl ModelTestRun {
         let kid = self.random.below(2);
         let step = if self.random.one_in(5) {
             self.jwts.removed_keys.insert((tenant, issuer.keys[kid]));
-            JwtStep::RemoveKey { thumbprint: public_key((kid, issuer.keys[kid])).thumbprint() }
+            JwtStep::RemoveKey { thumbprint: public_key(kid, issuer.keys[kid]).thumbprint() }
         } else {
             issuer.keys[kid] = self.random.below(KEYS);
             JwtStep::Fetched {
-                keys: issuer.keys.into_iter().enumerate().map(public_key).collect(),
+                keys: issuer.keys.into_iter().enumerate().map(|(kid, key)| public_key(kid, key)).collect(),
                 expected: None,
             }
         };
@@ -171,17 +173,20 @@ impl ModelTestRun {
             [JWTS, DEVICES, 2, IDS, 2].map(|bound| self.random.below(bound));
         // Devices with even numbers must have labels, so only the others are created by a JWT.
         if device.is_multiple_of(2) {
-            self.create_device((tenant, device));
+            self.create_device(ModelDevice { tenant, device });
         }
-        let (key, issued) = (self.jwts.issuers[&tenant].keys[kid], self.clocks.now());
+        let key = self.jwts.issuers[&tenant].keys[kid];
+        let issued = self.clocks.now();
         let expires = issued.plus(if self.random.one_in(4) { 20_000 } else { 3_650 * DAY });
-        let (audience, owner, step) = (audience.to_string(), (tenant, device), self.reference.step);
+        let audience = audience.to_string();
+        let owner = (tenant, device);
+        let step = self.reference.step;
         let claims = json!({
             "iss": "provider", "aud": audience, "sub": format!("d{device}"), "jti": id.to_string(),
             "iat": issued.0 / 1_000, "exp": expires.0 / 1_000,
         });
         self.trace.push(format!("JWT {slot} of tenant {tenant} with key {key} as {kid}: {claims}"));
-        let text = sign((kid, key), &claims);
+        let text = sign(kid, key, &claims);
         let client = JwtClient {
             text,
             owner,
@@ -232,7 +237,8 @@ impl ModelTestRun {
 
     /// Cuts the sessions that an event concerns. The broker node's view must not have the event yet.
     pub(super) fn sweep_jwts(&mut self, event: &Event) -> CheckResult {
-        let (mut view, now) = (self.broker.view.clone(), self.clocks.now());
+        let mut view = self.broker.view.clone();
+        let now = self.clocks.now();
         let affected = if self.has_jwts { view.apply(event) } else { return Ok(()) };
         for (slot, mut client) in self.jwts.clients.clone() {
             let Some(principal) = client.session.take() else { continue };
@@ -253,7 +259,8 @@ impl ModelTestRun {
     fn jwt_objection(&self, client: &JwtClient) -> Option<&'static str> {
         let tenant = client.owner.0;
         let Some(issuer) = self.jwts.issuers.get(&tenant) else { return Some("its issuer is deleted") };
-        let (config, device) = (&issuer.config, self.reference.devices.get(&client.owner));
+        let config = &issuer.config;
+        let device = self.reference.devices.get(&client.owner);
         let identity = self.jwts.identities.get(&client.owner);
         let deleted = identity.and_then(|identity| identity.deleted);
         let objections = [
@@ -283,7 +290,8 @@ impl ModelTestRun {
         let now = self.clocks.now();
         for (slot, mut client) in self.jwts.clients.clone() {
             let objection = self.jwt_objection(&client);
-            let (fresh, view) = (self.log_in(&client), &self.broker.view);
+            let fresh = self.log_in(&client);
+            let view = &self.broker.view;
             client.session.take_if(|one| one.not_after() < Some(now));
             let is_cached =
                 client.cached.as_ref().is_some_and(|one| view.verdict(one, now) == AdmissionVerdict::Allow);
@@ -316,7 +324,8 @@ impl ModelTestRun {
     }
 
     fn log_in(&mut self, client: &JwtClient) -> Result<Principal, query::jwt::JwtRejection> {
-        let (tenant, now) = (tenant_name(client.owner.0), self.clocks.now());
+        let tenant = tenant_name(client.owner.0);
+        let now = self.clocks.now();
         let jwt = query::jwt::evaluate(&self.cluster.store, &tenant, client.text.as_bytes(), now, &|_| None);
         let jwt = jwt.expect(READ_SUCCEEDS)?;
         if jwt.is_first_use {

@@ -9,7 +9,7 @@ use crate::model::cluster::READ_SUCCEEDS;
 use crate::model::fixtures::{config, entry};
 use crate::model::list_issuer::header;
 use crate::model::pki::{FIRST_OWN_CA, PKI, START, reissued};
-use crate::model::reference::ModelCredentialId;
+use crate::model::reference::{ModelCredentialId, ModelDevice};
 use crate::model::reference_lifecycle::{HOLD, ModelSourceId};
 use crate::query::{AdmissionEvaluator, crls};
 use crate::revocation::crl::{CrlEntry, CrlHeader, CrlSourceConfig, CrlStep, ListedSerial, RevocationList};
@@ -62,8 +62,14 @@ impl ModelTestRun {
         self.reference.step += 1;
         let placed =
             plan::place_certificate(&self.cluster.store, &tenant_name(0), &PKI.leaves[leaf].der, chain)?;
-        let (authority, registration) = (placed.authority, Some(placed.registration));
-        let new = NewCertificate { authority, registration, taken, ..self.new_certificate(leaf, (0, leaf)) };
+        let authority = placed.authority;
+        let registration = Some(placed.registration);
+        let new = NewCertificate {
+            authority,
+            registration,
+            taken,
+            ..self.new_certificate(leaf, ModelDevice { tenant: 0, device: leaf })
+        };
         self.cluster.commit(Operation::AddCertificate { certificate: Box::new(new) })?;
         Ok(())
     }
@@ -130,8 +136,11 @@ fn a_dry_run_predicts_the_import() -> TestResult {
     let mut run = ModelTestRun::following(&[1, 2, 3, 5])?;
     run.import(full(1), &[(3, HELD)])?;
     let entries = [(1, REVOKED), (2, HELD), (9, HELD), (INTERMEDIATE_SERIAL, HELD)];
-    let (predicted, denials) =
-        importer(full(2), &entries).dry_run(&run.cluster.store, (run.cluster.revision, START), None)?;
+    let (predicted, denials) = importer(full(2), &entries).dry_run(
+        &run.cluster.store,
+        RevisionTime { revision: run.cluster.revision, time: START },
+        None,
+    )?;
     let report = run.import(full(2), &entries)?;
     assert_eq!(CrlImportReport { revision: report.revision, ..predicted }, report);
     assert_eq!(
@@ -291,9 +300,14 @@ fn the_limit_on_held_issuers_applies_to_the_result_of_a_list() -> TestResult {
     for leaf in 5..=7 {
         run.register_with(leaf, &[reissued(2, 50 + leaf)], None)?;
     }
-    let (holds, before) = ([(55, HELD), (56, HELD), (57, HELD)], run.cluster.revision);
+    let holds = [(55, HELD), (56, HELD), (57, HELD)];
+    let before = run.cluster.revision;
     assert_refused(
-        importer(full(1), &holds).check(&run.cluster.store, (before, START), None),
+        importer(full(1), &holds).check(
+            &run.cluster.store,
+            RevisionTime { revision: before, time: START },
+            None,
+        ),
         "held_issuers",
     );
     assert_refused(run.import(full(1), &holds), "held_issuers_per_crl_max");
@@ -308,7 +322,7 @@ fn the_limit_on_held_issuers_applies_to_the_result_of_a_list() -> TestResult {
 #[test]
 fn trusting_a_listed_ca_revokes_it_durably() -> TestResult {
     let mut run = ModelTestRun::following(&[])?;
-    let without_chain = Box::new(run.new_certificate(5, (0, 5)));
+    let without_chain = Box::new(run.new_certificate(5, ModelDevice { tenant: 0, device: 5 }));
     run.cluster.commit(Operation::AddCertificate { certificate: without_chain })?;
     let backup = run.cluster.clone();
     run.import(full(1), &[(INTERMEDIATE_SERIAL, REVOKED)])?;

@@ -233,7 +233,8 @@ impl ModelTestRun {
         self.trace.push(format!("{id:?} finishes list {}", published.number));
         self.reference.revoke_listed_cas(id);
         let stored = crls::expect_source(&self.cluster.store, &tenant_name(id.tenant), &id.name());
-        let (source, header) = (self.reference.source(id), published.list.header());
+        let source = self.reference.source(id);
+        let header = published.list.header();
         (source.is_loaded, source.is_importing) = (true, false);
         // After a restore, a delta list may extend the full list of the backup.
         source.next_update = stored.expect("the source exists").full.and_then(|full| full.next_update);

@@ -4,7 +4,7 @@ use super::{CheckResult, ModelTestRun, name, tenant_name};
 use crate::certificates::renewal::{RenewalCommand, RenewalPolicy, RenewalProof};
 use crate::model::cluster::READ_SUCCEEDS;
 use crate::model::pki::{DAY, FIRST_OWN_CA, PKI};
-use crate::model::reference::{ModelCredentialId, TENANTS, TransitionTarget};
+use crate::model::reference::{ModelCredentialId, ModelDevice, TENANTS, TransitionTarget};
 use crate::{NewCertificate, Operation, plan};
 use revoq_credentials::{DeviceCredential, RevocationReason, State, Transition};
 
@@ -29,12 +29,13 @@ impl ModelTestRun {
         let known = self.known_leaves();
         let Some(old) = self.random.pick(&known) else { return Ok(()) };
         let owned = &self.reference.credentials[&ModelCredentialId::Leaf(old)];
-        let owner = (owned.tenant, owned.device);
-        let is_unissued =
-            |leaf: &usize| PKI.leaves[*leaf].issuer == Some(FIRST_OWN_CA + owner.0) && !known.contains(leaf);
+        let owner = ModelDevice { tenant: owned.tenant, device: owned.device };
+        let is_unissued = |leaf: &usize| {
+            PKI.leaves[*leaf].issuer == Some(FIRST_OWN_CA + owner.tenant) && !known.contains(leaf)
+        };
         let Some(new) = (0..PKI.leaves.len()).find(is_unissued) else { return Ok(()) };
         let certificate = Box::new(NewCertificate {
-            authority: Some(name("a", owner.0)),
+            authority: Some(name("a", owner.tenant)),
             ..self.new_certificate(new, owner)
         });
         let proof = RenewalProof::Certificate(PKI.leaves[old].parsed.fingerprint);

@@ -53,7 +53,8 @@ impl KnownCas {
         reader: &dyn Reader,
         source: &mut CrlSource,
     ) -> Result<bool, ReadError> {
-        let (name, mut is_changed) = (x509::name_id(&source.issuer_name), false);
+        let name = x509::name_id(&source.issuer_name);
+        let mut is_changed = false;
         let mut own = self.named(reader, [name, Fingerprint::of(&source.issuer_name)])?;
         own.extend(parsed([&source.config.issuer]));
         let mut others: Vec<_> =

@@ -20,7 +20,8 @@ pub(super) fn descendants<'a>(
         .chain(announced.iter().map(|certificate| (certificate, true)))
         .filter(|(certificate, _)| *certificate != top)
         .collect();
-    let (mut found, mut next) = (vec![top], 0);
+    let mut found = vec![top];
+    let mut next = 0;
     while let Some(ca) = found.get(next).copied() {
         next += 1;
         let below = remaining.extract_if(.., |(certificate, is_own)| {

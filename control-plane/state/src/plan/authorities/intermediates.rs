@@ -30,7 +30,8 @@ impl KnownIntermediates {
         mut subjects: Vec<Fingerprint>,
         issuers_of: impl Fn(&Fingerprint) -> Vec<Fingerprint>,
     ) -> Result<KnownIntermediates, ReadError> {
-        let (mut known, mut searched) = (KnownIntermediates::default(), Vec::new());
+        let mut known = KnownIntermediates::default();
+        let mut searched = Vec::new();
         while let Some(subject) = subjects.pop() {
             if searched.contains(&subject) {
                 continue;
@@ -69,7 +70,8 @@ pub(crate) fn add_announced(
     chain: &mut Vec<PathCertificate>,
 ) -> Result<(), ReadError> {
     let mut subjects: Vec<_> = chain.iter().chain([leaf]).map(|one| one.outline().issuer).collect();
-    let (given, mut searched) = (chain.len(), BTreeSet::new());
+    let given = chain.len();
+    let mut searched = BTreeSet::new();
     while let Some(subject) = subjects.pop() {
         if !searched.insert(subject) {
             continue;

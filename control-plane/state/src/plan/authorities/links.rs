@@ -109,7 +109,9 @@ fn links_if(
     let mut links = Vec::new();
     for AuthorityView { tenant, name, .. } in own.into_iter().chain(foreign).map(|node| &node.authority) {
         if !is_linked(reader, certificate, tenant, name)? {
-            let (tenant, authority, owner) = (tenant.clone(), name.clone(), certificate.tenant.clone());
+            let tenant = tenant.clone();
+            let authority = name.clone();
+            let owner = certificate.tenant.clone();
             links.push(MissingAuthorityLink {
                 tenant,
                 authority,
@@ -172,7 +174,7 @@ impl MissingLinkScan {
                 names.push(parsed.subject);
             }
         }
-        let searches = searches(reader, &index, &authority.tenant, (&cas, names))?;
+        let searches = searches(reader, &index, &authority.tenant, &cas, names)?;
         Ok(MissingLinkScan {
             tenant: authority.tenant.clone(),
             authority: authority.name.clone(),

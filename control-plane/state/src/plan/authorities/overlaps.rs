@@ -27,7 +27,8 @@ pub fn overlaps(
     authority: &Authority,
 ) -> Result<(Vec<CrossTenantOverlap>, bool), ReadError> {
     let mut by_tenant: BTreeMap<_, Vec<_>> = BTreeMap::new();
-    let (mut token, mut count) = (None, 0);
+    let mut token = None;
+    let mut count = 0;
     loop {
         let page = certificates::query::indexed(
             reader,

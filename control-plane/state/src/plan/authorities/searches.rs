@@ -52,7 +52,8 @@ pub(super) fn searches(
     reader: &dyn Reader,
     index: &AuthorityIndex,
     tenant: &TenantName,
-    (cas, names): (&[PathCertificate], Vec<Vec<u8>>),
+    cas: &[PathCertificate],
+    names: Vec<Vec<u8>>,
 ) -> Result<Vec<CertificateSearch>, ReadError> {
     if format::has_format_4(reader)? && outnumber(reader, &names, &BTreeSet::from([tenant.clone()]))? {
         let related = related_tenants(reader, index, tenant, cas)?;

@@ -89,7 +89,8 @@ impl IntermediateCandidates {
 impl CertificatePlacer {
     /// Loads the authorities.
     pub fn new(reader: &dyn Reader, tenant: &TenantName) -> Result<CertificatePlacer, ReadError> {
-        let (index, hierarchy) = (all_authorities(reader)?, hierarchy(reader, tenant)?);
+        let index = all_authorities(reader)?;
+        let hierarchy = hierarchy(reader, tenant)?;
         Ok(CertificatePlacer {
             tenant: tenant.clone(),
             index,
@@ -107,7 +108,8 @@ impl CertificatePlacer {
         reader: &dyn Reader,
         leaves: &[Fingerprint],
     ) -> Result<Vec<MissingAuthorityLink>, ReadError> {
-        let (index, mut links) = (all_authorities(reader)?, Vec::new());
+        let index = all_authorities(reader)?;
+        let mut links = Vec::new();
         if self.has_overlap || index.nodes() != self.index.nodes() {
             for fingerprint in leaves {
                 if let Some(certificate) = certificates::query::row_by_fingerprint(reader, fingerprint)? {
@@ -141,7 +143,9 @@ impl CertificatePlacer {
         given: &[Vec<u8>],
     ) -> Result<CertificatePlacement, Error> {
         const CACHED_MAX: usize = 16;
-        let (tenant, index, der) = (&self.tenant, &self.index, leaf.der());
+        let tenant = &self.tenant;
+        let index = &self.index;
+        let der = leaf.der();
         if self.candidates.len() >= CACHED_MAX {
             self.candidates.clear();
         }

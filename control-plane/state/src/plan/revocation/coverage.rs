@@ -22,7 +22,8 @@ pub fn coverage_gaps(
     sources: &[CrlSource],
     now: Millis,
 ) -> Result<BTreeMap<CrlSourceName, String>, ReadError> {
-    let (mut gaps, mut by_issuer) = (BTreeMap::new(), BTreeMap::<_, Vec<_>>::new());
+    let mut gaps = BTreeMap::new();
+    let mut by_issuer = BTreeMap::<_, Vec<_>>::new();
     let Some(CrlSource { tenant, .. }) = sources.first() else { return Ok(gaps) };
     for source in sources.iter().filter(|source| source.full.is_some()) {
         by_issuer.entry(x509::name_id(&source.issuer_name)).or_default().push(source);
@@ -62,7 +63,8 @@ fn sample_leaves(
 
 /// Why the sources with the name of a DER certificate's issuer do not cover it, and which are concerned.
 fn gap_of<'a>(sources: &[&'a CrlSource], der: &[u8]) -> Option<(Vec<&'a CrlSource>, String)> {
-    let (certificate, partition) = (PathCertificate::new(der)?, CrlPartition::of(der)?);
+    let certificate = PathCertificate::new(der)?;
+    let partition = CrlPartition::of(der)?;
     let subject = x509::parse(der).ok()?.subject_text;
     let own: Vec<_> = sources.iter().copied().filter(|source| source.is_issuer_of(&certificate)).collect();
     if own.is_empty() {
@@ -88,9 +90,11 @@ fn gap_of<'a>(sources: &[&'a CrlSource], der: &[u8]) -> Option<(Vec<&'a CrlSourc
 /// The warnings about a list, as they apply once it is imported into a source with this configuration.
 pub fn import_warnings(
     reader: &dyn Reader,
-    (tenant, name): (&TenantName, &CrlSourceName),
+    tenant: &TenantName,
+    name: &CrlSourceName,
     config: &CrlSourceConfig,
-    (list, scope): (&RevocationList, Option<CrlScope>),
+    list: &RevocationList,
+    scope: Option<CrlScope>,
     now: Millis,
 ) -> Result<Vec<String>, Error> {
     let mut sources = crls::sources(reader, Some(tenant))?;
@@ -118,7 +122,9 @@ fn unapplied_entries(
     source: &CrlSource,
     list: &RevocationList,
 ) -> Result<Option<String>, ReadError> {
-    let (tenant, issuer, entries) = (&source.tenant, &source.issuer_name, list.entries());
+    let tenant = &source.tenant;
+    let issuer = &source.issuer_name;
+    let entries = list.entries();
     let name = x509::name_id(issuer);
     let unapplied = |der: &[u8]| {
         let serial = ListedSerial::of_certificate(der)?;

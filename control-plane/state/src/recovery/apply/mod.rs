@@ -78,7 +78,9 @@ pub(super) fn begin_epoch(
     lost_log: Option<RestoreState>,
     archive: Option<RestoredArchive>,
 ) -> Result<(), Error> {
-    let (first, time, is_forced) = (transaction.revision, transaction.time, lost_log.is_some());
+    let first = transaction.revision;
+    let time = transaction.time;
+    let is_forced = lost_log.is_some();
     let last_entry = audit::query::audit_head(transaction)?.map_or(0, |head| head.number);
     let epoch = Epoch { first, kept, time, last_entry, is_forced, lost_log, repeated: 0, failed: 0, archive };
     transaction.put(keys::epoch(first), &epoch);

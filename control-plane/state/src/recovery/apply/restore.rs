@@ -1,7 +1,7 @@
 //! Restores a cluster from a backup or an archive, and opens it.
 
 use revoq_credentials::records::AuditHead;
-use revoq_credentials::{Millis, Node, NodeId, NodeKind, Refusal, Revision, SealedTicketKeys, audit};
+use revoq_credentials::{Node, NodeId, NodeKind, Refusal, SealedTicketKeys, audit};
 
 use super::lost_certificates;
 use crate::cluster::Seat;
@@ -10,7 +10,7 @@ use crate::error::Error;
 use crate::lifecycle::revocation::crls;
 use crate::recovery::rows::{ReplayProgress, RestoreState, RestoredArchive};
 use crate::recovery::{apply, keys, query};
-use crate::transaction::{CommandTransaction, OperationResult};
+use crate::transaction::{CommandTransaction, OperationResult, RevisionTime};
 use crate::{cluster, counts};
 
 /// The lost cluster may have assigned node ids after the backup. Skipping this many avoids reusing them.
@@ -25,7 +25,8 @@ pub(crate) fn restore(
     node: &Node,
     seats: &Vec<Seat>,
     ticket_keys: &SealedTicketKeys,
-    (revision, time, archive): (Revision, Millis, Option<RestoredArchive>),
+    RevisionTime { revision, time }: RevisionTime,
+    archive: Option<RestoredArchive>,
 ) -> Result<OperationResult, Error> {
     apply::begin_epoch(transaction, revision, None, archive)?;
     for lost in cluster::query::nodes(transaction)?.iter().filter(|node| node.kind == NodeKind::Replica) {
@@ -73,7 +74,10 @@ pub(crate) fn advance(
         return Ok(OperationResult { changed: 1, ..OperationResult::default() });
     }
     transaction.delete(keys::restored());
-    lost_certificates::note_opening(transaction, (transaction.revision, transaction.time))?;
+    lost_certificates::note_opening(
+        transaction,
+        RevisionTime { revision: transaction.revision, time: transaction.time },
+    )?;
     transaction
         .audit("cluster".to_owned())
         .detail(format!("{OPENING_DETAIL}; the lost cluster's log is in force up to entry {}", until.number));

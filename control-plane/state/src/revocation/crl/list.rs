@@ -120,7 +120,8 @@ pub struct CrlNumber(#[cbor(n(0), with = "minicbor::bytes")] [u8; 20]);
 impl CrlNumber {
     /// Reads a big-endian number; `None` if it needs more than 20 bytes.
     pub fn from_bytes(bytes: &[u8]) -> Option<CrlNumber> {
-        let (digits, mut padded) = (without_leading_zeros(bytes), [0; 20]);
+        let digits = without_leading_zeros(bytes);
+        let mut padded = [0; 20];
         let start = padded.len().checked_sub(digits.len())?;
         padded[start..].copy_from_slice(digits);
         Some(CrlNumber(padded))

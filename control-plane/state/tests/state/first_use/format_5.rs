@@ -31,8 +31,8 @@ fn a_suspension_ends_the_wait_for_approval() {
 #[test]
 fn only_an_earlier_recovery_applies_the_denials_of_one_supplier_to_another() {
     for is_earlier in [false, true] {
-        let (mut plane, own) =
-            (if is_earlier { migrated() } else { finalized() }, rule_with("${cn}", "site"));
+        let mut plane = if is_earlier { migrated() } else { finalized() };
+        let own = rule_with("${cn}", "site");
         trust(&mut plane, "factory", Some(rule_with("old-${cn}", "vendor")));
         force(&mut plane);
         finalize(&mut plane);

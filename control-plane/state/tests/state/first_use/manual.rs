@@ -72,7 +72,8 @@ fn its_missing_intermediate_applies_the_templates_above() {
     let certificates = vec![registered(&mut plane, "line").id];
     plane.transition(north("site"), REVOKE).expect("revokes");
     announce(&mut plane, "line", "factory");
-    let (tenant, authority) = (TenantName::default(), name("factory"));
+    let tenant = TenantName::default();
+    let authority = name("factory");
     plane.run(Operation::LinkCertificates { tenant, authority, certificates }).expect("links");
     update_aliases(&mut plane, "factory");
     assert_eq!(device_row(&plane, "spare").status.state, State::Suspended);
@@ -87,7 +88,8 @@ fn lost_successor() -> NewCertificate {
 fn its_denials_reach_a_lost_successor_with_the_name_from_the_rule() {
     let cases = [false, true].map(|order| ["factory", "other", "unknown"].map(|issuer| (order, issuer)));
     for (is_recorded_first, issuer) in cases.concat() {
-        let (mut base, successor) = (recovered(site_rule()), lost_successor());
+        let mut base = recovered(site_rule());
+        let successor = lost_successor();
         assert!(!is_recorded_first || admits(&mut base, &successor));
         trust(&mut base, "other", None);
         let id = Selector::Id(registered(&mut base, issuer).id);
@@ -114,7 +116,8 @@ fn its_denials_reach_a_lost_successor_with_the_name_from_the_rule() {
 #[test]
 fn a_lost_successor_with_too_many_possible_predecessors_is_revoked() {
     for is_recorded_first in [false, true] {
-        let (mut plane, successor) = (recovered(site_rule()), lost_successor());
+        let mut plane = recovered(site_rule());
+        let successor = lost_successor();
         for number in 1..=101 {
             assert!(!is_recorded_first || admits(&mut plane, &successor));
             plane.run_unchecked(add_certificate(&manual(&plane, "factory", number))).expect("registers");

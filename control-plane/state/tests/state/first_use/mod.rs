@@ -35,7 +35,7 @@ fn params(common_name: &str) -> rcgen::CertificateParams {
 /// A self-signed DER certificate.
 fn der(common_name: &str) -> Vec<u8> {
     params(common_name)
-        .self_signed(&rcgen::KeyPair::generate().expect("a key"))
+        .self_signed(&rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).expect("a key"))
         .expect("signs")
         .der()
         .to_vec()
@@ -51,22 +51,26 @@ fn trust_as(plane: &mut TestControlPlane, named: &str, common_name: &str, first_
 }
 
 fn add_authority(plane: &mut TestControlPlane, named: &str, common_name: &str, first_use: Option<FirstUse>) {
-    let (der, row) = (der(common_name), authority("default", named));
+    let der = der(common_name);
+    let row = authority("default", named);
     let external = Authority { sealed_key: None, first_use, fingerprint: Fingerprint::of(&der), der, ..row };
     plane.run(Operation::CreateAuthority { authority: external }).expect("trusts");
 }
 
 fn set_rule(plane: &mut TestControlPlane, first_use: Option<FirstUse>) {
-    let (tenant, authority) = (TenantName::default(), name("factory"));
+    let tenant = TenantName::default();
+    let authority = name("factory");
     plane.run(Operation::SetFirstUse { tenant, authority, first_use }).expect("sets the rule");
     update_aliases(plane, "factory");
 }
 
 /// Does the leader's work after new templates in a recovered cluster, and returns the number of commands.
 fn update_aliases(plane: &mut TestControlPlane, named: &str) -> usize {
-    let (row, mut commands) = (authority("default", named), 0);
+    let row = authority("default", named);
+    let mut commands = 0;
     while query::has_alias_update(&plane.store, &row).expect("reads") {
-        let (tenant, authority) = (TenantName::default(), name(named));
+        let tenant = TenantName::default();
+        let authority = name(named);
         plane
             .run_unchecked(Operation::FinishLinking { tenant, authority, scanned: None })
             .expect("takes a step");
@@ -118,8 +122,8 @@ fn awaits_approval(plane: &TestControlPlane, new: &NewCertificate) -> bool {
 #[test]
 fn the_first_certificate_creates_the_device_and_others_join_it() {
     let mut plane = plane(false);
-    let (first, second) =
-        (newcomer(&plane, "pump", 1, "factory", false), newcomer(&plane, "pump", 2, "factory", false));
+    let first = newcomer(&plane, "pump", 1, "factory", false);
+    let second = newcomer(&plane, "pump", 2, "factory", false);
     for new in [&first, &second] {
         register(&mut plane, new).expect("registers");
         assert_eq!(plane.last_entry().action, "register.on-first-use");
@@ -210,7 +214,8 @@ fn the_current_rule_applies() {
     let mut plane = plane(false);
     let new = newcomer(&plane, "pump", 1, "factory", false);
     for first_use in [Some(rule(true)), None] {
-        let (tenant, authority) = (TenantName::default(), name("factory"));
+        let tenant = TenantName::default();
+        let authority = name("factory");
         plane.run(Operation::SetFirstUse { tenant, authority, first_use }).expect("changes the rule");
         refused(&mut plane, &new, "has another rule for certificates that are not registered");
     }
@@ -219,7 +224,9 @@ fn the_current_rule_applies() {
     assert_eq!(entry.before, "registration on-first-use, device ${cn}, label site=${dn.L}");
     assert_eq!(entry.after, "registration on-approval, device ${cn}, label site=${dn.L}");
 
-    let (tenant, authority, first_use) = (TenantName::default(), name("ca"), Some(rule(false)));
+    let tenant = TenantName::default();
+    let authority = name("ca");
+    let first_use = Some(rule(false));
     let refusal =
         plane.run(Operation::SetFirstUse { tenant, authority, first_use }).expect_err("not external");
     assert!(refusal.to_string().contains("give the rule to an external authority"), "{refusal}");
@@ -247,7 +254,8 @@ proptest! {
         trust(&mut plane, "other", Some(rule(false)));
         let mut makers: BTreeMap<&str, Option<&str>> = BTreeMap::new();
         for (number, (kind, at, by)) in (1..).zip(steps) {
-            let (of, by) = (["d1", "d2", "d3"][at], ["factory", "other"][by]);
+            let of = ["d1", "d2", "d3"][at];
+            let by = ["factory", "other"][by];
             match kind {
                 0 => {
                     let created = plane.run(create_device("default", of, &[])).is_ok();
@@ -307,7 +315,8 @@ fn rows_without_a_rule_keep_their_released_encoding() {
 fn a_rule_can_accept_existing_devices_that_have_its_labels() {
     let mut plane = plane(false);
     let accepting = rule(false).with_options(FirstUseOptions { existing_devices: true, direct_only: false });
-    let (tenant, first_use) = (TenantName::default(), Some(accepting.clone()));
+    let tenant = TenantName::default();
+    let first_use = Some(accepting.clone());
     let operation = Operation::SetFirstUse { tenant, authority: name("second"), first_use };
     assert!(operation.features().any(|feature| feature == Feature::FirstUseOptions));
     trust(&mut plane, "second", Some(accepting));
@@ -345,7 +354,8 @@ fn a_slow_clock_at_a_recovery_does_not_make_a_lost_registration_look_new() {
 #[test]
 fn a_fast_clock_before_a_recovery_does_not_make_a_new_device_look_kept() {
     let mut plane = finalized();
-    let (accepting, now) = (FirstUseOptions { existing_devices: true, direct_only: false }, plane.time);
+    let accepting = FirstUseOptions { existing_devices: true, direct_only: false };
+    let now = plane.time;
     plane.time = now.plus(DAY);
     trust(&mut plane, "factory", Some(rule(false).with_options(accepting)));
     plane.time = now;
@@ -402,7 +412,8 @@ fn a_lost_registration_does_not_outlive_the_denial_of_its_device() {
 
 #[test]
 fn a_denial_by_time_or_label_reaches_a_device_that_a_recovery_lost() {
-    let (tenant, time) = (TenantName::default(), START.plus(30_000));
+    let tenant = TenantName::default();
+    let time = START.plus(30_000);
     let by_time = |authority| Selector::IssuedBefore { tenant: tenant.clone(), authority, time };
     let by_label = Selector::Label { tenant: tenant.clone(), key: name("site"), value: name("north") };
     for selector in [by_time(None), by_time(Some(name("factory"))), by_label] {
@@ -456,7 +467,8 @@ fn a_recovered_cluster_limits_the_templates_of_an_authority() {
     let mut plane = recovered(numbered_rule(0));
     let lost = newcomer(&plane, "pump", 1, "factory", false);
     (1..limits::PAST_RULES_MAX).for_each(|number| set_rule(&mut plane, numbered_rule(number)));
-    let (tenant, authority) = (TenantName::default(), name("factory"));
+    let tenant = TenantName::default();
+    let authority = name("factory");
     let excess =
         Operation::SetFirstUse { tenant, authority, first_use: numbered_rule(limits::PAST_RULES_MAX) };
     let refusal = plane.run(excess).expect_err("exceeds the limit").to_string();
@@ -514,7 +526,9 @@ fn a_later_authority_rejects_what_other_templates_deny_until_its_issuers_are_con
 }
 
 fn by_authority(plane: &TestControlPlane, named: &str, is_by_time: bool) -> Selector {
-    let (tenant, authority, time) = (TenantName::default(), Some(name(named)), plane.time.plus(60_000));
+    let tenant = TenantName::default();
+    let authority = Some(name(named));
+    let time = plane.time.plus(60_000);
     if is_by_time { Selector::IssuedBefore { tenant, authority, time } } else { authority_selector(named) }
 }
 
@@ -543,7 +557,7 @@ fn a_denial_by_authority_and_time_outlasts_the_authority() {
 
 /// A DER certificate whose issuer matches `issuer` by name.
 fn der_below(subject: &str, issuer: &str) -> Vec<u8> {
-    let key = rcgen::KeyPair::generate().expect("a key");
+    let key = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).expect("a key");
     params(subject).signed_by(&key, &rcgen::Issuer::new(params(issuer), &key)).expect("signs").der().to_vec()
 }
 
@@ -556,8 +570,10 @@ fn announce(plane: &mut TestControlPlane, subject: &str, issuer: &str) {
 fn only_another_issuer_of_a_known_ca_restarts_new_templates() {
     for (subject, restarts) in [("line", false), ("factory", true)] {
         let mut plane = recovered(Some(rule_with("${cn}", "site")));
-        let (row, first_use) = (authority("default", "factory"), Some(rule_with("${cn}", "region")));
-        let (tenant, authority) = (TenantName::default(), name::<AuthorityName>("factory"));
+        let row = authority("default", "factory");
+        let first_use = Some(rule_with("${cn}", "region"));
+        let tenant = TenantName::default();
+        let authority = name::<AuthorityName>("factory");
         let change =
             Operation::SetFirstUse { tenant: tenant.clone(), authority: authority.clone(), first_use };
         let scanned = Some(plane.run(change).expect("sets the rule").revision);
@@ -590,7 +606,8 @@ fn a_denial_reaches_the_aliases_of_templates_that_are_being_applied() {
         plane.run_unchecked(add_certificate(&filler)).expect("registers");
     }
     register(&mut plane, &NewCertificate { id: CertificateId([255; 16]), ..template }).expect("registers");
-    let (tenant, authority) = (TenantName::default(), name("factory"));
+    let tenant = TenantName::default();
+    let authority = name("factory");
     let first_use = Some(rule_with("${cn}", "region"));
     plane.run(Operation::SetFirstUse { tenant, authority, first_use }).expect("sets the rule");
     plane.transition(north("region"), REVOKE).expect("denies");
@@ -635,7 +652,8 @@ fn new_templates_apply_the_denials_of_the_names_and_labels_that_they_derive() {
             plane.transition(selector.clone(), *transition).expect("changes");
         }
         // A label that is given after its denial does not apply the denial.
-        let (tenant, set) = (TenantName::default(), [(name("region"), name("north"))].into());
+        let tenant = TenantName::default();
+        let set = [(name("region"), name("north"))].into();
         plane
             .run(Operation::SetLabels { tenant, name: name("pump"), set, remove: [].into() })
             .expect("labels");
@@ -668,7 +686,8 @@ fn new_templates_do_not_repeat_a_suspension_that_was_lifted_for_one_device() {
 
 #[test]
 fn aliases_are_removed_with_the_denial_of_their_deleted_certificate() {
-    let (mut plane, new) = (recovered(Some(rule_with("${cn}", "site"))), rule_with("new-${cn}", "region"));
+    let mut plane = recovered(Some(rule_with("${cn}", "site")));
+    let new = rule_with("new-${cn}", "region");
     set_rule(&mut plane, Some(new.clone()));
     let rows = |plane: &TestControlPlane| {
         revoq_rows::Reader::scan(&plane.store, b"ga", b"ge", usize::MAX).expect("reads").len()
@@ -729,7 +748,8 @@ fn north(key: &str) -> Selector {
 #[test]
 fn the_migration_finds_the_templates_and_registrations_since_a_restore() {
     let options = FirstUseOptions { existing_devices: true, direct_only: true };
-    let (old, new) = (rule_with("${cn}", "site").with_options(options), rule_with("${cn}", "region"));
+    let old = rule_with("${cn}", "site").with_options(options);
+    let new = rule_with("${cn}", "region");
     let mut lost = TestControlPlane::new();
     trust(&mut lost, "factory", Some(old));
     trust_as(&mut lost, "retired", "factory", Some(rule_with("${cn}", "line")));
@@ -748,7 +768,8 @@ fn the_migration_finds_the_templates_and_registrations_since_a_restore() {
 
 #[test]
 fn the_migration_takes_an_ambiguous_template_from_its_record() {
-    let (old, new) = (rule_with("${cn}, label a=b", "site"), rule_with("${cn}", "site"));
+    let old = rule_with("${cn}, label a=b", "site");
+    let new = rule_with("${cn}", "site");
     let mut lost = TestControlPlane::new();
     lost.run_unchecked(Operation::Repair {}).expect("repairs");
     trust(&mut lost, "factory", Some(old));
@@ -768,7 +789,8 @@ fn repeated_denials_by_time_do_not_accumulate_after_a_recovery() {
     let mut plane = migrated();
     force(&mut plane);
     let rows = [1, 2].map(|days| {
-        let (tenant, time) = (TenantName::default(), plane.time.plus(days * DAY));
+        let tenant = TenantName::default();
+        let time = plane.time.plus(days * DAY);
         plane.transition(Selector::IssuedBefore { tenant, authority: None, time }, REVOKE).expect("denies");
         revoq_rows::Reader::scan(&plane.store, b"gj", b"gk", usize::MAX).expect("reads").len()
     });

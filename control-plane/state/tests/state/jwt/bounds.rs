@@ -17,12 +17,14 @@ fn revoke_in_store(plane: &mut TestControlPlane, tenant: &TenantName, id: &str) 
 
 #[test]
 fn a_revocation_beyond_the_list_cuts_sessions_and_is_permanent() {
-    let (mut plane, tenant) = (migrated(plane()), TenantName::default());
+    let mut plane = migrated(plane());
+    let tenant = TenantName::default();
     let long_id = |number: u64| format!("{number:0JWT_TEXT_BYTES_MAX$}");
     let total = JWT_REVOKED_BYTES_MAX / JWT_TEXT_BYTES_MAX as u64;
     (0..total).for_each(|number| revoke_in_store(&mut plane, &tenant, &long_id(number)));
     assert!(query::jwt::is_revocation_list_full(&plane.store, &tenant).expect("reads"));
-    let (listed, session) = (count(&plane, b"jr"), session(&plane, &token(&json!({}))));
+    let listed = count(&plane, b"jr");
+    let session = session(&plane, &token(&json!({})));
     let commit = |plane: &mut TestControlPlane, step: JwtStep| {
         plane.run_unchecked(step.on(&tenant, &name("idp"))).expect("applies").changed
     };
@@ -50,7 +52,8 @@ fn the_repair_removes_the_remaining_rows_of_a_deleted_tenant() {
         plane.run(Operation::CreateTenant { name: tenant.clone() }).expect("creates");
         plane.run(create().on(&tenant, &name("idp"))).expect("creates");
         (0..rows).for_each(|id: u32| revoke_in_store(&mut plane, &tenant, &id.to_string()));
-        let (selector, transition) = (Selector::Tenant(tenant.clone()), Transition::Delete);
+        let selector = Selector::Tenant(tenant.clone());
+        let transition = Transition::Delete;
         plane.run_unchecked(change_state(selector, transition)).expect("deletes");
         assert!(count(&plane, b"jr") > 0);
         let mut plane = migrated(plane);

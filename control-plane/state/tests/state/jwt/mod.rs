@@ -160,7 +160,8 @@ fn claims_are_validated() {
 
 #[test]
 fn the_device_claim_may_be_nested_or_a_url() {
-    let (mut plane, token) = (plane(), token(&json!({"a": {"b": "valve"}, "https://a.example/b": "fan"})));
+    let mut plane = plane();
+    let token = token(&json!({"a": {"b": "valve"}, "https://a.example/b": "fan"}));
     for (claim, device) in [("/a/b", "valve"), ("https://a.example/b", "fan")] {
         run(&mut plane, configure(JwtIssuerConfig { device_claim: claim.to_owned(), ..config() }))
             .expect("sets");
@@ -214,7 +215,8 @@ fn the_header_cannot_choose_how_a_key_is_used() {
 
 #[test]
 fn the_serialization_is_strict_and_the_last_duplicate_counts() {
-    let (plane, valid) = (plane(), token(&json!({})));
+    let plane = plane();
+    let valid = token(&json!({}));
     let claims = valid.split('.').nth(1).expect("three parts");
     let encode = |text: &[u8]| URL_SAFE_NO_PAD.encode(text);
     let header = encode(br#"{"alg": "HS256"}"#);
@@ -251,7 +253,8 @@ fn a_secret_must_be_as_long_as_the_hash() {
 proptest! {
     #[test]
     fn a_damaged_jwt_is_rejected(at: prop::sample::Index, flipped in 1..=u8::MAX) {
-        let (plane, mut token) = (plane(), token(&json!({})).into_bytes());
+        let plane = plane();
+        let mut token = token(&json!({})).into_bytes();
         let at = at.index(token.len());
         prop_assert!(evaluate(&plane, &token[..at]).is_err());
         token[at] ^= flipped;
@@ -284,7 +287,8 @@ fn only_permanent_denials_end_the_persistent_session() {
 
 #[test]
 fn a_revocation_outlives_its_denial_and_its_issuer() {
-    let (mut plane, token) = (plane(), token(&json!({"jti": null})));
+    let mut plane = plane();
+    let token = token(&json!({"jti": null}));
     let session = session(&plane, &token);
     run(&mut plane, revoke(&session.jwt().expect("a JWT").id)).expect("revokes");
     run(&mut plane, change(Transition::Delete)).expect("deletes");
@@ -313,7 +317,8 @@ fn a_deleted_device_needs_an_administrator_and_a_new_jwt() {
 fn a_replay_removes_a_replaced_secret_without_knowing_the_new_one() {
     let new = b"the next secret";
     for (mut keys, expected) in [(vec![], "key is unknown"), (vec![secret_key(SECRET)], "OK")] {
-        let (mut lost, mut restored) = (plane(), plane());
+        let mut lost = plane();
+        let mut restored = plane();
         keys.push(secret_key(new));
         run(&mut lost, set_keys(keys)).expect("sets");
         let record = lost.last_entry().record.expect("a record");
@@ -382,7 +387,8 @@ fn issuers_are_limited() {
 
 #[test]
 fn deleting_a_tenant_removes_its_rows() {
-    let (mut plane, tenant) = (migrated(TestControlPlane::new()), name::<TenantName>("acme"));
+    let mut plane = migrated(TestControlPlane::new());
+    let tenant = name::<TenantName>("acme");
     plane.run(Operation::CreateTenant { name: tenant.clone() }).expect("creates");
     for step in [create(), revoke("1"), JwtStep::FirstUse { device: name("pump") }] {
         plane.run(step.on(&tenant, &name("idp"))).expect("applies");
@@ -398,7 +404,8 @@ fn deleting_a_tenant_removes_its_rows() {
 #[test]
 fn a_slow_fetch_or_login_cannot_undo_a_later_command() {
     let refresh = |secret: &[u8], expected| JwtStep::Fetched { keys: vec![secret_key(secret)], expected };
-    let (tenant, idp) = (TenantName::default(), name("idp"));
+    let tenant = TenantName::default();
+    let idp = name("idp");
     let stored = |plane: &TestControlPlane| {
         query::jwt::issuer(&plane.store, &tenant, &idp).expect("reads").expect("exists")
     };

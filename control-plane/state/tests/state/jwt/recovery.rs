@@ -16,7 +16,8 @@ fn reported_denials_outlast_a_key_fetch_and_a_reactivation_of_the_device() {
         |lost| lost.transition(device("pump"), Transition::Delete),
     ];
     for (number, deny) in denials.into_iter().enumerate() {
-        let (mut lost, token) = (migrated(plane()), token(&json!({})));
+        let mut lost = migrated(plane());
+        let token = token(&json!({}));
         lost.run(create_device("default", "pump", &[("site", "north")])).expect("creates");
         let mut survivor = crate::replay::copy(&lost);
         deny(&mut lost).expect("denies");
@@ -38,7 +39,8 @@ fn reported_denials_outlast_a_key_fetch_and_a_reactivation_of_the_device() {
 #[test]
 fn an_audit_replay_has_no_header_and_keeps_the_stored_one_only_for_its_origin() {
     let set = |url: &str, header: u8| {
-        let (jwks_url, sealed_authorization) = (Some(url.to_owned()), Some(vec![header].into()));
+        let jwks_url = Some(url.to_owned());
+        let sealed_authorization = Some(vec![header].into());
         configure(JwtIssuerConfig { jwks_url, sealed_authorization, ..config() })
     };
     for (url, expected) in

@@ -21,7 +21,8 @@ fn device_of(plane: &TestControlPlane, subject: &Value) -> Option<String> {
 
 #[test]
 fn another_claim_names_the_audience_but_cannot_override_aud() {
-    let (standard, cognito) = (plane(), plane_with(with_variant("client_id", "string")));
+    let standard = plane();
+    let cognito = plane_with(with_variant("client_id", "string"));
     for (plane, changes, expected) in [
         (&standard, json!({"aud": null, "client_id": "mqtt"}), "`aud` is missing"),
         (&cognito, json!({"aud": null, "client_id": "mqtt"}), "OK"),
@@ -71,7 +72,8 @@ fn only_valid_spiffe_ids_within_the_root_name_devices() {
 #[test]
 fn only_an_svid_may_omit_its_issuer() {
     let svid = token(&json!({"iss": null, "sub": "spiffe://example.org/pump", "name": "pump"}));
-    let (issuer, device_claim) = (DOMAIN.to_owned(), "name".to_owned());
+    let issuer = DOMAIN.to_owned();
+    let device_claim = "name".to_owned();
     for (config, expected) in [
         (JwtIssuerConfig { issuer: issuer.clone(), ..with_variant("aud", DOMAIN) }, "OK"),
         (with_variant("aud", DOMAIN), "no JWT issuer"),

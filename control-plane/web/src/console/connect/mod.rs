@@ -25,13 +25,14 @@ pub(super) async fn root_download(browser: &ConsoleSession) -> Result<Markup, Pr
 /// Renders the instructions. It cannot fail, because the response also holds the only copy of a secret.
 pub(super) async fn instructions(
     browser: &ConsoleSession,
-    (tenant, device): (&str, &str),
+    tenant: &str,
+    device: &str,
     credential: ClientCredential<'_>,
     revision: u64,
 ) -> Markup {
     let (pending, commands) = tokio::join!(
         prerequisites::await_fence(browser, revision),
-        commands(browser, (tenant, device), credential)
+        commands(browser, tenant, device, credential)
     );
     html! {
         section {
@@ -52,7 +53,8 @@ pub(super) async fn instructions(
 
 async fn commands(
     browser: &ConsoleSession,
-    (tenant, device): (&str, &str),
+    tenant: &str,
+    device: &str,
     credential: ClientCredential<'_>,
 ) -> Result<Markup, ApiError> {
     let listeners = browser.api().listeners(&browser.caller(), &tenant.parse()?).await?;
@@ -83,7 +85,7 @@ async fn commands(
         }
         (notes(listener))
         @if let ClientCredential::Token(token) = credential {
-            (token_in_topic(browser, (&listeners, listener), setting.as_deref(), token, message.client_id))
+            (token_in_topic(browser, &listeners, listener, setting.as_deref(), token, message.client_id))
         }
     })
 }
@@ -107,7 +109,8 @@ fn notes(listener: &v1::MqttListener) -> Markup {
 /// `usual` is the listener for a token in the username. `setting` is the cluster's pattern.
 fn token_in_topic(
     browser: &ConsoleSession,
-    (listeners, usual): (&[v1::MqttListener], &v1::MqttListener),
+    listeners: &[v1::MqttListener],
+    usual: &v1::MqttListener,
     setting: Option<&str>,
     token: &str,
     client_id: String,

@@ -106,7 +106,7 @@ fn status(browser: &ConsoleSession, one: &Bridge) -> Markup {
         (queues::verdict(browser, &one.queue, success, "Connecting …"))
         (queues::health(browser, &one.queue, Some(one.connected_since)))
         h2 { "Outbound messages" }
-        (queues::messages(browser, &one.queue, "bridge", (&one.tenant, &one.name)))
+        (queues::messages(browser, &one.queue, "bridge", &one.tenant, &one.name))
         @if let Some(device) = &one.device {
             h2 { "Inbound messages" }
             (parts::facts(&[

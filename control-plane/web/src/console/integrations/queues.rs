@@ -76,7 +76,8 @@ pub(super) fn messages(
     browser: &ConsoleSession,
     queue: &QueueStatus,
     kind: &str,
-    (tenant, name): (&str, &str),
+    tenant: &str,
+    name: &str,
 ) -> Markup {
     // Listing a backlog needs the same role.
     let suggest = |purpose, command: &str| {

@@ -119,7 +119,7 @@ fn status(browser: &ConsoleSession, one: &Webhook) -> Markup {
         (verdict(browser, one))
         (queues::health(browser, &one.queue, None))
         h2 { "Messages" }
-        (queues::messages(browser, &one.queue, "webhook", (&one.tenant, &one.name)))
+        (queues::messages(browser, &one.queue, "webhook", &one.tenant, &one.name))
     }
 }
 

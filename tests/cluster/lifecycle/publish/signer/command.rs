@@ -34,7 +34,10 @@ async fn write_script(directory: &Path, body: &str) -> Result<PathBuf> {
 /// Writes [`SCRIPT`], with the keys `devices` and `other`.
 async fn file_signer(directory: &Path) -> Result<PathBuf> {
     for name in ["devices.key", "other.key"] {
-        fs::write(directory.join(name), KeyPair::generate()?.serialize_pem())?;
+        fs::write(
+            directory.join(name),
+            KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?.serialize_pem(),
+        )?;
     }
     write_script(directory, SCRIPT).await
 }

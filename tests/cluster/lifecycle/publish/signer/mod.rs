@@ -59,7 +59,7 @@ async fn issue_connect_and_cut(lab: &InProcessTestCluster, device: &str) -> Resu
 }
 
 fn new_csr() -> Result<(KeyPair, String)> {
-    let key = KeyPair::generate()?;
+    let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?;
     let csr = CertificateParams::default().serialize_request(&key)?.pem()?;
     Ok((key, csr))
 }

@@ -150,7 +150,8 @@ fn export(directory: &Path, options: &str) {
 
 #[test]
 fn pkcs12_holds_chain_and_key() {
-    let (tls, (directory, chain)) = (tls(), chain());
+    let tls = tls();
+    let (directory, chain) = chain();
     let file = directory.path().join("server.p12");
     let read = |how: &str| {
         tls.certificate.set(certified(&["other.example"]), Vec::new());
@@ -170,7 +171,8 @@ fn pkcs12_holds_chain_and_key() {
 
 #[test]
 fn pkcs12_can_be_written_with_keytool() {
-    let (tls, (directory, chain)) = (tls(), chain());
+    let tls = tls();
+    let (directory, chain) = chain();
     export(directory.path(), "");
     let import = "-importkeystore -srckeystore server.p12 -srcstorepass:env PASSPHRASE -destkeystore java.p12 \
                   -deststoretype PKCS12 -deststorepass:env PASSPHRASE";
@@ -195,7 +197,8 @@ const ENCRYPTED: [&str; 9] = [
 
 #[test]
 fn encrypted_keys_are_decrypted() {
-    let (tls, (directory, chain)) = (tls(), chain());
+    let tls = tls();
+    let (directory, chain) = chain();
     let [leaf, key] = ["leaf.pem", "server.key"].map(|name| directory.path().join(name));
     for how in ENCRYPTED {
         openssl(directory.path(), &format!("{how} -out server.key -passout env:PASSPHRASE"));
@@ -224,7 +227,8 @@ fn encrypted_keys_are_decrypted() {
 
 #[test]
 fn a_missing_or_wrong_pkcs12_passphrase_is_reported() {
-    let (tls, (directory, _)) = (tls(), chain());
+    let tls = tls();
+    let (directory, _) = chain();
     let file = directory.path().join("server.p12");
     for options in &PKCS12[..3] {
         export(directory.path(), options);
@@ -240,7 +244,8 @@ fn a_missing_or_wrong_pkcs12_passphrase_is_reported() {
 
 #[test]
 fn a_wrong_passphrase_that_yields_valid_padding_is_reported_as_wrong() {
-    let (tls, (directory, _)) = (tls(), chain());
+    let tls = tls();
+    let (directory, _) = chain();
     let file = directory.path().join("server.p12");
     for options in [" -iter 1 -nomac", " -iter 1 -nomac -certpbe AES-256-CBC"] {
         export(directory.path(), options);
@@ -255,7 +260,8 @@ fn a_wrong_passphrase_that_yields_valid_padding_is_reported_as_wrong() {
 
 #[test]
 fn unsupported_files_are_rejected_with_a_remedy() {
-    let (tls, (directory, _)) = (tls(), chain());
+    let tls = tls();
+    let (directory, _) = chain();
     let file = directory.path().join("server");
     let exported = |options: &str| {
         export(directory.path(), options);
@@ -282,7 +288,8 @@ fn unsupported_files_are_rejected_with_a_remedy() {
 async fn a_new_file_with_a_new_passphrase_is_read_without_a_restart() {
     let tls = tls();
     let directory = tempfile::tempdir().expect("a temporary directory");
-    let (file, secret) = (directory.path().join("server.p12"), directory.path().join("passphrase"));
+    let file = directory.path().join("server.p12");
+    let secret = directory.path().join("passphrase");
     let make = |passphrase: &str| {
         let leaf = write(directory.path(), 0, "one.example");
         std::fs::write(&secret, format!("{passphrase}\n")).expect("write failed");

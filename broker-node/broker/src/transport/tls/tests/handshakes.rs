@@ -53,7 +53,8 @@ fn an_issued_certificate_names_its_device() {
 fn a_denied_certificate_gets_the_alert() {
     let authority = TestAuthority::new("devices");
     let known = authority.change("devices", State::Active, true);
-    let (issued, registered) = (authority.issue(DEVICE), self_signed_ca());
+    let issued = authority.issue(DEVICE);
+    let registered = self_signed_ca();
     let tls = TestTlsServer::new(view([known, revoked(&issued), revoked(&registered)]));
     for (leaf, version) in
         [(&issued, &TLS12), (&issued, &TLS13), (&registered, &TLS12), (&registered, &TLS13)]
@@ -126,7 +127,8 @@ fn only_a_signing_authority_identifies_devices_and_only_in_its_tenant() {
 #[test]
 fn a_leaf_below_another_authority_is_always_looked_up() {
     let factory = TestAuthority::new("factory");
-    let (expired, valid) = (factory.intermediate("line 7", 2001), factory.intermediate("line 8", 4000));
+    let expired = factory.intermediate("line 7", 2001);
+    let valid = factory.intermediate("line 8", 4000);
     let unrelated = TestAuthority::new("unrelated");
     for signs in [false, true] {
         let known = || factory.change("factory", State::Active, signs);

@@ -41,8 +41,8 @@ impl TestTlsServer {
         trust.update(&view);
         let view = Arc::new(ArcSwap::from_pointee(view));
         let verifier = ClientCertificateVerifier::new(view.clone(), trust.clone(), algorithms);
-        let (tickets, certificate) =
-            (Arc::<SessionTicketKeys>::default(), Arc::<ServerCertificate>::default());
+        let tickets = Arc::<SessionTicketKeys>::default();
+        let certificate = Arc::<ServerCertificate>::default();
         let leaf = self_signed_ca();
         let certified =
             CertifiedKey::from_der(leaf.chain(), leaf.key(), &provider()).expect("the key should match");

@@ -40,8 +40,8 @@ async fn exchange(acceptor: &ClientTlsAcceptor, client: &Arc<ClientConfig>) -> (
     let client =
         ClientConnection::new(client.clone(), "localhost".try_into().expect("a name")).expect("a client");
     let reader = tokio::task::spawn_blocking(move || {
-        let (mut stream, mut data) =
-            (StreamOwned::new(client, RecordingSocket(socket, Vec::new())), Vec::new());
+        let mut stream = StreamOwned::new(client, RecordingSocket(socket, Vec::new()));
+        let mut data = Vec::new();
         stream.read_to_end(&mut data).expect("read failed");
         assert_eq!(data, [7; 10_000]);
         (stream.conn.handshake_kind().expect("a handshake"), stream.sock.1)
@@ -57,7 +57,8 @@ async fn exchange(acceptor: &ClientTlsAcceptor, client: &Arc<ClientConfig>) -> (
     stream.write_all(&[7; 5_000]).await.expect("write failed");
     stream.shutdown().await.expect("write failed");
     let (kind, wire) = reader.await.expect("the client failed");
-    let (mut rest, mut sizes) = (&wire[..], Vec::new());
+    let mut rest = &wire[..];
+    let mut sizes = Vec::new();
     while let [_, _, _, high, low, more @ ..] = rest {
         let size = usize::from(u16::from_be_bytes([*high, *low]));
         sizes.push(size);

@@ -23,7 +23,8 @@ fn kind(tls: &TestTlsServer, client: &Arc<ClientConfig>) -> HandshakeKind {
 fn a_session_resumes_at_another_node_with_the_same_keys() {
     let authority = TestAuthority::new("devices");
     let new_server = || TestTlsServer::new(view([authority.change("devices", State::Active, true)]));
-    let (one, two) = (new_server(), new_server());
+    let one = new_server();
+    let two = new_server();
     let leaf = authority.issue(DEVICE);
     for version in [&TLS12, &TLS13] {
         let client = client(Some(&leaf), version);

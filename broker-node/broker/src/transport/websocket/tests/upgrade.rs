@@ -130,7 +130,7 @@ async fn fragmented_and_truncated_requests_are_handled() {
         assert_eq!(&response, b"HTTP/1.1 101");
         drop(client);
     };
-    let (listed, ()) = (options(&[]), ());
+    let listed = options(&[]);
     let (upgraded, ()) = tokio::join!(upgrade(server, &listed, 1000), send);
     assert!(!matches!(upgraded, Err(WebSocketUpgradeError::ErrorSent(..))));
     let (mut client, server) = duplex(1000);

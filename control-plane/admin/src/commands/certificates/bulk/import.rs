@@ -168,7 +168,9 @@ impl CertificateImporter {
         let parts = requests(&listed);
         let counts = CertificatesImported { dry_run: true, ..Default::default() };
         let mut result = ImportResult { counts, ..ImportResult::default() };
-        let (mut accepted, mut devices, mut names) = (Vec::new(), HashMap::new(), TemplateNames::default());
+        let mut accepted = Vec::new();
+        let mut devices = HashMap::new();
+        let mut names = TemplateNames::default();
         for (part, mut response) in parts.iter().zip(self.send(&parts, true).await?) {
             // Each request is checked alone, but a device's certificates may span several.
             response.imported.retain(|new| {
@@ -230,7 +232,8 @@ impl CertificateImporter {
         let has_denials = parts.iter().copied().flatten().any(|one| one.status != SourceStatus::Accepted);
         // Both calls are safe to repeat, so they fail over like a read.
         send_all(parts, dry_run, |part| async move {
-            let (tenant, naming) = (self.tenant.clone(), self.naming.clone());
+            let tenant = self.tenant.clone();
+            let naming = self.naming.clone();
             if has_denials {
                 let entries = part.iter().map(with_state).collect();
                 let request = v1::ImportWithStatesRequest { tenant, entries, naming, dry_run };

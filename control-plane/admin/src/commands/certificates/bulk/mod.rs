@@ -22,7 +22,8 @@ const REQUEST_BYTES: usize = 1024 * 1024;
 
 /// Splits entries into requests.
 fn split<T>(entries: &[T], entries_max: usize, size: impl Fn(&T) -> usize) -> Vec<&[T]> {
-    let (mut count, mut bytes) = (0, 0);
+    let mut count = 0;
+    let mut bytes = 0;
     let is_last = |entry: &T| {
         (count, bytes) = (count + 1, bytes + size(entry));
         let is_full = count == entries_max || bytes >= REQUEST_BYTES;
@@ -43,7 +44,8 @@ async fn send_all<'a, T, R, F: Future<Output = Result<R, Error>>>(
     let total: usize = parts.iter().map(|part| part.len()).sum();
     let progress = ProgressIndicator::bar(total as u64, if dry_run { "checking" } else { "committing" });
     let mut pending = stream::iter(parts.iter().copied()).map(send).buffered(IN_FLIGHT_MAX);
-    let (mut responses, mut done) = (Vec::new(), 0);
+    let mut responses = Vec::new();
+    let mut done = 0;
     for part in parts {
         let Some(response) = pending.next().await else { break };
         let interrupted = |error| {

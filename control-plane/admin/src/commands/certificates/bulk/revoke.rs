@@ -184,8 +184,8 @@ async fn send(
         })
     };
     let entries: Vec<_> = parts.iter().map(|part| part.entries).collect();
-    let (mut result, mut counts) =
-        (BulkRevocationResult { dry_run: template.dry_run, ..Default::default() }, Vec::new());
+    let mut result = BulkRevocationResult { dry_run: template.dry_run, ..Default::default() };
+    let mut counts = Vec::new();
     for (part, response) in parts.iter().zip(send_all(&entries, template.dry_run, call).await?) {
         result.add(&response);
         counts.push(response.credentials);

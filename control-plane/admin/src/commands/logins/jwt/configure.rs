@@ -103,7 +103,7 @@ pub(super) async fn run(
     };
     let declared =
         Object::JwtIssuer(v1::SetJwtIssuerRequest { issuer: Some(request.clone()), ..options.clone() });
-    if creation.unwrap_or_default().is_done(app, (&request.tenant, &request.name), declared).await? {
+    if creation.unwrap_or_default().is_done(app, &request.tenant, &request.name, declared).await? {
         return Ok(());
     }
     let api = app.api()?;

@@ -61,7 +61,8 @@ pub(super) async fn transition(
     let IssuerTransitionArgs { name, how: TransitionArgs { dry_run, wait, comment, yes, expect } } =
         arguments;
     reject_count(expect)?;
-    let (api, target) = (app.api()?, IssuerChangeArgs { name, dry_run, wait });
+    let api = app.api()?;
+    let target = IssuerChangeArgs { name, dry_run, wait };
     let send = async |dry_run| {
         let request = v1::TransitionJwtIssuerRequest {
             tenant: tenant.clone(),
@@ -81,9 +82,12 @@ pub(super) async fn remove_key(
     tenant: String,
     arguments: RemoveKeyArgs,
 ) -> Result<(), Error> {
-    let (api, RemoveKeyArgs { key, yes, target }) = (app.api()?, arguments);
+    let api = app.api()?;
+    let RemoveKeyArgs { key, yes, target } = arguments;
     let send = async |dry_run| {
-        let (tenant, name, key) = (tenant.clone(), target.name.to_string(), key.clone());
+        let tenant = tenant.clone();
+        let name = target.name.to_string();
+        let key = key.clone();
         api.change(v1::RemoveJwtKeyRequest { tenant, name, key, dry_run }, rpc!(JwtsClient::remove_key)).await
     };
     target.run(app, "remove a key of", !yes, send).await
@@ -97,7 +101,8 @@ pub(super) async fn revoke(
     let RevocationArgs { reason, how: TransitionArgs { dry_run, wait, comment, yes, expect } } =
         arguments.revocation;
     reject_count(expect)?;
-    let (api, target) = (app.api()?, IssuerChangeArgs { name: arguments.name, dry_run, wait });
+    let api = app.api()?;
+    let target = IssuerChangeArgs { name: arguments.name, dry_run, wait };
     let request = v1::RevokeJwtRequest {
         tenant,
         name: target.name.to_string(),

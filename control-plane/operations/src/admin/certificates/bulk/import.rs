@@ -86,12 +86,14 @@ impl AdminOperations {
         self.check_entry_count(entries.len())?;
         let reader = self.read(permit).await?;
         ensure_tenant_exists(&reader, &tenant)?;
-        let (may_cross_tenants, time) = (overlaps::may_cross_tenants(permit), self.state.clock.stamp());
-        let (read_at, verified) = (reader.applied(), self.verified_signatures.clone());
+        let may_cross_tenants = overlaps::may_cross_tenants(permit);
+        let time = self.state.clock.stamp();
+        let read_at = reader.applied();
+        let verified = self.verified_signatures.clone();
         let planner = run_blocking(move || {
             let reader = CachedReader::new(&reader);
             let mut planner =
-                ImportPlanner::new(&reader, tenant, naming, may_cross_tenants, (verified, dry_run))?;
+                ImportPlanner::new(&reader, tenant, naming, may_cross_tenants, verified, dry_run)?;
             let mut planned = BatchDryRun::new(&reader, Revision(read_at + 1), time);
             for (index, entry) in (0..).zip(&entries) {
                 planner
@@ -136,7 +138,8 @@ impl ImportPlanner {
         tenant: TenantName,
         naming: Option<v1::FirstUse>,
         may_cross_tenants: bool,
-        (verified, is_dry_run): (VerifiedSignatures, bool),
+        verified: VerifiedSignatures,
+        is_dry_run: bool,
     ) -> Result<ImportPlanner, Error> {
         let authorities = match &naming {
             Some(naming) if naming.needs_approval => {
@@ -175,7 +178,8 @@ impl ImportPlanner {
             entry.certificate.as_ref().ok_or_else(|| Error::invalid("certificate", "", "give one"))?;
         let (der, given) = certificates(entry)?;
         let parsed = device::ensure_key_supported(&der)?;
-        let (fingerprint, named) = (parsed.fingerprint, parse_optional("device", &entry.device)?);
+        let fingerprint = parsed.fingerprint;
+        let named = parse_optional("device", &entry.device)?;
         self.leaves.push(fingerprint);
         let known = query::certificate_by_fingerprint(planned, &fingerprint)?;
         let placed = self.place(reader, &parsed, &der, &given);

@@ -89,8 +89,10 @@ impl AdminOperations {
     ) -> Result<Outcome, Error> {
         if !plan.rejected.is_empty() {
             let refusal = refusal(&plan.rejected);
-            let (action, subject) = (action.to_owned(), format!("certificates of tenant {tenant}"));
-            let (code, detail) = (refusal.code().to_owned(), refusal.to_string());
+            let action = action.to_owned();
+            let subject = format!("certificates of tenant {tenant}");
+            let code = refusal.code().to_owned();
+            let detail = refusal.to_string();
             self.change(
                 permit,
                 Operation::RecordRefusal {

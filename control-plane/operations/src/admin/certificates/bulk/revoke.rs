@@ -38,8 +38,8 @@ impl AdminOperations {
     ) -> Result<v1::BulkRevokeResponse, Error> {
         let v1::BulkRevokeRequest { tenant, entries, issuers, reason, comment, dry_run, validate_only } =
             request;
-        let (tenant, reason): (TenantName, _) =
-            (parse("tenant", &tenant)?, values::revocation_reason("reason", reason)?);
+        let tenant: TenantName = parse("tenant", &tenant)?;
+        let reason = values::revocation_reason("reason", reason)?;
         let permit = self.access.permit_in(caller, AdminAction::BulkRevoke, &tenant)?;
         self.check_entry_count(entries.len())?;
         check_comment(&comment)?;
@@ -64,8 +64,10 @@ impl AdminOperations {
             return Ok(response);
         }
         if response.rejected.is_empty() {
-            let (tenant, batches) = (planner.tenant.clone(), planner.plan.batches.clone());
-            let (unseen, comment) = (planner.unseen.clone(), planner.comment.clone());
+            let tenant = planner.tenant.clone();
+            let batches = planner.plan.batches.clone();
+            let unseen = planner.unseen.clone();
+            let comment = planner.comment.clone();
             let planned = move |reader: &dyn Reader| {
                 let mut all = ca_revocations(reader, &tenant, &unseen, &comment)?;
                 all.extend(batches.into_iter().map(|operations| Operation::Batch {
@@ -95,7 +97,9 @@ impl AdminOperations {
         mut planner: RevocationPlanner,
         mut response: v1::BulkRevokeResponse,
     ) -> Result<v1::BulkRevokeResponse, Error> {
-        let (plan, planner, mut revoked) = (std::mem::take(&mut planner.plan), Arc::new(planner), Vec::new());
+        let plan = std::mem::take(&mut planner.plan);
+        let planner = Arc::new(planner);
+        let mut revoked = Vec::new();
         if plan.rejected.is_empty() {
             // These come first, so that the fence of each batch covers the certificates below them.
             self.revoke_cas(permit, &planner, &mut revoked).await?;
@@ -121,7 +125,9 @@ impl AdminOperations {
         if planner.unseen.is_empty() {
             return Ok(false);
         }
-        let (reader, planner, before) = (self.read(permit).await?, Arc::clone(planner), revoked.len());
+        let reader = self.read(permit).await?;
+        let planner = Arc::clone(planner);
+        let before = revoked.len();
         for operation in run_blocking(move || planner.ca_revocations(&reader)).await? {
             if !revoked.contains(&operation) {
                 match self.change(permit, operation.clone()).await {
@@ -139,8 +145,9 @@ impl AdminOperations {
         planner: RevocationPlanner,
         mut response: v1::BulkRevokeResponse,
     ) -> Result<v1::BulkRevokeResponse, Error> {
-        let (reader, actor, time) =
-            (self.read(permit).await?, permit.caller().to_string(), self.state.clock.stamp());
+        let reader = self.read(permit).await?;
+        let actor = permit.caller().to_string();
+        let time = self.state.clock.stamp();
         let applied = run_blocking(move || {
             let revision = Revision(reader.applied() + 1);
             let apply =
@@ -265,7 +272,9 @@ impl RevocationPlanner {
                  certificate if several have its name"
             )));
         };
-        let (tenant, issuer, issuer_key) = (tenant.clone(), name.clone(), key.clone());
+        let tenant = tenant.clone();
+        let issuer = name.clone();
+        let issuer_key = key.clone();
         let serial = RevokedSerial { tenant, issuer, serial, issuer_key, reason: self.reason };
         self.unseen.push(serial.clone());
         self.plan.push(Operation::RevokeUnseenSerial { serial, comment: self.comment.clone() }, 1);
@@ -273,7 +282,8 @@ impl RevocationPlanner {
     }
 
     fn revoke(&mut self, selector: Selector, cost: usize) {
-        let (transition, comment) = (Transition::Revoke(self.reason), self.comment.clone());
+        let transition = Transition::Revoke(self.reason);
+        let comment = self.comment.clone();
         self.plan.push(Operation::Transition { selector, transition, comment }, cost);
     }
 

@@ -163,7 +163,8 @@ impl AdminOperations {
         let invalid = |field, number: u32| {
             move |error: KeyError| Error::invalid(field, format!("number {number}"), error.to_string())
         };
-        let (mut all, keyring) = (KeySet::default(), &self.key_encryption_key);
+        let mut all = KeySet::default();
+        let keyring = &self.key_encryption_key;
         for (number, file) in (1..).zip(&request.keys) {
             let set = jwks::parse_file(file, keyring, is_spiffe).map_err(invalid("key", number))?;
             all.keys.extend(set.keys);

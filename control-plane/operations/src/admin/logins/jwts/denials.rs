@@ -63,8 +63,8 @@ impl AdminOperations {
         let v1::RevokeJwtRequest { tenant, name, jti, jwt, reason, comment, dry_run } = request;
         let target = self.jwt_target(caller, AdminAction::RevokeJwt, &tenant, &name).await?;
         check_comment(&comment)?;
-        let (id, reason) =
-            (jwt_id(target.issuer()?, jti, &jwt)?, values::revocation_reason("reason", reason)?);
+        let id = jwt_id(target.issuer()?, jti, &jwt)?;
+        let reason = values::revocation_reason("reason", reason)?;
         let is_full = query::jwt::is_revocation_list_full(&self.read(target.permit).await?, &target.tenant)?;
         let mut response =
             self.change_jwt_issuer(&target, JwtStep::RevokeId { id, reason, comment }, dry_run).await?;

@@ -41,7 +41,8 @@ impl AdminOperations {
         tenant: &str,
         name: &str,
     ) -> Result<IssuerTarget<'a>, Error> {
-        let (tenant, name) = (parse("tenant", tenant)?, parse("name", name)?);
+        let tenant = parse("tenant", tenant)?;
+        let name = parse("name", name)?;
         let permit = self.access.permit_in(caller, action, &tenant)?;
         let reader = self.read(permit).await?;
         ensure_tenant_exists(&reader, &tenant)?;
@@ -89,7 +90,8 @@ impl AdminOperations {
         operation: Operation,
     ) -> Result<v1::JwtChangeResponse, Error> {
         let applied = self.dry_run_operation(&self.read(permit).await?, permit, operation)?;
-        let (changed, mut warnings) = (applied.result?.changed > 0, Vec::new());
+        let changed = applied.result?.changed > 0;
+        let mut warnings = Vec::new();
         let filters = applied.event.as_ref().map(denied_session_filters).unwrap_or_default();
         let sessions = self.count_for_dry_run(permit, filters, &mut warnings).await;
         Ok(v1::JwtChangeResponse { revision: 0, changed, sessions, warnings })

@@ -58,7 +58,8 @@ impl AdminOperations {
             reason: v1::RevocationReason::from(revoked.reason).into(),
             revoked_ms: revoked.time.0,
         });
-        let (revoked, next_page_token) = (revoked.collect(), pages::next_page_token(page.next));
+        let revoked = revoked.collect();
+        let next_page_token = pages::next_page_token(page.next);
         Ok(v1::ListRevokedJwtsResponse { revoked, next_page_token, revision: reader.applied() })
     }
 
@@ -69,7 +70,8 @@ impl AdminOperations {
     ) -> Result<v1::CheckJwtResponse, Error> {
         let tenant = parse("tenant", &request.tenant)?;
         let reader = self.read_existing_tenant(caller, AdminAction::CheckJwt, &tenant).await?;
-        let (keyring, now) = (self.key_encryption_key.clone(), self.now());
+        let keyring = self.key_encryption_key.clone();
+        let now = self.now();
         let open = move |sealed: &[u8]| keyring.open(sealed).ok().map(|secret| secret.to_vec());
         let verdict = run_blocking(move || {
             Ok(query::jwt::evaluate(&reader, &tenant, request.jwt.as_bytes(), now, &open)?)
@@ -99,7 +101,8 @@ fn to_description(issuer: JwtIssuer) -> v1::JwtIssuerDescription {
 }
 
 fn to_issuer(issuer: JwtIssuer) -> v1::JwtIssuer {
-    let (problems, config) = (jwks::problems(&issuer), issuer.config);
+    let problems = jwks::problems(&issuer);
+    let config = issuer.config;
     let to_key = |key: JwtKey| v1::JwtSigningKey {
         thumbprint: key.thumbprint().to_string(),
         algorithms: config

@@ -88,7 +88,8 @@ impl AdminOperations {
         request: v1::SsoMapping,
     ) -> Result<v1::ChangeResponse, Error> {
         let tenant: Option<TenantName> = parse_optional("tenant", &request.tenant)?;
-        let (group, role) = (text("group", &request.group)?, values::role("role", request.role)?);
+        let group = text("group", &request.group)?;
+        let role = values::role("role", request.role)?;
         let reach = tenant.as_ref().map_or(AccessTarget::Cluster, AccessTarget::TenantItself);
         let permit = self.access.permit_on(caller, AdminAction::MapSsoGroup, reach)?;
         self.change(permit, Operation::Sso(SsoStep::Map(SsoMapping { tenant, group, role })))

@@ -35,7 +35,8 @@ impl SsoBackend for AdminOperations {
         if tenant != SSO_WHOLE_CLUSTER {
             parse_optional::<TenantName>("tenant", tenant)?;
         }
-        let (party, (secret, _)) = (self.relying_party().await?, self.new_secret()?);
+        let party = self.relying_party().await?;
+        let (secret, _) = self.new_secret()?;
         let expiry = self.now().plus(SSO_ATTEMPT_TTL_S * 1_000).0;
         let cookie = Zeroizing::new(format!("{}:{expiry}:{tenant}", secret.as_str()));
         let attempt = SignInAttempt::of(&cookie, &party.provider, &self.key_encryption_key);
@@ -112,7 +113,9 @@ impl AdminOperations {
             _ => roles.swap_remove(chosen.unwrap_or(0)),
         };
         let person = authenticated.person;
-        let ((secret, cookie), used, actor) = (self.new_secret()?, self.now(), person_actor(&person.name));
+        let (secret, cookie) = self.new_secret()?;
+        let used = self.now();
+        let actor = person_actor(&person.name);
         let session = SsoSession { cookie, person, mapping, used, not_after: used.plus(SIGN_IN_TTL_MS) };
         let step = SsoStep::SignIn(session.into(), provider.fingerprint());
         let done = self.cluster.propose(&actor, Operation::Sso(step)).await?;

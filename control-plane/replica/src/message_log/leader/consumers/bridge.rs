@@ -35,7 +35,8 @@ pub(super) async fn run(
     mut bridge: Bridge,
     subscription: WebhookSubscription,
 ) -> Result<(), Error> {
-    let (progress, subscription) = (subscription.progress.clone(), &Arc::new(subscription));
+    let progress = subscription.progress.clone();
+    let subscription = &Arc::new(subscription);
     let mut reported =
         Reported { totals: totals(&progress), error: progress.last_error.clone(), logged: None };
     let mut progress = ProgressTracker::new(progress);
@@ -96,7 +97,7 @@ impl BridgeDriver<'_> {
             && self.is_current()
         {
             self.context.cluster.state.counts.bridges.failures.inc();
-            let delay = progress.handle_failure((self.now(), rand::random()), &error);
+            let delay = progress.handle_failure(self.now(), rand::random(), &error);
             self.report(progress.poll_report(), reported);
             if timeout(Duration::from_millis(delay), self.changed()).await.is_ok() {
                 return;
@@ -110,7 +111,8 @@ impl BridgeDriver<'_> {
             opened = self.open() => opened?,
             () = self.changed() => return Ok(()),
         };
-        let (bridge, cluster) = (&self.configured.bridge, &self.context.cluster);
+        let bridge = &self.configured.bridge;
+        let cluster = &self.context.cluster;
         let options = bridge.config.options.clone().unwrap_or_default();
         let config = LinkConfig {
             options: &options,
@@ -138,7 +140,8 @@ impl BridgeDriver<'_> {
             }
             sleep(POLL_INTERVAL).await;
         };
-        let (Bridge { tenant, config, device, .. }, context) = (&self.configured.bridge, self.context);
+        let Bridge { tenant, config, device, .. } = &self.configured.bridge;
+        let context = self.context;
         let identity = dial::identity(context.cluster.seal.as_ref(), config)?;
         let (peer, address) = dial::connect(&self.configured.allowed.parse()?, config, identity).await?;
         let mut tunnel = None;
@@ -153,8 +156,8 @@ impl BridgeDriver<'_> {
 
     /// Returns the subscription once the current rules are confirmed. Until then, a creation may be rolled back.
     fn confirmed(&self) -> Result<Option<WebhookSubscription>, Error> {
-        let (credentials, messages) =
-            (self.context.cluster.state.stale_read()?, self.context.group.reader()?);
+        let credentials = self.context.cluster.state.stale_read()?;
+        let messages = self.context.group.reader()?;
         let status = BridgeStatus::read(&credentials, &messages, &self.configured.bridge)?;
         Ok(status.subscription.filter(|_| status.is_confirmed))
     }
@@ -166,8 +169,10 @@ impl BridgeDriver<'_> {
         reported: &mut Reported,
     ) -> Result<(), String> {
         let mut queued = self.shared.watch(self.subscription.queue);
-        let (mut changed, mut reading) = (pin!(self.changed()), pin!(Fuse::terminated()));
-        let (mut timer, mut timer_at) = (pin!(sleep(Duration::ZERO)), 0);
+        let mut changed = pin!(self.changed());
+        let mut reading = pin!(Fuse::terminated());
+        let mut timer = pin!(sleep(Duration::ZERO));
+        let mut timer_at = 0;
         loop {
             let now = self.now();
             link.advance(now)?;
@@ -201,7 +206,8 @@ impl BridgeDriver<'_> {
     }
 
     async fn read(&self, request: PageRequest) -> Result<Page, String> {
-        let (group, subscription) = (self.context.group.clone(), Arc::clone(self.subscription));
+        let group = self.context.group.clone();
+        let subscription = Arc::clone(self.subscription);
         let turn = self.shared.reads.acquire().await;
         let page = run_blocking(move || Ok(request.read(&group.reader()?, &subscription)?)).await;
         drop(turn);

@@ -76,7 +76,8 @@ async fn commit_reports(
 ) -> Result<(), Error> {
     let mut may_set_aside = false;
     loop {
-        let (unreported, mut reports) = (shared.next_reports().await, Vec::new());
+        let unreported = shared.next_reports().await;
+        let mut reports = Vec::new();
         may_set_aside = may_set_aside || log::may_set_aside(&context.group.reader()?)?;
         for (id, (mut progress, refusals)) in unreported {
             if let Some(bridge) = progress.bridge.as_mut().filter(|_| !may_set_aside) {
@@ -175,7 +176,8 @@ impl Supervisor {
     }
 
     fn start(&mut self, config: ConsumerConfig, subscription: WebhookSubscription) -> Result<(), Error> {
-        let (context, shared) = (Arc::clone(&self.context), Arc::clone(&self.shared));
+        let context = Arc::clone(&self.context);
+        let shared = Arc::clone(&self.shared);
         match config {
             ConsumerConfig::Webhook(webhook) => {
                 self.senders.spawn(WebhookSender::new(context, shared, *webhook, subscription).run());
@@ -223,20 +225,22 @@ impl Drop for Supervisor {
 /// Also returns the subscriptions of deleted consumers. The driver began with a read barrier, so the local state
 /// knows every consumer that an earlier leader subscribed.
 fn read(context: &LeaderContext) -> Result<(ConfiguredConsumers, Vec<WebhookId>), Error> {
-    let (messages, credentials) = (context.group.reader()?, context.cluster.state.stale_read()?);
+    let messages = context.group.reader()?;
+    let credentials = context.cluster.state.stale_read()?;
     let mut configured = ConfiguredConsumers::new();
     for webhook in query::webhooks(&credentials, None)? {
         let WebhookStatus { state, subscription, is_confirmed, backlog, .. } =
             WebhookStatus::read(&credentials, &messages, &webhook)?;
-        let (id, config) = (subscription_id(&webhook), ConsumerConfig::Webhook(Box::new(webhook)));
+        let id = subscription_id(&webhook);
+        let config = ConsumerConfig::Webhook(Box::new(webhook));
         configured.insert(id, Consumer { config, state, subscription, is_confirmed, backlog });
     }
     for bridge in query::bridges(&credentials, None)? {
         let BridgeStatus { state, subscription, is_confirmed, backlog, .. } =
             BridgeStatus::read(&credentials, &messages, &bridge)?;
         let mark = bridges::loop_mark(&credentials, &bridge)?;
-        let (id, config) =
-            (bridges::subscription_id(&bridge), ConsumerConfig::Bridge(Box::new(bridge), mark));
+        let id = bridges::subscription_id(&bridge);
+        let config = ConsumerConfig::Bridge(Box::new(bridge), mark);
         configured.insert(id, Consumer { config, state, subscription, is_confirmed, backlog });
     }
     let mut deleted = log::subscribed(&messages)?;

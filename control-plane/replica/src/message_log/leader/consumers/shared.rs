@@ -40,7 +40,8 @@ impl Consumers {
 
     /// Wakes the senders for which an entry has queued messages.
     pub(crate) fn handle_effects(&self, effects: &[Effect]) {
-        let (queues, mut woken) = (self.queues.lock(), &[][..]);
+        let queues = self.queues.lock();
+        let mut woken = &[][..];
         for effect in effects.iter().take_while(|_| !queues.is_empty()) {
             if let Effect::Stored { filters, .. } = effect
                 && std::mem::replace(&mut woken, filters.as_slice()) != filters.as_slice()

@@ -33,10 +33,10 @@ impl Sockets {
     ) -> Poll<Result<(), String>> {
         let mut has_moved = false;
         if let Some(tunnel) = &mut self.tunnel {
-            let moved = transfer(task, tunnel, link, (Side::Local, now), &mut self.buffer);
+            let moved = transfer(task, tunnel, link, Side::Local, now, &mut self.buffer);
             has_moved |= moved.map_err(|_| "the connection to the broker node ended".to_owned())?;
         }
-        let moved = transfer(task, &mut *self.peer, link, (Side::Peer, now), &mut self.buffer);
+        let moved = transfer(task, &mut *self.peer, link, Side::Peer, now, &mut self.buffer);
         has_moved |= moved.map_err(|error| {
             link.handle_peer_closed(now);
             match error.kind() {
@@ -69,10 +69,12 @@ fn transfer(
     task: &mut Context<'_>,
     stream: &mut dyn ByteStream,
     link: &mut Link<'_>,
-    (side, now): (Side, u64),
+    side: Side,
+    now: u64,
     buffer: &mut [u8],
 ) -> io::Result<bool> {
-    let (mut stream, mut buffer) = (Pin::new(stream), ReadBuf::new(buffer));
+    let mut stream = Pin::new(stream);
+    let mut buffer = ReadBuf::new(buffer);
     let mut write = || -> io::Result<bool> {
         let mut has_written = false;
         if !link.output(side).is_empty()

@@ -8,9 +8,9 @@ use revoq_integrations::outbound::{Authorization, HttpEndpoint, PostFailure, Pos
 use revoq_integrations::webhooks::delivery::{Delivery, RequestOutcome, SentBatch};
 use revoq_integrations::webhooks::request::{SignedRequest, message_id};
 use revoq_integrations::webhooks::{WebhookSecret, http_client, pause_reason, subscription_id};
-use revoq_message_log::Position;
-use revoq_message_log::query::webhooks as log;
+use revoq_message_log::query::{MessageLimits, webhooks as log};
 use revoq_message_log::webhook::WebhookSubscription;
+use revoq_message_log::{Position, QueueRef};
 use revoq_state::query;
 use revoq_state::webhooks::Webhook;
 use tokio::time::{Instant, sleep, timeout};
@@ -70,7 +70,8 @@ impl WebhookSender {
         WebhookSubscription { queue, progress, .. }: WebhookSubscription,
     ) -> WebhookSender {
         let is_updated = progress.last_error.as_ref().is_some_and(|(time, _)| *time < webhook.changed.0);
-        let (webhook, mut delivery) = (Arc::new(webhook), Delivery::new(progress));
+        let webhook = Arc::new(webhook);
+        let mut delivery = Delivery::new(progress);
         if is_updated {
             delivery.handle_change();
         }
@@ -88,7 +89,8 @@ impl WebhookSender {
 
     /// Runs until the webhook is deleted. It holds no messages in memory while it waits.
     pub(super) async fn run(mut self) -> Result<(), Error> {
-        let (mut queued, mut granted) = (self.shared.watch(self.queue), None);
+        let mut queued = self.shared.watch(self.queue);
+        let mut granted = None;
         loop {
             if queued.has_changed().unwrap_or(false) {
                 self.delivery.handle_queued();
@@ -107,7 +109,7 @@ impl WebhookSender {
             match self.prepare(granted.take()).await? {
                 NextRequest::None => {
                     let now = self.context.cluster.state.clock.now().0;
-                    match self.delivery.handle_end((now, rand::random())) {
+                    match self.delivery.handle_end(now, rand::random()) {
                         Some(outcome) => self.report(outcome == RequestOutcome::Failed),
                         None => _ = timeout(IDLE_INTERVAL, queued.changed()).await,
                     }
@@ -149,22 +151,28 @@ impl WebhookSender {
     }
 
     fn backoff(&self) -> Duration {
-        let (retry_at, now) = (self.delivery.progress().retry_at, self.context.cluster.state.clock.now());
+        let retry_at = self.delivery.progress().retry_at;
+        let now = self.context.cluster.state.clock.now();
         Duration::from_millis(retry_at.unwrap_or(0).saturating_sub(now.0))
     }
 
     /// Reads, encodes and signs the next batch, off the runtime of the message log.
     async fn prepare(&self, permit: Option<LargeRequestPermit>) -> Result<NextRequest, Error> {
-        let (context, webhook) = (Arc::clone(&self.context), Arc::clone(&self.webhook));
-        let (queue, after) = (self.queue, self.delivery.cursor());
-        let limits = (self.delivery.batch_limit().min(webhook.batch_size as usize), BATCH_BYTES_MAX);
+        let context = Arc::clone(&self.context);
+        let webhook = Arc::clone(&self.webhook);
+        let queue = self.queue;
+        let after = self.delivery.cursor();
+        let messages_max = self.delivery.batch_limit().min(webhook.batch_size as usize);
+        let limits = MessageLimits { messages_max, bytes_max: BATCH_BYTES_MAX };
         let shared = Arc::clone(&self.shared);
         let _turn = self.shared.reads.acquire().await;
         run_blocking(move || {
-            let (mut messages, mut batch, mut permit) = (Vec::new(), SentBatch::default(), permit);
-            if limits.0 > 0 {
-                messages =
-                    log::messages(&context.group.reader()?, (webhook.tenant.as_str(), queue), after, limits)?;
+            let mut messages = Vec::new();
+            let mut batch = SentBatch::default();
+            let mut permit = permit;
+            if messages_max > 0 {
+                let queue = QueueRef { tenant: webhook.tenant.as_str(), number: queue };
+                messages = log::messages(&context.group.reader()?, queue, after, limits)?;
                 let Some(last) = messages.last() else { return Ok(NextRequest::None) };
                 if last.message.encoded_len() > BATCH_BYTES_MAX && permit.is_none() {
                     let Some(free) = shared.large_requests.try_acquire(&webhook.tenant) else {
@@ -194,7 +202,8 @@ impl WebhookSender {
     }
 
     async fn resolve(&self) -> Result<HttpEndpoint, String> {
-        let (state, tenant) = (Arc::clone(&self.context.cluster.state), self.webhook.tenant.clone());
+        let state = Arc::clone(&self.context.cluster.state);
+        let tenant = self.webhook.tenant.clone();
         let client = run_blocking(move || Ok(http_client(&state.stale_read()?, &tenant)?)).await;
         let endpoint = client.map_err(|error| error.to_string())?.endpoint(&self.webhook.url).await;
         let sealed = self.webhook.sealed_authorization.as_deref();
@@ -206,8 +215,9 @@ impl WebhookSender {
         let state = &self.context.cluster.state;
         let delivered_before = self.delivery.progress().delivered;
         let skipped_before = self.delivery.progress().skipped;
-        let outcome = self.delivery.handle_response((state.clock.now().0, rand::random()), batch, response);
-        let (skipped, metrics) = (self.delivery.progress().skipped - skipped_before, &state.counts.webhooks);
+        let outcome = self.delivery.handle_response(state.clock.now().0, rand::random(), batch, response);
+        let skipped = self.delivery.progress().skipped - skipped_before;
+        let metrics = &state.counts.webhooks;
         match outcome {
             RequestOutcome::Searching | RequestOutcome::Cleared => return,
             RequestOutcome::Delivered | RequestOutcome::Skipped => {
@@ -223,7 +233,8 @@ impl WebhookSender {
     }
 
     fn report(&mut self, has_new_error: bool) {
-        let (refusals, progress) = (self.delivery.take_refusals(), self.delivery.progress());
+        let refusals = self.delivery.take_refusals();
+        let progress = self.delivery.progress();
         self.shared.report(subscription_id(&self.webhook), (progress.clone(), refusals));
         if let Some((_, error)) = progress.last_error.as_ref().filter(|_| has_new_error)
             && self.logged.is_none_or(|logged| logged.elapsed() >= LOG_INTERVAL)

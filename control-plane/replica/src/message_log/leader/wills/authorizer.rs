@@ -60,7 +60,9 @@ impl<'a> WillAuthorizer<'a> {
         let client = client.transpose()?.flatten();
         let is_admitted =
             client.as_ref().map(|client| client.is_admitted(&mut self.admissions, self.now)).transpose()?;
-        let (topic, qos, retain) = (will.message.topic(), will.message.qos().into(), will.message.retain());
+        let topic = will.message.topic();
+        let qos = will.message.qos().into();
+        let retain = will.message.retain();
         let checked = will::check(
             self.admissions.view(),
             &tenant,
@@ -136,8 +138,12 @@ impl<'a> ResolvedWillAuthor<'a> {
     ) -> Result<Option<ResolvedWillAuthor<'a>>, ReadError> {
         let device = Some(&author.device).filter(|name| !name.is_empty()).map(|name| name.parse());
         let Ok(device) = device.transpose() else { return Ok(None) };
-        let (mut certificate, mut password, mut token, mut is_denied) = (None, None, None, false);
-        let (mut identity, mut expiry) = (None, None);
+        let mut certificate = None;
+        let mut password = None;
+        let mut token = None;
+        let mut is_denied = false;
+        let mut identity = None;
+        let mut expiry = None;
         for fingerprint in author.fingerprints.iter().map(|fingerprint| Fingerprint(fingerprint.0)) {
             certificate = certificate.or(query::certificate_by_fingerprint(state, &fingerprint)?);
             password = password.or(query::password_by_fingerprint(state, &fingerprint)?);
@@ -160,7 +166,8 @@ impl<'a> ResolvedWillAuthor<'a> {
 
     /// Whether a broker node would accept the client's credentials now.
     fn is_admitted(&self, admissions: &mut AdmissionEvaluator<'_>, now: Millis) -> Result<bool, ReadError> {
-        let (tenant, device) = (self.tenant.clone(), self.device.clone());
+        let tenant = self.tenant.clone();
+        let device = self.device.clone();
         let mut principal =
             Principal { tenant, device, credential: TransportCredential::Anonymous, secret: None };
         if let Some(certificate) = self.certificate.clone() {

@@ -57,7 +57,8 @@ pub(super) async fn authorize(
 }
 
 async fn decide(context: &LeaderContext, wills: Vec<PendingWill>) -> Result<Vec<WillDecision>, Error> {
-    let (state, now) = (context.cluster.state.read().await?, context.cluster.state.clock.now());
+    let state = context.cluster.state.read().await?;
+    let now = context.cluster.state.clock.now();
     if revoq_state::query::restored(&state)?.is_some() {
         // The author of a will may have been revoked after the backup.
         return Err(Error::Unavailable(crate::cluster::backup::AWAITS_REPLAY.to_owned()));

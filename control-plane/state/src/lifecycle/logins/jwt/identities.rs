@@ -138,7 +138,8 @@ pub(crate) fn record_past_deletion(
     if issued_after == old.issued_after {
         return Ok(());
     }
-    let (fingerprint, new) = (old.fingerprint(), JwtIdentity { generation, issued_after, ..old });
+    let fingerprint = old.fingerprint();
+    let new = JwtIdentity { generation, issued_after, ..old };
     transaction.put(logins::keys::jwt_identity(tenant, device), &new);
     if transaction.exists(&logins::keys::jwt_fingerprint(&fingerprint))? {
         // Any session may have an old JWT. A suspension lets the others reconnect and resume.

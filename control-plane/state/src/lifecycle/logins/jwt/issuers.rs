@@ -71,7 +71,8 @@ pub(super) fn update(
     new.config.sealed_authorization = usable_authorization(transaction, &old.config, config)?;
     inherit_removals(transaction, &mut new)?;
     if config.issuer != old.config.issuer && new.removed_keys.len() > old.removed_keys.len() {
-        let (existing, remedy) = (new.removed_keys.len() as u64 - 1, "trust the new `iss` as another issuer");
+        let existing = new.removed_keys.len() as u64 - 1;
+        let remedy = "trust the new `iss` as another issuer";
         check_limit("jwt_removed_keys_max", existing, JWT_REMOVED_KEYS_MAX, remedy)?;
     }
     if new_keys.is_some() || config.jwks_url != old.config.jwks_url {
@@ -171,7 +172,8 @@ pub(super) fn change_state(
     comment: &str,
 ) -> StepResult {
     check_length("comment", comment.len(), COMMENT_BYTES_MAX)?;
-    let (before, fingerprint) = (issuer.status, issuer.fingerprint());
+    let before = issuer.status;
+    let fingerprint = issuer.fingerprint();
     let status = transitions::next(transaction, before, transition)?.map_err(|illegal| Refusal::Illegal {
         subject: logins::subject(&issuer.tenant, &issuer.name),
         from: illegal.from,

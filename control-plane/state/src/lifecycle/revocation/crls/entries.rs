@@ -49,7 +49,8 @@ pub(super) fn recall(
 pub(super) fn rematch(
     transaction: &mut CommandTransaction<'_>,
     mut source: CrlSource,
-    (from, to): (CrlRematch, Option<CrlRematch>),
+    from: CrlRematch,
+    to: Option<CrlRematch>,
     batch: &CrlBatch,
 ) -> Result<OperationResult, Error> {
     let mut is_current = source.rematch() == Some(from);
@@ -105,7 +106,8 @@ pub(super) fn enforce(
     if batch.entries.len() > CRL_BATCH_MAX || !batch.entries.is_sorted_by_key(|entry| entry.serial) {
         return Err(Refusal::limit("crl_batch_max", CRL_BATCH_MAX as u64, "send sorted batches").into());
     }
-    let (mut issuers, held) = (0, source.held_issuers.len());
+    let mut issuers = 0;
+    let held = source.held_issuers.len();
     for entry in &batch.entries {
         if batch.are_issuers || source.held_issuers.binary_search(&entry.serial).is_ok() {
             issuers += u64::from(list_issuer(transaction, &mut source, *entry)?);
@@ -155,7 +157,7 @@ pub(super) fn list_issuer(
     }
     if is_changed {
         let subject = format!("serial {} of tenant {}", entry.serial.unsigned(), source.tenant);
-        audit(transaction, (subject, AuditTarget::tenant(&source.tenant)), source, entry);
+        audit(transaction, subject, AuditTarget::tenant(&source.tenant), source, entry);
     }
     Ok(is_changed)
 }
@@ -229,7 +231,7 @@ pub(super) fn list_leaf(
     }
     let device = certificates::query::row_by_id(transaction, id)?.device;
     let subject = format!("certificate {id} of device {}/{device}", source.tenant);
-    audit(transaction, (subject, AuditTarget::device(&source.tenant, &device)), source, entry);
+    audit(transaction, subject, AuditTarget::device(&source.tenant, &device), source, entry);
     update_leaf(transaction, id, entry.revocation()).map(|()| true)
 }
 
@@ -263,7 +265,8 @@ pub(crate) fn forget_certificate(
 
 fn audit(
     transaction: &mut CommandTransaction<'_>,
-    (subject, target): (String, AuditTarget),
+    subject: String,
+    target: AuditTarget,
     source: &CrlSource,
     entry: CrlEntry,
 ) {

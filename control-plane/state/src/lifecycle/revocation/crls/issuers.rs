@@ -22,7 +22,8 @@ pub(super) fn learn_from_source(
     transaction: &mut CommandTransaction<'_>,
     source: &CrlSource,
 ) -> Result<(), Error> {
-    let (tenant, der) = (&source.tenant, &source.config.issuer);
+    let tenant = &source.tenant;
+    let der = &source.config.issuer;
     if transaction.uses(Feature::DerivedDenials)? {
         // The issuer of a discovered source is already known.
         if !source.config.is_discovered && announce(transaction, tenant, der)? {
@@ -65,7 +66,8 @@ pub(crate) fn learn_from_registration(
     transaction: &mut CommandTransaction<'_>,
     new: &NewCertificate,
 ) -> Result<(), Error> {
-    let (tenant, mut unknown) = (&new.tenant, Vec::new());
+    let tenant = &new.tenant;
+    let mut unknown = Vec::new();
     for der in registrations::intermediates(new) {
         if transaction.uses(Feature::DerivedDenials)?
             && let Some([prefix, _]) = authorities::keys::intermediate(tenant, der)
@@ -98,7 +100,8 @@ pub(crate) fn of_lost_registration<'a>(
     if chain.is_empty() {
         return Ok(chain);
     }
-    let (cas, mut found) = (KnownCas::new(reader, &new.tenant, &[])?.with(&[], &chain), Vec::new());
+    let cas = KnownCas::new(reader, &new.tenant, &[])?.with(&[], &chain);
+    let mut found = Vec::new();
     for der in chain {
         // A registration lists its intermediates from the leaf upwards, whatever order they were given in.
         if (!found.is_empty() || has_issued(reader, &new.tenant, der)?)

@@ -41,7 +41,7 @@ pub(crate) fn step(
         CrlStep::Sweep { id } => entries::sweep(txn, *id)?,
         CrlStep::Expect { version } => sources::expect(txn, source?, *version)?,
         CrlStep::Recall { batch } => entries::recall(txn, source?, batch)?,
-        CrlStep::Rematch { from, to, batch } => entries::rematch(txn, source?, (*from, *to), batch)?,
+        CrlStep::Rematch { from, to, batch } => entries::rematch(txn, source?, *from, *to, batch)?,
         CrlStep::DescribeScope { scope } => sources::describe_scope(txn, source?, scope)?,
         CrlStep::IfUnchanged { configured, step } => {
             check_unchanged(txn, tenant, name, *configured, step)?;

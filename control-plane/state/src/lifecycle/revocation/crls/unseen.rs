@@ -21,10 +21,8 @@ pub(crate) fn revoke_unseen(
 ) -> Result<bool, Error> {
     check_length("issuer", revoked.issuer.len(), DISTINGUISHED_NAME_BYTES_MAX)?;
     check_length("issuer key", revoked.issuer_key.len(), CERTIFICATE_BYTES_MAX)?;
-    let (key, count_key) = (
-        transaction.current_key(revocation::keys::unseen_serial(revoked))?,
-        revocation::keys::unseen_serial_count(&revoked.tenant),
-    );
+    let key = transaction.current_key(revocation::keys::unseen_serial(revoked))?;
+    let count_key = revocation::keys::unseen_serial_count(&revoked.tenant);
     if transaction.exists(&key)? {
         return Ok(false);
     }

@@ -27,7 +27,7 @@ impl GapMarker {
     pub fn new(reader: &dyn Reader, revision: Revision, until: Millis) -> Result<GapMarker, ReadError> {
         let last = audit::query::audit_head(reader)?.map_or(0, |head| head.number);
         let precedes_upgrade = !format::derives_denials(reader)?;
-        let gap = HistoryGap::new(revision, (last, entry_time(reader, last)?), until, precedes_upgrade);
+        let gap = HistoryGap::new(revision, last, entry_time(reader, last)?, until, precedes_upgrade);
         let mut ranges = Vec::new();
         // Otherwise, the migration marks the certificates.
         if !precedes_upgrade {
@@ -44,7 +44,8 @@ impl GapMarker {
         let mut transaction = CommandTransaction::new(reader, self.gap.revision, self.gap.until);
         add_gap(&mut transaction, self.gap)?;
         let has_page = self.mark_page(&mut transaction)?;
-        let (mut writes, gaps) = (transaction.into_writes(), keys::history_gaps());
+        let mut writes = transaction.into_writes();
+        let gaps = keys::history_gaps();
         writes.retain(|write| !matches!(write, Write::Put(key, _) if *key == gaps));
         Ok(has_page.then_some(writes))
     }

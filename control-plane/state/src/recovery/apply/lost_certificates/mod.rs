@@ -27,9 +27,10 @@ use crate::lifecycle::revocation::{compromised, denials, device_denials, transit
 use crate::read::expect_found;
 use crate::recovery::query::gaps;
 use crate::recovery::{keys, query};
-use crate::transaction::{CommandTransaction, OperationResult};
+use crate::transaction::{CommandTransaction, OperationResult, RevisionTime};
 use crate::{audit, authorities, certificates, format, lifecycle, read, revocation};
 pub use marker::GapMarker;
+use pending::Issuance;
 use predecessors::Origin;
 pub(crate) use predecessors::link_uncertain_successors;
 
@@ -59,7 +60,7 @@ pub(crate) fn add_gap(transaction: &mut CommandTransaction<'_>, gap: HistoryGap)
 /// Records that a restored cluster was opened at this revision and time.
 pub(crate) fn note_opening(
     transaction: &mut CommandTransaction<'_>,
-    (revision, time): (Revision, Millis),
+    RevisionTime { revision, time }: RevisionTime,
 ) -> Result<(), ReadError> {
     update_gaps(transaction, |gap| gap.opened = gap.opened.or((gap.revision < revision).then_some(time)))
 }
@@ -159,10 +160,16 @@ pub(crate) fn record(
     let origin = Origin::of(transaction, new, gap)?;
     let mut status = origin.initial_status(transaction, new, gap)?;
     let mut is_held = status.state == State::Suspended;
-    let identity = (&new.device, &Labels::new());
-    for transition in
-        pending::of_certificate(transaction, new, identity, (issued, gap), origin.is_uncertain(), |_| false)?
-    {
+    let issuance = Issuance { time: issued, gap };
+    for transition in pending::of_certificate(
+        transaction,
+        new,
+        &new.device,
+        &Labels::new(),
+        issuance,
+        origin.is_uncertain(),
+        |_| false,
+    )? {
         is_held = transition == Transition::Suspend || (is_held && transition != Transition::Reactivate);
         status = transitions::next(transaction, status, transition)?.unwrap_or(status);
     }

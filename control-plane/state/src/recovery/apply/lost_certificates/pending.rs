@@ -15,7 +15,7 @@ use crate::certificates::rows::authorities_above;
 use crate::compat::format_4::{aliases, past_rules, unknown_issuers};
 use crate::recovery::query::{gaps, pending_transition_count};
 use crate::recovery::{keys, query};
-use crate::transaction::CommandTransaction;
+use crate::transaction::{CommandTransaction, RevisionTime};
 use crate::{authorities, read, tenants};
 
 /// The number of a tenant's changes by `--issued-before` that are kept for lost certificates. A further one
@@ -23,6 +23,14 @@ use crate::{authorities, read, tenants};
 ///
 /// Beyond this number, only a new pair of authority and transition gets a row.
 pub const PENDING_BY_TIME_MAX: usize = 256; // limit: cluster
+
+/// When a lost certificate was issued or registered.
+#[derive(Clone, Copy)]
+pub(crate) struct Issuance {
+    pub(crate) time: Millis,
+    /// The gap in which it was lost, if known.
+    pub(crate) gap: Option<HistoryGap>,
+}
 
 /// Which certificates of a device, of a label or of a whole tenant a transition selects.
 #[derive(Clone, Encode, Decode)]
@@ -54,13 +62,14 @@ impl PendingTransition {
     /// See [`note`] for `at` and `committed`.
     fn new(
         reader: &dyn Reader,
-        (selection, transition): (Selection, Transition),
-        at: (Revision, Millis),
+        selection: Selection,
+        transition: Transition,
+        at: RevisionTime,
         committed: Millis,
     ) -> Result<PendingTransition, ReadError> {
-        let recovery = gaps(reader)?.iter().map(|gap| gap.revision).rfind(|revision| *revision < at.0);
-        let after = recovery.filter(|_| at.1 != committed).unwrap_or(at.0);
-        Ok(PendingTransition { selection, transition, at, after })
+        let recovery = gaps(reader)?.iter().map(|gap| gap.revision).rfind(|revision| *revision < at.revision);
+        let after = recovery.filter(|_| at.time != committed).unwrap_or(at.revision);
+        Ok(PendingTransition { selection, transition, at: (at.revision, at.time), after })
     }
 
     /// Replaces an earlier one with the same selection and transition.
@@ -82,8 +91,9 @@ impl PendingTransition {
         prefix: &[u8],
     ) -> Result<(), ReadError> {
         let rows = transaction.scan_prefix(prefix.to_vec(), usize::MAX)?;
-        let (is_full, mut replaced, mut similar) =
-            (rows.len() >= PENDING_BY_TIME_MAX, Vec::new(), Vec::new());
+        let is_full = rows.len() >= PENDING_BY_TIME_MAX;
+        let mut replaced = Vec::new();
+        let mut similar = Vec::new();
         for (key, bytes) in rows {
             let earlier: PendingTransition = decode_row(&key, &bytes)?;
             match self.cutoffs(&earlier) {
@@ -146,13 +156,13 @@ pub(crate) fn note(
     transaction: &mut CommandTransaction<'_>,
     selector: &Selector,
     transition: Transition,
-    at: (Revision, Millis),
+    at: RevisionTime,
     committed: Millis,
 ) -> Result<bool, ReadError> {
     if !query::tracks_lost_certificates(transaction)? {
         return Ok(false);
     }
-    let pending = PendingTransition::new(transaction, (Selection::All, transition), at, committed)?;
+    let pending = PendingTransition::new(transaction, Selection::All, transition, at, committed)?;
     match selector {
         Selector::Device { tenant, name } if transition == Transition::Delete => {
             pending.store(transaction, &keys::pending_transitions(tenant, Some(name)))?;
@@ -195,9 +205,9 @@ pub(crate) fn note_deletion(
     if may_have_lost_successors(transaction, deleted)? {
         let reason = renewals::imposed_by(transaction, deleted)?.and_then(|imposed| imposed.reason);
         let transition = reason.map_or(Transition::Suspend, Transition::Revoke);
-        let at = (transaction.revision, transaction.effective_time);
+        let at = RevisionTime { revision: transaction.revision, time: transaction.effective_time };
         let pending =
-            PendingTransition::new(transaction, (Selection::Uncertain, transition), at, transaction.time)?;
+            PendingTransition::new(transaction, Selection::Uncertain, transition, at, transaction.time)?;
         for device in aliases::device_names(transaction, deleted)? {
             pending.clone().store(transaction, &keys::pending_transitions(&deleted.tenant, Some(&device)))?;
         }
@@ -210,8 +220,9 @@ pub(crate) fn note_deletion(
 pub(crate) fn of_certificate(
     reader: &dyn Reader,
     lost: &NewCertificate,
-    (device, labels): (&DeviceName, &Labels),
-    (issued, gap): (Millis, Option<HistoryGap>),
+    device: &DeviceName,
+    labels: &Labels,
+    issuance: Issuance,
     is_uncertain: bool,
     may_be_above: impl Fn(&Authority) -> bool,
 ) -> Result<Vec<Transition>, ReadError> {
@@ -226,7 +237,7 @@ pub(crate) fn of_certificate(
     };
     let mut missed = Vec::new();
     for PendingTransition { selection, transition, .. } in
-        find(reader, &lost.tenant, &[Some(device), None], labels, (issued, gap))?
+        find(reader, &lost.tenant, &[Some(device), None], labels, issuance)?
     {
         let is_selected = match &selection {
             Selection::All => true,
@@ -234,9 +245,10 @@ pub(crate) fn of_certificate(
             Selection::IssuedBefore(authority, before) => {
                 let is_denial = transition != Transition::Reactivate;
                 // An issued certificate precedes the recovery that lost it, whatever its validity period shows.
-                let recovery =
-                    gap.filter(|_| is_denial && lost.authority.is_some() && lost.registration.is_none());
-                let issued = recovery.map_or(issued, |gap| issued.min(gap.resumed()));
+                let recovery = issuance
+                    .gap
+                    .filter(|_| is_denial && lost.authority.is_some() && lost.registration.is_none());
+                let issued = recovery.map_or(issuance.time, |gap| issuance.time.min(gap.resumed()));
                 let may_descend = is_uncertain && is_denial;
                 issued < *before && (may_descend || authority.as_ref().map_or(Ok(true), is_below)?)
             }
@@ -251,11 +263,12 @@ pub(crate) fn of_certificate(
 pub(crate) fn of_identity(
     reader: &dyn Reader,
     tenant: &TenantName,
-    (device, labels): (Option<&DeviceName>, &Labels),
-    (issued, gap): (Millis, HistoryGap),
+    device: Option<&DeviceName>,
+    labels: &Labels,
+    issuance: Issuance,
     after: Option<Revision>,
 ) -> Result<Vec<Transition>, ReadError> {
-    let mut missed = find(reader, tenant, device.map(Some).as_slice(), labels, (issued, Some(gap)))?;
+    let mut missed = find(reader, tenant, device.map(Some).as_slice(), labels, issuance)?;
     missed.retain(|pending| matches!(pending.selection, Selection::All) && Some(pending.at.0) > after);
     Ok(missed.into_iter().map(|pending| pending.transition).collect())
 }
@@ -266,7 +279,7 @@ fn find(
     tenant: &TenantName,
     devices: &[Option<&DeviceName>],
     labels: &Labels,
-    (issued, gap): (Millis, Option<HistoryGap>),
+    issuance: Issuance,
 ) -> Result<Vec<PendingTransition>, ReadError> {
     let devices = devices.iter().map(|device| keys::pending_transitions(tenant, *device));
     let labels = labels.iter().map(|(key, value)| keys::pending_label_transitions(tenant, key, value));
@@ -274,7 +287,7 @@ fn find(
     for prefix in devices.chain(labels) {
         found.extend(read::rows(reader, prefix, usize::MAX)?);
     }
-    found.retain(|pending| gap.is_none_or(|gap| pending.follows(issued, gap)));
+    found.retain(|pending| issuance.gap.is_none_or(|gap| pending.follows(issuance.time, gap)));
     found.sort_by_key(|pending| pending.at.0);
     Ok(found)
 }

@@ -42,7 +42,7 @@ impl Origin {
             }
             let was_revoked =
                 known.status.state >= State::Revoked && gap.is_some_and(|gap| known.revision < gap.revision);
-            if !was_revoked && may_precede(reader, &known, (&lost.serial, lost.not_before))? {
+            if !was_revoked && may_precede(reader, &known, &lost.serial, lost.not_before)? {
                 candidates.push(known);
             }
         }
@@ -150,7 +150,7 @@ fn link_if_possible(
     if !own.is_uncertain
         || has_tag(&candidate.serial, Some(&lost.fingerprint))
         || !(has_tag(&lost.serial, Some(&candidate.fingerprint))
-            || may_precede(transaction, candidate, (&lost.serial, lost.not_before))?)
+            || may_precede(transaction, candidate, &lost.serial, lost.not_before)?)
     {
         return Ok(());
     }
@@ -160,8 +160,8 @@ fn link_if_possible(
     {
         return Ok(ancestry::link(transaction, candidate, lost.id)?);
     }
-    let (selector, revoke) =
-        (Selector::Fingerprint(lost.fingerprint), Transition::Revoke(RevocationReason::default()));
+    let selector = Selector::Fingerprint(lost.fingerprint);
+    let revoke = Transition::Revoke(RevocationReason::default());
     super::deny(transaction, selector, lost.status, revoke, REVOCATION_COMMENT)
 }
 
@@ -169,7 +169,8 @@ fn link_if_possible(
 fn may_precede(
     reader: &dyn Reader,
     certificate: &Certificate,
-    (serial, not_before): (&Serial, Millis),
+    serial: &Serial,
+    not_before: Millis,
 ) -> Result<bool, ReadError> {
     if renewals::is_registered(reader, certificate)? {
         // X.509 times have a resolution of one second.

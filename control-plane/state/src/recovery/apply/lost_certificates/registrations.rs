@@ -7,7 +7,7 @@ use revoq_credentials::lineage::HistoryGap;
 use revoq_credentials::{Device, Labels, Millis, RevocationReason, State, Transition};
 use revoq_rows::{ReadError, Reader};
 
-use super::pending;
+use super::pending::{self, Issuance};
 use crate::certificates::NewCertificate;
 use crate::recovery::query;
 use crate::recovery::query::gaps;
@@ -51,9 +51,9 @@ impl LostPeriod {
         labels: &Labels,
     ) -> Result<bool, ReadError> {
         let device = tenants::query::device(reader, &new.tenant, &new.device)?;
-        let identity = (&new.device, &lost_labels(labels.clone(), device.as_ref(), self.gap));
-        let missed =
-            pending::of_certificate(reader, new, identity, (self.time, Some(self.gap)), false, |_| false)?;
+        let labels = lost_labels(labels.clone(), device.as_ref(), self.gap);
+        let issuance = Issuance { time: self.time, gap: Some(self.gap) };
+        let missed = pending::of_certificate(reader, new, &new.device, &labels, issuance, false, |_| false)?;
         Ok(denial_in_force(None, &missed).is_some())
     }
 }
