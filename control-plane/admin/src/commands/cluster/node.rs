@@ -124,7 +124,7 @@ struct DeclaredDead {
     revision: u64,
 }
 
-/// What `node drain` waits for.
+/// The completion conditions of `node drain`.
 #[derive(Clone, Copy)]
 struct DrainWait {
     empty: bool,
