@@ -166,6 +166,7 @@ pub(crate) struct PolicyDenialCounters {
 pub(crate) struct MeshMetrics {
     pub(crate) links: U64Gauge,
     pub(crate) frames: Counter,
+    pub(crate) filter_bytes: U64Gauge,
     /// Messages and subscription updates that other nodes have not acknowledged.
     pub(crate) queued: U64Gauge,
     /// The size of the unacknowledged items, in bytes.
@@ -481,6 +482,10 @@ impl MeshMetrics {
         );
         MeshMetrics {
             links: b.gauge("mesh_links", "Open links to other broker nodes"),
+            filter_bytes: b.gauge(
+                "mesh_filter_bytes",
+                "Memory of the tables of filters that other broker nodes and the message log have announced",
+            ),
             frames: b.counter("mesh_frames", "Batches sent to other broker nodes"),
             queued: b.gauge(
                 "mesh_queued_items",

@@ -2,6 +2,7 @@
 //! their subscribers, and how soon a joining node learns them all. Uses a million filters if `REVOQ_LONG` is
 //! set.
 
+use std::ops::RangeInclusive;
 use std::time::Instant;
 
 use anyhow::{Result, ensure};
@@ -17,11 +18,11 @@ use super::{TIMEOUT, message, publish};
 const FILTERS_PER_SESSION: usize = 10_000;
 /// Raises the broker nodes' limit to `FILTERS_PER_SESSION`.
 const SUBSCRIPTIONS_MAX: (&str, &str) = ("REVOQ_BROKER_SUBSCRIPTIONS_MAX", "10000");
-/// The most memory that one filter may use on another node, in bytes.
-const FILTER_SIZE_MAX: usize = 32;
-/// Allowance for the buffers that receive interest announcements, which the process does not release. The run
-/// with a million filters gets a much smaller allowance.
-const BUFFERS_KIB: usize = 16 * 1_024;
+/// The bytes per filter in another node's tables. A slot takes 13 bytes, and a table doubles when it is 7/8 full, so
+/// about two thirds of the slots are used.
+const FILTER_SIZES: RangeInclusive<usize> = 13..=24;
+/// Allowance for the buffers that receive the announcements, which the process does not release.
+const BUFFER_BYTES: usize = 4 << 20;
 
 /// The topic that the device with this number subscribes to.
 fn topic(device: usize) -> String {
@@ -69,9 +70,28 @@ async fn wait_for_interest(
     Ok(client)
 }
 
+/// Checks the memory of a node that has received `filters` filters since it had `base_kib` of resident memory.
+async fn check_memory(fleet: &ProcessFleet, node: usize, filters: usize, base_kib: u64) -> Result<()> {
+    let tables = fleet.metric(node, "revoq_broker_mesh_filter_bytes", "").await?;
+    let tables: usize = tables.to_string().parse()?;
+    ensure!(FILTER_SIZES.contains(&(tables / filters)), "{filters} filters take {tables} bytes");
+    // With few filters, buffers outweigh the tables.
+    if is_long() {
+        // The allocator may keep the tables that were outgrown, which together are as large as the current ones.
+        let resident = until("the resident memory fits its bound", TIMEOUT, || async {
+            let kib = fleet.broker_process(node).resident_kib().await?.saturating_sub(base_kib);
+            let bytes = usize::try_from(kib)? * 1_024;
+            Ok((bytes <= 2 * tables + BUFFER_BYTES).then_some(bytes))
+        })
+        .await?;
+        eprintln!("bytes per filter: {} in tables, {} resident", tables / filters, resident / filters);
+    }
+    Ok(())
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn filters_of_other_nodes_use_little_memory_and_reach_a_joining_node() -> Result<()> {
-    let (sessions, buffers) = if is_long() { (100, 1_024) } else { (10, BUFFERS_KIB) };
+    let sessions = if is_long() { 100 } else { 10 };
     let filters = sessions * FILTERS_PER_SESSION;
     let settings = Vec::new();
     let broker_environment = vec![SUBSCRIPTIONS_MAX];
@@ -79,28 +99,20 @@ async fn filters_of_other_nodes_use_little_memory_and_reach_a_joining_node() -> 
         ProcessFleet::start(FleetConfig { settings, broker_environment, ..FleetConfig::sized(1, 3) }).await?;
     let device = fleet.issue("gate").await?;
     wait_for_interest(&fleet, 2, &device).await?;
-    let memory =
-        async || -> Result<usize> { Ok(usize::try_from(fleet.broker_process(2).resident_kib().await?)?) };
-    let before = memory().await?;
+    let base_kib = fleet.broker_process(2).resident_kib().await?;
     let mut subscribers = Vec::new();
     for number in 0..sessions {
         subscribers.push(subscriber(&fleet, number % 2, &device, number).await?);
     }
-    let is_small = || async {
-        let more = memory().await?.saturating_sub(before);
-        Ok((more <= filters * FILTER_SIZE_MAX / 1_024 + buffers).then_some(more))
-    };
-    let more = until("remote filters fit the memory bound", TIMEOUT, is_small).await?;
-    eprintln!("{filters} remote filters: {more} KiB, {} bytes each", more * 1_024 / filters);
+    check_memory(&fleet, 2, filters, base_kib).await?;
 
     fleet.broker_process(2).kill().await?;
     let begin = Instant::now();
     fleet.start_broker(2).await?;
     fleet.broker_ready(2, TIMEOUT).await?;
     let mut publisher = wait_for_interest(&fleet, 2, &device).await?;
-    let took = begin.elapsed();
-    let more = until("the restarted node fits the memory bound", TIMEOUT, is_small).await?;
-    eprintln!("a restarted node has all filters after {took:?}; {more} KiB");
+    eprintln!("a restarted node has all filters after {:?}", begin.elapsed());
+    check_memory(&fleet, 2, filters, base_kib).await?;
     for (number, subscriber) in subscribers.iter_mut().enumerate() {
         let topic = topic(number * FILTERS_PER_SESSION + number);
         publish(&mut publisher, &message(&topic, "", QoS::AtLeastOnce)?).await?;

@@ -219,12 +219,14 @@ impl Mesh {
             let sending = peer.sending.lock();
             let (items, item_bytes) = sending.backlog();
             links += u64::from(sending.is_open());
-            (queued, bytes) = (queued + items as u64, bytes + item_bytes as u64);
+            queued += items as u64;
+            bytes += item_bytes as u64;
         }
         let metrics = &self.metrics.mesh;
         metrics.links.set(links);
         metrics.queued.set(queued);
         metrics.queued_bytes.set(bytes);
+        metrics.filter_bytes.set(self.others.read().table_bytes() as u64);
     }
 
     /// Whether there is no other node.

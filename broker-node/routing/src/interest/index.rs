@@ -143,7 +143,6 @@ impl<V> FilterIndex<V> {
     }
 
     /// Returns the memory used by the filter tables, in bytes.
-    #[cfg(test)]
     pub(crate) fn bytes(&self) -> usize {
         self.tenants.values().flatten().map(|bucket| bucket.filters.bytes()).sum()
     }

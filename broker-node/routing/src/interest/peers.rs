@@ -117,6 +117,12 @@ impl PeerInterest {
         self.peers[usize::from(node)].groups > 0
     }
 
+    /// Returns the size of the tables of filters, in bytes.
+    #[must_use]
+    pub fn table_bytes(&self) -> usize {
+        self.filters.bytes() + self.groups.bytes()
+    }
+
     /// Returns the checksum of the interest announced by `node`, for comparison with its
     /// [`OwnInterest::checksum`](super::OwnInterest::checksum).
     #[must_use]
@@ -343,7 +349,7 @@ mod tests {
 
     /// Most devices subscribe to a unique filter.
     #[test]
-    fn a_peer_filter_uses_less_than_32_bytes() {
+    fn a_peer_filter_uses_less_than_24_bytes() {
         let keys = HashSeeds::from([1, 2, 3, 4]);
         let mut peers = PeerInterest::new(keys, usize::MAX);
         for node in 0..3_u8 {
@@ -356,7 +362,7 @@ mod tests {
         }
         let announced: usize = peers.peers.iter().map(|peer| peer.filters).sum();
         assert_eq!(announced, 1_000_000);
-        assert!(peers.filters.bytes() / announced < 32, "{} bytes", peers.filters.bytes());
+        assert!(peers.table_bytes() / announced < 24, "{} bytes", peers.table_bytes());
         assert_eq!(peers.sets.len(), 3);
     }
 }

@@ -100,7 +100,6 @@ impl<V> ShardedHashMap<V> {
     }
 
     /// Returns the memory used by the tables, in bytes.
-    #[cfg(test)]
     pub(super) fn bytes(&self) -> usize {
         // A table's capacity is 7/8 of its buckets, and each bucket has one control byte.
         let bucket_size = size_of::<(PackedHash, V)>() + 1;
