@@ -288,7 +288,10 @@ impl Round<'_> {
         let mut last = BTreeMap::new();
         while let Ok(packet) = timeout_at(end, client.receive()).await {
             match packet? {
-                Packet::SubAck(_) => (end, is_subscribed) = (Instant::now() + STAY, true),
+                Packet::SubAck(_) => {
+                    end = Instant::now() + STAY;
+                    is_subscribed = true;
+                }
                 Packet::Publish(publish) => {
                     let (node, number) = self.acknowledge(client, filter, &publish).await?;
                     let before = last.insert(node, number).filter(|_| filter == NOT_SHARED);

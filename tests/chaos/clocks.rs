@@ -48,7 +48,8 @@ impl ClockJumpSensitiveState {
         for topic in ["queued", "retained"] {
             let mut packet = mqtt::message(topic, topic, PacketId::new(1))?;
             if let Packet::Publish(publish) = &mut packet {
-                (publish.retain, publish.properties.expiry_s) = (topic == "retained", Some(HOUR_S));
+                publish.retain = topic == "retained";
+                publish.properties.expiry_s = Some(HOUR_S);
             }
             publisher.send(&packet).await?;
             ensure!(matches!(publisher.receive().await?, Packet::PubAck(_)));

@@ -51,7 +51,8 @@ async fn caught_up(fleet: &ProcessFleet) -> Result<usize> {
 async fn publish(client: &mut MqttTestClient, seed: usize, bytes: usize, retain: bool) -> Result<()> {
     let mut packet = message("camera/1", "", PacketId::new(1))?;
     if let Packet::Publish(publish) = &mut packet {
-        (publish.payload, publish.retain) = (payload(seed, bytes).into(), retain);
+        publish.payload = payload(seed, bytes).into();
+        publish.retain = retain;
     }
     client.send(&packet).await?;
     client.expect_puback().await

@@ -75,7 +75,8 @@ async fn disconnect_is_processed_before_an_immediate_reconnect() -> Result<()> {
             let topic = format!("{kind:?}/{clean_start}");
             let mut watcher = fixture.subscriber(&format!("watches {topic}"), &topic).await?;
             let mut connect = with_will(&topic, &topic)?;
-            (connect.clean_start, connect.properties.session_expiry_s) = (clean_start, Some(600));
+            connect.clean_start = clean_start;
+            connect.properties.session_expiry_s = Some(600);
             for round in 0..rounds() {
                 let (mut client, present) = fixture.join(kind, &connect).await?;
                 ensure!(!present, client.failed("the session survived DISCONNECT"));

@@ -31,7 +31,8 @@ async fn list_state(lab: &InProcessTestCluster) -> Result<String> {
         .certificates;
     // Usage times are recorded later, in batches, so they are not compared.
     for certificate in &mut certificates {
-        (certificate.first_used_ms, certificate.last_used_ms) = (0, 0);
+        certificate.first_used_ms = 0;
+        certificate.last_used_ms = 0;
     }
     let settings = v1::settings_client::SettingsClient::new(channel)
         .list(v1::ListSettingsRequest {})

@@ -41,7 +41,8 @@ async fn log_in(fleet: &ProcessFleet, username: &str) -> Result<RawMqttClient> {
 async fn send_connect(stream: TransportStream, username: &str) -> Result<(RawMqttClient, ReasonCode)> {
     let mut raw = RawMqttClient::new(stream, Version::V311);
     let mut connect = Connect { keepalive_s: 600, ..Connect::new(Version::V311, username.parse()?) };
-    (connect.username, connect.password) = (Some(username.parse()?), Some(Bytes::from_static(b"pencil")));
+    connect.username = Some(username.parse()?);
+    connect.password = Some(Bytes::from_static(b"pencil"));
     raw.send_packet(&Packet::Connect(Box::new(connect))).await?;
     let Packet::ConnAck(ack) = raw.packet().await? else { return Err(raw.failed("no CONNACK")) };
     Ok((raw, ack.reason))

@@ -164,7 +164,8 @@ impl DeterminismChecker {
                 self.change(name, subscription, |published| is_queued && published.is_acknowledged())?;
             }
             if login.resume {
-                (subscriptions, is_receiving) = (previous.subscriptions, previous.has_backlog);
+                subscriptions = previous.subscriptions;
+                is_receiving = previous.has_backlog;
             }
         }
         let login = login.clone();

@@ -200,7 +200,8 @@ impl ScriptRunner<'_> {
         for (name, client) in self.connected() {
             let connection = client.connected()?;
             if !connection.receives_sentinels {
-                (connection.receives_sentinels, connection.is_active) = (true, true);
+                connection.receives_sentinels = true;
+                connection.is_active = true;
                 client.watch(SENTINEL_TOPIC)?;
             }
             client.await_responses().await.with_context(|| format!("client {name}"))?;

@@ -9,7 +9,8 @@ use revoq_mqtt::{
 /// Builds an MQTT 5.0 CONNECT that starts or resumes a persistent session.
 pub fn persistent(client_id: &str, expiry_s: u32) -> Result<Connect> {
     let mut connect = Connect::new(Version::V5, client_id.parse()?);
-    (connect.clean_start, connect.properties.session_expiry_s) = (false, Some(expiry_s));
+    connect.clean_start = false;
+    connect.properties.session_expiry_s = Some(expiry_s);
     Ok(connect)
 }
 

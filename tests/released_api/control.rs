@@ -64,7 +64,8 @@ pub(crate) async fn run_with_archive(address: SocketAddr) -> Result<Replica, Err
     config.archive_keep = 1_usize;
     config.archive_every = Duration::ZERO;
     config.journal_bytes = None::<u64>;
-    (config.drill, config.drop_later_denials) = (false, false);
+    config.drill = false;
+    config.drop_later_denials = false;
     Replica::check(&config)?;
     let Verification { point: _, compared } = verify_archive("archive".as_ref(), &config.base).await?;
     let _: Result<String, String> = compared;

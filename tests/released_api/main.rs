@@ -42,7 +42,8 @@ async fn main() -> anyhow::Result<()> {
     let _: Cluster =
         Cluster::start_control_plane_with_archive(options.clone(), None::<PathBuf>, None::<String>).await?;
     let mut restore = RestoreOptions::default();
-    (restore.drill, restore.drop_later_denials) = (true, true);
+    restore.drill = true;
+    restore.drop_later_denials = true;
     let _: Cluster =
         Cluster::start_control_plane_with_restore(options.clone(), None::<PathBuf>, None::<String>, restore)
             .await?;

@@ -85,6 +85,13 @@ impl<'ast> Visit<'ast> for StyleChecker {
         syn::visit::visit_stmt(self, statement);
     }
 
+    fn visit_expr_assign(&mut self, assignment: &'ast syn::ExprAssign) {
+        if let (syn::Expr::Tuple(_), syn::Expr::Tuple(_)) = (&*assignment.left, &*assignment.right) {
+            self.report(assignment, "several assignments: use a statement for each");
+        }
+        syn::visit::visit_expr_assign(self, assignment);
+    }
+
     fn visit_arm(&mut self, arm: &'ast syn::Arm) {
         self.statements += 1;
         syn::visit::visit_arm(self, arm);

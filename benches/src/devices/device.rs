@@ -268,8 +268,8 @@ impl Device {
                 recorder.in_flight.remove(&number).context("no message is in flight")?.latency_ns();
             recorder.report.acknowledged.push(id);
             recorder.report.activity.puback_ns.push(latency_ns);
-            (due, overdue_ns) =
-                (due + period, latency_ns.saturating_sub(u64::from(period_s) * 1_000_000_000));
+            due += period;
+            overdue_ns = latency_ns.saturating_sub(u64::from(period_s) * 1_000_000_000);
         }
     }
 

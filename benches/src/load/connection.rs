@@ -53,7 +53,8 @@ pub(super) fn connect(
     connect.clean_start = !target.is_kept;
     connect.properties.session_expiry_s = (target.is_v5 && target.is_kept).then_some(u32::MAX);
     if let Some((username, password)) = target.login.as_deref() {
-        (connect.username, connect.password) = (Some(username.parse()?), Some(password.clone().into()));
+        connect.username = Some(username.parse()?);
+        connect.password = Some(password.clone().into());
     }
     Ok(blocking(MqttClient::over(stream, connect))?.0)
 }

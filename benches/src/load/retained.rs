@@ -55,7 +55,8 @@ fn exchange(link: &mut MqttClient, count: usize) -> Result<()> {
             if let ParsedPacket::Publish { packet_id, .. } = packet {
                 put_ack(PacketType::PubAck, packet_id, &mut link.output);
             }
-            (taken, received) = (taken + size, received + 1);
+            taken += size;
+            received += 1;
         }
         link.input.advance(taken);
         blocking(link.flush())?;

@@ -97,7 +97,8 @@ async fn read_stream(
 impl LogStream {
     fn open(&mut self, incarnation: [u8; 16]) -> UnboundedReceiverStream<MessagesFrame> {
         let (frames, outbound) = mpsc::unbounded_channel();
-        (self.frames, self.incarnation) = (Some(frames), incarnation.to_vec());
+        self.frames = Some(frames);
+        self.incarnation = incarnation.to_vec();
         self.queue.open(Vec::new());
         self.flush();
         UnboundedReceiverStream::new(outbound)

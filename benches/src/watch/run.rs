@@ -127,7 +127,8 @@ pub(crate) async fn run(arguments: &WatchArguments) -> Result<WatchRun> {
     if arguments.slow > 0 {
         let (reach, usage, caught_up) = slow_brokers_phase(&mut fixture, &mut pool, arguments).await?;
         memory.beside_slow_kib = baseline.of(&usage, fixture.changes(), &mut pool).await?;
-        (beside_slow, slow_caught_up_s) = (Some(reach), caught_up);
+        beside_slow = Some(reach);
+        slow_caught_up_s = caught_up;
         if arguments.burst > 0 {
             returned = Some(disconnected_brokers_phase(&mut fixture, &mut pool, arguments).await?);
         }

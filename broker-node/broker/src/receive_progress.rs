@@ -79,7 +79,8 @@ impl ReceiveProgress {
         arrivals.last_byte = now;
         arrivals.bytes_since_step += bytes;
         if arrivals.bytes_since_step >= TRANSFER_STEP_BYTES {
-            (arrivals.last_step, arrivals.bytes_since_step) = (Some(now), 0);
+            arrivals.last_step = Some(now);
+            arrivals.bytes_since_step = 0;
         }
     }
 }

@@ -74,13 +74,16 @@ impl<R, S> EffectQueue<R, S> {
             return None;
         }
         let (kind, size, request) = self.waiting.pop_front()?;
-        (self.kind, self.bytes, self.is_blocked) = (kind, self.bytes - size, false);
+        self.kind = kind;
+        self.bytes -= size;
+        self.is_blocked = false;
         Some(request)
     }
 
     /// Takes back the request that was returned last, because storage has no room for it.
     pub fn put_back(&mut self, size: usize, request: R) {
-        (self.bytes, self.is_blocked) = (self.bytes + size, true);
+        self.bytes += size;
+        self.is_blocked = true;
         self.waiting.push_front((self.kind, size, request));
     }
 

@@ -82,7 +82,8 @@ impl HeldMessages {
     }
 
     fn release(&mut self, delivery: &Delivery) {
-        (self.messages, self.bytes) = (self.messages - 1, self.bytes - delivery.message().size());
+        self.messages -= 1;
+        self.bytes -= delivery.message().size();
         debug_assert!(
             self.messages > 0 || self.bytes == 0,
             "a message is released with the size it was held at"
@@ -114,9 +115,11 @@ impl SnapshotMerger {
     ) {
         self.begin_request();
         let mut cursor = FilterCursor::new(filter, terms, after);
-        (cursor.queue_start, cursor.is_recorded) = (Some(queue_start), true);
+        cursor.queue_start = Some(queue_start);
+        cursor.is_recorded = true;
         let snapshot = self.add_cursor(RetainedSource::Log, cursor);
-        (snapshot.queue_start, snapshot.phase) = (Some(queue_start), SnapshotPhase::Delivering);
+        snapshot.queue_start = Some(queue_start);
+        snapshot.phase = SnapshotPhase::Delivering;
     }
 
     fn add_cursor(&mut self, source: RetainedSource, cursor: FilterCursor) -> &mut Snapshot {
@@ -360,7 +363,8 @@ impl SnapshotMerger {
         };
         let delivery = delivery.for_queue();
         let held = &mut self.held;
-        (held.messages, held.bytes) = (held.messages + 1, held.bytes + delivery.message().size());
+        held.messages += 1;
+        held.bytes += delivery.message().size();
         held.tracker.get_or_insert_with(|| config.backlog.clone()).charge(delivery.message());
         snapshot.later.push_back(delivery);
         None

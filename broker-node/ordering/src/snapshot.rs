@@ -193,7 +193,8 @@ impl Snapshot {
             let retained: Vec<_> =
                 messages.into_iter().filter(|message| !cursor.is_live(at, message)).collect();
             cursor.loaded.extend(retained.into_iter().map(|(_, message)| message));
-            (cursor.is_read, cursor.after) = (next.is_none(), next);
+            cursor.is_read = next.is_none();
+            cursor.after = next;
         }
         at
     }
@@ -211,8 +212,9 @@ impl Snapshot {
             // Pages are read in cursor order, so every later cursor is read again too.
             is_rewound |= !cursor.loaded.is_empty();
             if is_rewound {
-                (cursor.loaded, cursor.after, cursor.is_read) =
-                    (VecDeque::new(), cursor.delivered.clone(), false);
+                cursor.loaded = VecDeque::new();
+                cursor.after = cursor.delivered.clone();
+                cursor.is_read = false;
             }
         }
     }

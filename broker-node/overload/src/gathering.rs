@@ -23,7 +23,8 @@ impl Gathering {
             let until = if is_moderate { self.period_end + 2 * PERIOD_MS } else { 0 };
             *self = Gathering { period_end: now + PERIOD_MS, until, ..Gathering::default() };
         }
-        (self.connects, self.has_overlap) = (self.connects + 1, self.has_overlap || overlaps);
+        self.connects += 1;
+        self.has_overlap |= overlaps;
     }
 }
 

@@ -69,7 +69,8 @@ impl Handshakes {
         let was_delayed = now < handshake.since + 3 * handshake.waited_ms;
         if has_responded {
             if is_unanswered {
-                (self.answered, self.is_slow) = (handshake.number, is_slow);
+                self.answered = handshake.number;
+                self.is_slow = is_slow;
             }
             self.losses = self.losses.saturating_sub(1);
             self.responses = self.responses.map(|count| count + 1);
@@ -88,7 +89,9 @@ impl Handshakes {
     fn record_loss(&mut self, now: u64) {
         self.losses += LOSS_WEIGHT;
         if self.losses >= LIMIT_MIN * LOSS_WEIGHT {
-            (self.losses, self.responses, self.limited_until) = (0, Some(0), now + IDLE_MS);
+            self.losses = 0;
+            self.responses = Some(0);
+            self.limited_until = now + IDLE_MS;
         }
     }
 }

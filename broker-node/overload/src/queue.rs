@@ -83,7 +83,8 @@ impl<T> FairQueue<T> {
 
     /// Adds a client.
     pub fn push(&mut self, now: u64, share: Share, client: T) -> Place {
-        (self.arrivals, self.len) = (self.arrivals + 1, self.len + 1);
+        self.arrivals += 1;
+        self.len += 1;
         let place = Place { lane: self.lane_of(share), number: self.arrivals };
         let lane = &mut self.lanes[place.lane];
         lane.usage = lane.usage.max(self.usage_min);
@@ -110,7 +111,8 @@ impl<T> FairQueue<T> {
         let is_overloaded = now < lane.overloaded_until || lane.has_waited(now, OVERLOAD_WAIT_MS);
         let (_, (_, client)) =
             if is_overloaded { lane.waiting.pop_last() } else { lane.waiting.pop_first() }?;
-        (self.len, self.usage_min) = (self.len - 1, lane.usage);
+        self.len -= 1;
+        self.usage_min = lane.usage;
         lane.usage += 1;
         Some((lane.share, client))
     }

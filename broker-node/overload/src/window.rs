@@ -82,14 +82,17 @@ impl Window {
     }
 
     fn record_latency(&mut self, now: u64, latency_ms: u64) {
-        (self.completed, self.total_ms) = (self.completed + 1, self.total_ms + latency_ms);
+        self.completed += 1;
+        self.total_ms += latency_ms;
         if self.period_end <= now {
             self.limit = self.limit.min(self.justified_limit());
             // With many requests in flight, the latency includes their own queue.
             let base_max_ms = if self.limit < 3.0 * LIMIT_MIN { BASE_MAX_MS } else { self.base_ms };
             self.base_ms = base_max_ms.min(self.total_ms / self.completed);
-            (self.completed, self.total_ms) = (0, 0);
-            (self.period_end, self.peak) = (now + PERIOD_MS, self.in_flight);
+            self.completed = 0;
+            self.total_ms = 0;
+            self.period_end = now + PERIOD_MS;
+            self.peak = self.in_flight;
         }
     }
 

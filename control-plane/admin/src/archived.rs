@@ -63,7 +63,9 @@ async fn poll(
                 return Ok(());
             }
             (true, ArchiveTarget::Command) => {
-                (revision, target, last.archived) = (0, ArchiveTarget::Revision, false);
+                revision = 0;
+                target = ArchiveTarget::Revision;
+                last.archived = false;
                 continue;
             }
             (false, _) => revision = last.revision,

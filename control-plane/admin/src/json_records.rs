@@ -37,7 +37,8 @@ pub(crate) fn parse(text: &str) -> Result<Vec<(usize, Value)>, (usize, String)> 
             }
         }
         let (read, after) = record.split_at(values.byte_offset());
-        (rest, line) = (after, first + read.matches('\n').count());
+        rest = after;
+        line = first + read.matches('\n').count();
     }
 }
 

@@ -129,10 +129,12 @@ impl ChangeReader {
         }
         self.position.check_joined()?;
         let SegmentReader { mut header, keyring, chunks, .. } = self.reader.take().expect("it was just used");
-        (header.name.last, header.digest) = (header.name.last.min(self.until), self.digest);
+        header.name.last = header.name.last.min(self.until);
+        header.digest = self.digest;
         self.position =
             ChainPosition { revision: header.name.last, digest: Some(header.digest), is_joined: false };
-        (self.idle, self.end) = (Some(chunks.into_source()), Some(ChainEnd { header, keyring }));
+        self.idle = Some(chunks.into_source());
+        self.end = Some(ChainEnd { header, keyring });
         self.bytes_read += segment.bytes;
         Ok(None)
     }

@@ -120,7 +120,8 @@ impl<R: BufRead> Decryptor<R> {
         if is_last && !self.source.fill_buf().map_err(read_error(self.kind))?.is_empty() {
             return Err(format!("unexpected data after the end of the {}", self.kind));
         }
-        (self.number, self.is_finished) = (self.number + 1, is_last);
+        self.number += 1;
+        self.is_finished = is_last;
         Ok(Some(chunk))
     }
 

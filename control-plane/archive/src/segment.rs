@@ -180,7 +180,8 @@ impl<R: BufRead> SegmentReader<R> {
                 if tag != ENTRY || number <= self.index {
                     return Err(MALFORMED.to_owned());
                 }
-                (self.index, self.hasher) = (number, Some(EntryHasher::new(&self.digest, number)));
+                self.index = number;
+                self.hasher = Some(EntryHasher::new(&self.digest, number));
                 continue;
             };
             let data = self.data(number)?;

@@ -245,7 +245,8 @@ impl Connection {
     }
 
     fn ping(&mut self, now: u64) {
-        (self.pinged_at, self.unanswered_pings) = (now, self.unanswered_pings + 1);
+        self.pinged_at = now;
+        self.unanswered_pings += 1;
         self.send(&Packet::PingReq);
     }
 }

@@ -244,7 +244,8 @@ impl<'a> Link<'a> {
             self.progress.set_healthy(now);
             let since = self.progress.bridge.connected_since.unwrap_or(now);
             if now >= self.inbound.busy_at.clamp(since, since + DRAIN_MAX_MS) + DRAIN_QUIET_MS {
-                (self.progress.bridge.drained, self.outbound.echoes) = (self.rules_since, None);
+                self.progress.bridge.drained = self.rules_since;
+                self.outbound.echoes = None;
             }
         }
         Ok(())

@@ -147,8 +147,10 @@ impl Outbound {
             Some((route.id, route.filter.clone(), after))
         });
         let probes_after = progress.search.probes_after();
-        (self.unread, self.unsent_routes) = (unread.filter(|_| probes_after.is_none()).collect(), 0);
-        (self.after, self.has_more) = (probes_after.unwrap_or(progress.queue.until), true);
+        self.unread = unread.filter(|_| probes_after.is_none()).collect();
+        self.unsent_routes = 0;
+        self.after = probes_after.unwrap_or(progress.queue.until);
+        self.has_more = true;
         self.window.clear();
         self.is_probing = probes_after.is_some();
         if self.read == Read::Running {
@@ -185,7 +187,8 @@ impl Outbound {
         if !self.wants_page() || self.read != Read::None {
             return None;
         }
-        (self.has_more, self.read) = (false, Read::Running);
+        self.has_more = false;
+        self.read = Read::Running;
         let retained = self.unread.front().map(|(_, filter, after)| (filter.clone(), after.clone()));
         Some(PageRequest { after: self.after, retained, offline_until: self.offline_until })
     }
@@ -242,7 +245,8 @@ impl Outbound {
             let cursor =
                 if is_probing { Cursor::Probe(position) } else { Cursor::Queue { received, position } };
             self.push(now, cursor, mapped, progress);
-            (self.after, self.has_more) = (position, true);
+            self.after = position;
+            self.has_more = true;
         }
     }
 
@@ -338,7 +342,8 @@ impl Outbound {
             self.seek(progress);
             return;
         }
-        (self.is_working, self.window.problem) = (true, None);
+        self.is_working = true;
+        self.window.problem = None;
         self.pacer.handle_idle();
         // The lost messages may have changed retained ones.
         if std::mem::replace(&mut progress.bridge.lost, self.lost) != self.lost {

@@ -74,6 +74,7 @@ impl Pacer {
     }
 
     pub(crate) fn handle_idle(&mut self) {
-        (self.learned, self.peak) = (None, 0);
+        self.learned = None;
+        self.peak = 0;
     }
 }

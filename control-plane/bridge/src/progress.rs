@@ -86,8 +86,10 @@ impl ProgressTracker {
         if std::mem::replace(&mut self.bridge.revision, revision) != revision {
             self.bridge.problem = None;
         }
-        (self.bridge.connected_since, self.queue.retry_at) = (None, None);
-        (self.flag, self.search) = (BridgeFlag::Send, RefusalSearch::default());
+        self.bridge.connected_since = None;
+        self.queue.retry_at = None;
+        self.flag = BridgeFlag::Send;
+        self.search = RefusalSearch::default();
         self.reset_backoff();
     }
 
@@ -105,7 +107,8 @@ impl ProgressTracker {
         };
         let backoff = longest.min(first << (*failures).min(16));
         let delay = backoff - jitter % (backoff / 2);
-        (*failures, self.queue.retry_at) = (failures.saturating_add(1), Some(now + delay));
+        *failures = failures.saturating_add(1);
+        self.queue.retry_at = Some(now + delay);
         delay
     }
 
@@ -121,7 +124,8 @@ impl ProgressTracker {
     }
 
     pub(crate) fn reset_backoff(&mut self) {
-        (self.failures, self.search_failures) = (0, 0);
+        self.failures = 0;
+        self.search_failures = 0;
     }
 
     /// Handles the acknowledgement of the oldest queued message.
@@ -140,7 +144,8 @@ impl ProgressTracker {
 
     pub(crate) fn record_possible_loss(&mut self, now: u64, cause: LossCause) {
         let (count, last) = self.bridge.possible_losses.get_or_insert_default().entry(cause).or_default();
-        (*count, *last) = (*count + 1, now);
+        *count += 1;
+        *last = now;
     }
 
     /// Records a cause that stops messages.
@@ -155,7 +160,8 @@ impl ProgressTracker {
 
     pub(crate) fn set_healthy(&mut self, now: u64) {
         self.bridge.connected_since.get_or_insert(now);
-        (self.bridge.problem, self.queue.failing_since) = (None, None);
+        self.bridge.problem = None;
+        self.queue.failing_since = None;
     }
 
     /// Records an error that stops nothing.

@@ -119,7 +119,8 @@ impl RefusalSearch {
 
     pub(crate) fn start_probing(&mut self, oldest: Position) {
         if self.is_enabled {
-            (self.is_probing, self.tried) = (true, self.tried.max(Some(oldest)));
+            self.is_probing = true;
+            self.tried = self.tried.max(Some(oldest));
         }
     }
 
@@ -129,7 +130,8 @@ impl RefusalSearch {
 
     pub(crate) fn handle_probed(&mut self, position: Position, is_accepted: bool) {
         if is_accepted {
-            (self.is_probing, self.accepted) = (false, position);
+            self.is_probing = false;
+            self.accepted = position;
         } else {
             self.tried = Some(position);
         }
@@ -158,7 +160,8 @@ impl RefusalSearch {
             is_proven: false,
         };
         let topic = self.topics.entry(message.topic).or_insert(new);
-        (topic.refusals, topic.refused_at) = (topic.refusals.saturating_add(1), now);
+        topic.refusals = topic.refusals.saturating_add(1);
+        topic.refused_at = now;
         topic.bytes = topic.bytes.min(message.bytes);
         topic.were_all_retained &= message.is_retained;
         topic.is_proven |= !self.is_probing;
@@ -166,7 +169,8 @@ impl RefusalSearch {
 
     /// Handles the acknowledgement of the oldest queued message, after which earlier refusals prove nothing.
     pub(crate) fn handle_delivered(&mut self, message: MessageSummary) {
-        (self.tried, self.accepted) = (None, Position::START);
+        self.tried = None;
+        self.accepted = Position::START;
         if self.topics.get(&message.topic).is_some_and(|topic| topic.covers(message)) {
             self.topics.remove(&message.topic);
         }

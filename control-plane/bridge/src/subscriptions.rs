@@ -155,7 +155,8 @@ impl Subscriptions {
                 &format!("the peer granted only QoS 0 for {filter}, so messages can be lost"),
             );
         }
-        (request.state, request.problem) = (RequestState::Confirmed, None);
+        request.state = RequestState::Confirmed;
+        request.problem = None;
         progress.bridge.subscribed.insert(request.id);
     }
 

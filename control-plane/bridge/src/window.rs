@@ -232,8 +232,8 @@ impl<T: Display> Window<T> {
                 _ => None,
             });
         let Some((at, outcome, handling)) = found else { return false };
-        (self.in_flight, self.in_flight_max) =
-            (self.in_flight - 1, IN_FLIGHT_MAX.min(self.in_flight_max + 1));
+        self.in_flight -= 1;
+        self.in_flight_max = IN_FLIGHT_MAX.min(self.in_flight_max + 1);
         let entry = &mut self.entries[at];
         let detail = ack.properties.reason_string.as_ref();
         let cause = || format!("{from} refused it: {}", describe_reason(ack.reason, detail));
@@ -251,17 +251,21 @@ impl<T: Display> Window<T> {
                 entry.skip(&cause());
             }
             (_, OnDenial::AwaitSuccess(_)) if is_denial => {
-                (entry.state, self.waiting_since) = (State::Denied(cause()), None);
+                entry.state = State::Denied(cause());
+                self.waiting_since = None;
             }
             (_, OnDenial::Retry) if is_denial => {
-                (entry.state, self.is_halted) = (State::Denied(cause()), true);
+                entry.state = State::Denied(cause());
+                self.is_halted = true;
             }
             (reason, _) if reason.is_error() => {
-                (entry.state, self.is_halted) = (State::Refused(cause()), true);
+                entry.state = State::Refused(cause());
+                self.is_halted = true;
             }
             (_, OnDenial::Recheck(_)) => {
                 let cause = "later messages have overtaken it, so all are repeated".to_owned();
-                (entry.state, self.is_halted) = (State::Refused(cause), true);
+                entry.state = State::Refused(cause);
+                self.is_halted = true;
             }
             (_, OnDenial::AwaitSuccess(route)) => {
                 entry.state = State::Finished(outcome);
@@ -280,7 +284,8 @@ impl<T: Display> Window<T> {
             if let (State::Denied(_), Some((_, handling))) = (&entry.state, &mut entry.message)
                 && *handling == OnDenial::AwaitSuccess(route)
             {
-                (entry.state, *handling) = (State::Queued, OnDenial::Recheck(route));
+                entry.state = State::Queued;
+                *handling = OnDenial::Recheck(route);
                 self.sent = self.sent.min(at);
             }
         }
@@ -310,7 +315,9 @@ impl<T: Display> Window<T> {
         for entry in self.entries.iter_mut().filter(|entry| matches!(entry.state, State::InFlight(..))) {
             entry.state = State::Refused(cause.to_owned());
         }
-        (self.in_flight, self.is_halted, self.retry_delay_ms) = (0, true, RETRY_MAX_MS);
+        self.in_flight = 0;
+        self.is_halted = true;
+        self.retry_delay_ms = RETRY_MAX_MS;
     }
 
     /// Skips the only message in flight, because it has ended the connection.
@@ -326,8 +333,11 @@ impl<T: Display> Window<T> {
         let State::Finished(outcome) = &self.entries.front()?.state else { return None };
         let outcome = outcome.clone();
         let entry = self.entries.pop_front()?;
-        (self.bytes, self.sent) = (self.bytes - entry.bytes(), self.sent.saturating_sub(1));
-        (self.problem, self.waiting_since, self.retry_delay_ms) = (None, None, RETRY_FIRST_MS);
+        self.bytes -= entry.bytes();
+        self.sent = self.sent.saturating_sub(1);
+        self.problem = None;
+        self.waiting_since = None;
+        self.retry_delay_ms = RETRY_FIRST_MS;
         Some((entry.origin, outcome))
     }
 
@@ -345,7 +355,9 @@ impl<T: Display> Window<T> {
         })?);
         // Only messages of other routes can have overtaken a denied one.
         let repeats_all = std::mem::take(&mut self.is_halted);
-        (self.sent, self.in_flight_max, self.waiting_since) = (0, 1, None);
+        self.sent = 0;
+        self.in_flight_max = 1;
+        self.waiting_since = None;
         self.retry_at = Some(now + self.retry_delay_ms);
         self.retry_delay_ms = RETRY_MAX_MS.min(self.retry_delay_ms * 2);
         let entries = std::mem::take(&mut self.entries);
@@ -368,7 +380,9 @@ impl<T: Display> Window<T> {
 
     /// Forgets the messages, because they will be read again. None may be in flight.
     pub(crate) fn clear(&mut self) {
-        (self.entries, self.bytes, self.sent) = (VecDeque::new(), 0, 0);
+        self.entries = VecDeque::new();
+        self.bytes = 0;
+        self.sent = 0;
     }
 
     /// The time that the oldest message may need to reach its destination.

@@ -158,7 +158,8 @@ fn a_conflict_hint_is_optional_and_can_be_ignored() -> io::Result<()> {
 fn elections_keep_their_bytes() {
     let mut request = VoteRequest::<TypeConfig>::new(candidate(), None);
     pin(&request, &[b"\x93", CANDIDATE, NIL, b"\xc2"]);
-    (request.last_log_id, request.leadership_transfer_from) = (Some(log_id()), Some(candidate()));
+    request.last_log_id = Some(log_id());
+    request.leadership_transfer_from = Some(candidate());
     pin(&request, &[b"\x93", CANDIDATE, LOG_ID, b"\xc3"]);
     let granted = VoteResponse::<TypeConfig>::new(candidate(), Some(log_id()), true);
     pin(&granted, &[b"\x93", CANDIDATE, b"\xc3", LOG_ID]);

@@ -16,7 +16,8 @@ use crate::config::{Config, ExtendedConfig};
 pub(crate) fn source(config: &ExtendedConfig) -> Option<RestoreSource> {
     let mut source = RestoreSource::new(config.restore.as_ref()?, config.backup_secrets());
     source.own_archive = config.archive.as_ref().map(Into::into);
-    (source.is_drill, source.drops_later_denials) = (config.drill, config.drop_later_denials);
+    source.is_drill = config.drill;
+    source.drops_later_denials = config.drop_later_denials;
     Some(source)
 }
 

@@ -31,8 +31,8 @@ pub mod text_encoding;
 pub mod x509;
 
 pub use admission::{
-    AdmissionVerdict, AffectedPrincipals, ExternalAuthorities, Principal, RejectionCause, SecretCredential,
-    SecretKind, TransportCredential, UnregisteredCertificate, View, ViewBuilder,
+    AdmissionVerdict, AffectedPrincipals, ExternalAuthorities, Principal, QualifiedDevice, RejectionCause,
+    SecretCredential, SecretKind, TransportCredential, UnregisteredCertificate, View, ViewBuilder,
 };
 pub use authority_path::{
     CertificateChain, IssuerHold, KnownIntermediate, LockoutCause, PathCertificate, PathDenial, RevokedSerial,

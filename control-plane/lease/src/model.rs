@@ -230,8 +230,11 @@ impl ModelState {
                         .push(BrokerMessage::Ack(RevisionAck { farewell, ..self.ack(broker, false) }));
                 }
                 let broker = &mut self.brokers[broker];
-                (broker.incarnation, broker.view, broker.sequence) = (broker.incarnation + 1, 0, 0);
-                (broker.sent, broker.fresh_until) = (Vec::new(), None);
+                broker.incarnation += 1;
+                broker.view = 0;
+                broker.sequence = 0;
+                broker.sent = Vec::new();
+                broker.fresh_until = None;
             }
             ModelAction::Join(broker) => self.join(broker),
             ModelAction::Events(broker, n) => {

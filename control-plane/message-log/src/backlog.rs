@@ -73,7 +73,8 @@ impl QueueRow {
             Ok(before) => (before, 0, 0),
             Err(_) => decode_row(key, entry)?,
         };
-        (self.first, self.before) = (keys::last_number(key)?, before);
+        self.first = keys::last_number(key)?;
+        self.before = before;
         self.counters().bytes_before = bytes_before;
         Ok(time)
     }

@@ -191,7 +191,9 @@ impl CommandQueue {
 
     /// Starts a new stream and requests the `wanted` filters on it. All unanswered commands are resent.
     pub fn open(&mut self, wanted: Vec<Position>) {
-        (self.sent, self.is_open, self.command_bytes_max) = (0, true, None);
+        self.sent = 0;
+        self.is_open = true;
+        self.command_bytes_max = None;
         self.unsent = UnsentOutput { has_backlog: true, ..UnsentOutput::default() };
         self.items.clear();
         self.send_item(&NodeToLeader::StartDelivery(wanted));
@@ -304,7 +306,8 @@ impl CommandQueue {
                 }
                 commands.to_mut().extend_from_slice(bytes);
             }
-            (count, self.sent) = (count + 1, *number);
+            count += 1;
+            self.sent = *number;
             deferrable += u64::from(*is_deferrable);
         }
         if has_more {

@@ -42,7 +42,8 @@ impl DeliveryCursor {
             self.needed = self.needed.max(position);
             return false;
         }
-        (self.delivered, self.needed) = (position, position);
+        self.delivered = position;
+        self.needed = position;
         true
     }
 

@@ -98,7 +98,8 @@ impl MessageFeed {
         let client_id = format!("{}-{}", self.topic, if is_consumer { "consumer" } else { "publisher" });
         let mut connect = Connect::new(Version::V5, client_id.parse()?);
         if is_consumer {
-            (connect.clean_start, connect.properties.session_expiry_s) = (false, Some(86_400));
+            connect.clean_start = false;
+            connect.properties.session_expiry_s = Some(86_400);
         }
         until(&format!("{client_id} connects"), STEP_TIMEOUT, || async {
             let node = usize::try_from(self.connections.fetch_add(1, SeqCst))? % BROKERS;

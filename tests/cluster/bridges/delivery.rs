@@ -53,7 +53,8 @@ async fn expect_single_copies(
     there: &mut Subscriber,
 ) -> Result<()> {
     for round in 0..5 {
-        (here.duplicates, there.duplicates) = (0, 0);
+        here.duplicates = 0;
+        there.duplicates = 0;
         for (turn, (endpoint, prefix)) in publishers.into_iter().enumerate() {
             // Every second message matches both outbound filters.
             let messages = |prefix: &str| -> Vec<String> {

@@ -63,7 +63,8 @@ async fn prepare_acme(cluster: &ClusterAccess) -> Result<(DeviceWithCertificate,
 
 fn session(client_id: &str, is_persistent: bool) -> Result<Connect> {
     let mut connect = Connect::new(Version::V5, client_id.parse()?);
-    (connect.clean_start, connect.keepalive_s) = (!is_persistent, 0);
+    connect.clean_start = !is_persistent;
+    connect.keepalive_s = 0;
     connect.properties.session_expiry_s = is_persistent.then_some(3600);
     Ok(connect)
 }

@@ -70,7 +70,8 @@ async fn expect_alternation(subscriber: &mut MqttTestClient, tenant: &str) -> Re
         ensure!(event["tenant"] == tenant, "{event} reached {tenant}");
         if event["type"] == "presence.connected" {
             ensure!(online.is_none() && connection > latest, "{event} follows {latest:?}");
-            (online, latest) = (connection, connection);
+            online = connection;
+            latest = connection;
         } else {
             ensure!(online.take() == connection, "{event} does not end {latest:?}");
         }

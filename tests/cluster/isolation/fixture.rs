@@ -406,7 +406,8 @@ async fn leave_messages(
     pump: &DeviceWithCertificate,
 ) -> Result<()> {
     let mut persistent = Connect::new(Version::V5, "offline".parse()?);
-    (persistent.clean_start, persistent.properties.session_expiry_s) = (false, Some(3_600));
+    persistent.clean_start = false;
+    persistent.properties.session_expiry_s = Some(3_600);
     let mut client = lab.connect_with(0, pump, persistent).await?;
     client.subscribe("state/#").await?;
     drop(client);

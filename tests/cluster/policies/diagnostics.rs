@@ -82,7 +82,8 @@ async fn refused_clients_are_listed_with_device_address_and_cause() -> Result<()
     let expired = factory.leaf_with("expired", |params| params.not_after = date_time_ymd(2020, 1, 1))?;
 
     let mut guess = connect(Version::V5, "guess")?;
-    (guess.username, guess.password) = (Some("pump".parse()?), Some("pencil ".into()));
+    guess.username = Some("pump".parse()?);
+    guess.password = Some("pencil ".into());
     for (leaf, connect, device, client_id, cause) in [
         (None, guess, json!("pump"), json!("guess"), "wrong password"),
         (Some(&held), connect(Version::V5, "held")?, json!("held"), json!("held"), "certificate suspended"),

@@ -64,7 +64,8 @@ async fn check_credentials(
     ] {
         let mut packet = with_will(id, delay_s)?;
         if has_password {
-            (packet.username, packet.password) = (Some("user".parse()?), Some("pencil".into()));
+            packet.username = Some("user".parse()?);
+            packet.password = Some("pencil".into());
         }
         let client = MqttTestClient::connect_with(lab.broker(0), lab.tls(leaf)?, packet).await?;
         let mut client = client.map_err(|rejection| anyhow!("{id}: {rejection:?}"))?;

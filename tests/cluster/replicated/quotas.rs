@@ -232,7 +232,8 @@ async fn a_disk_filled_by_messages_does_not_stop_a_revocation_with_mounts() -> R
     let mut last_accepted = Instant::now();
     while last_accepted.elapsed() < Duration::from_secs(7) {
         if publish(&mut publisher, "camera/1", &picture(accepted)).await? {
-            (accepted, last_accepted) = (accepted + 1, Instant::now());
+            accepted += 1;
+            last_accepted = Instant::now();
         } else {
             sleep(Duration::from_millis(20)).await;
         }

@@ -93,7 +93,8 @@ async fn a_deleted_root_keeps_denying_and_ends_persistent_sessions() -> Result<(
     trust(&lab, "line", &line, "").await?;
     register(&lab, "pump", &[&leaf.chain[0]]).await?;
     let mut persistent = Connect::new(Version::V5, "persistent".parse()?);
-    (persistent.clean_start, persistent.properties.session_expiry_s) = (false, Some(600));
+    persistent.clean_start = false;
+    persistent.properties.session_expiry_s = Some(600);
     let client = MqttTestClient::connect_with(lab.broker(0), lab.tls(Some(&leaf))?, persistent).await?;
     ensure!(client.is_ok(), "{:?}", client.err());
     drop(client);

@@ -51,8 +51,9 @@ async fn set_policy(fleet: &ProcessFleet, statements: &str) -> Result<()> {
 
 fn without_will(client_id: &str, expiry_s: u32) -> Result<Connect> {
     let mut connect = Connect::new(Version::V5, client_id.parse()?);
-    (connect.clean_start, connect.keepalive_s, connect.properties.session_expiry_s) =
-        (true, 0, Some(expiry_s));
+    connect.clean_start = true;
+    connect.keepalive_s = 0;
+    connect.properties.session_expiry_s = Some(expiry_s);
     Ok(connect)
 }
 

@@ -253,7 +253,10 @@ impl SessionUnderTest {
     fn take(&mut self, output: SessionOutput) {
         match output {
             SessionOutput::Authenticate(request) => self.authenticate(&request),
-            SessionOutput::Connect(request) => (self.asked, self.version) = (true, Some(request.version)),
+            SessionOutput::Connect(request) => {
+                self.asked = true;
+                self.version = Some(request.version);
+            }
             SessionOutput::FirstTopic(_) => self.asked = true,
             SessionOutput::Publish { token, .. } => self.tokens.extend(token),
             SessionOutput::Subscribe { stream, packet_id, filters } => {

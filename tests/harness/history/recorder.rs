@@ -43,7 +43,8 @@ impl HistoryRecorder {
         if outcome != OperationOutcome::Unknown
             && (record.outcome == OperationOutcome::Unknown || late_evidence)
         {
-            (record.responded, record.outcome) = (responded, outcome);
+            record.responded = responded;
+            record.outcome = outcome;
         }
     }
 

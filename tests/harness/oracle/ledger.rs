@@ -142,7 +142,8 @@ impl DeliveryLedger {
     pub(super) fn publishes_again(&mut self, key: MessageKey) {
         let now = self.tick();
         let sent = &mut self.sent[key];
-        (sent.last, sent.times) = (now, sent.times + 1);
+        sent.last = now;
+        sent.times += 1;
     }
 
     pub(super) fn acknowledged(&mut self, key: MessageKey) {

@@ -172,7 +172,8 @@ impl DeliveryOracle {
                 break;
             }
             if missing < least {
-                (least, since) = (missing, Instant::now());
+                least = missing;
+                since = Instant::now();
             }
             self.each(|client| client.receive_for(Duration::from_millis(300)).boxed()).await?;
         }

@@ -145,7 +145,8 @@ impl SimulationEngine {
     /// Stops a process. If `silent` is set, the whole machine fails and the peers are not notified.
     pub(crate) fn stop(&mut self, address: SimAddress, silent: bool) {
         let Some(process) = self.processes.get_mut(&address) else { return };
-        (process.up, process.paused) = (false, false);
+        process.up = false;
+        process.paused = false;
         process.held.clear();
         self.close_streams_of(address, silent);
     }

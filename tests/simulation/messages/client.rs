@@ -161,7 +161,8 @@ impl SimulatedClient {
             will,
         };
         self.pending_subscriptions.clear();
-        (self.connection, self.phase) = (Some(connection), ConnectionPhase::Connecting { since: engine.now });
+        self.connection = Some(connection);
+        self.phase = ConnectionPhase::Connecting { since: engine.now };
         self.send_packet(engine, MqttPacket::Connect(connect));
     }
 
@@ -228,7 +229,8 @@ impl SimulatedClient {
 
     pub(super) fn close(&mut self, connection: u64) {
         if self.connection == Some(connection) {
-            (self.connection, self.phase) = (None, ConnectionPhase::Offline);
+            self.connection = None;
+            self.phase = ConnectionPhase::Offline;
         }
     }
 
@@ -286,7 +288,8 @@ impl SimulatedClient {
 
     /// Handles CONNACK. Resends the unacknowledged messages in order, or discards them if the session is new.
     fn handle_connack(&mut self, engine: &mut SimulationEngine, is_present: bool, session: Position) {
-        (self.phase, self.wants_clean_start) = (ConnectionPhase::Connected, false);
+        self.phase = ConnectionPhase::Connected;
+        self.wants_clean_start = false;
         // A late claim from an earlier connection may have started another session. A real client cannot
         // detect that.
         let is_same = session == self.session;

@@ -19,7 +19,8 @@ pub(super) fn is_persistent(client: usize) -> bool {
 /// Returns the fingerprint of the client's certificate with index `credential`.
 pub(super) fn fingerprint(client: usize, credential: u8) -> Fingerprint {
     let mut bytes = [0; 32];
-    (bytes[0], bytes[1]) = (u8::try_from(client).expect("few clients"), credential);
+    bytes[0] = u8::try_from(client).expect("few clients");
+    bytes[1] = credential;
     Fingerprint(bytes)
 }
 

@@ -93,7 +93,8 @@ impl SimulatedLog {
         for entry in std::mem::take(&mut self.in_flight).into_iter().take(kept) {
             self.commit(entry);
         }
-        (self.leader, self.term) = (leader, self.term + 1);
+        self.leader = leader;
+        self.term += 1;
         self.commit(Bytes::new());
     }
 

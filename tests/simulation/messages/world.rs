@@ -42,7 +42,8 @@ pub(super) fn run(seed: u64, fault: Option<InjectedFault>, is_verbose: bool) -> 
     let mut world = SimulatedCluster::new(seed, fault, is_verbose);
     let violation = world.run_scenario().err();
     let mut totals = world.engine.totals;
-    (totals.steps, totals.entries) = (world.engine.trace.steps(), world.log.committed());
+    totals.steps = world.engine.trace.steps();
+    totals.entries = world.log.committed();
     let lines = world.engine.trace.lines().map(str::to_owned).collect();
     RunReport { hash: world.engine.trace.hash(), totals, violation, lines }
 }

@@ -40,7 +40,8 @@ fn row(key: &[u8], value: &[u8]) -> u128 {
     let [mut one, mut other] = [0x51, 0xa7].map(|start| mix(0xcbf2_9ce4_8422_2325, start));
     for part in [(key.len() as u64).to_be_bytes().as_slice(), key, value] {
         for &byte in part {
-            (one, other) = (mix(one, byte), mix(other, byte));
+            one = mix(one, byte);
+            other = mix(other, byte);
         }
     }
     u128::from(one) << 64 | u128::from(other)

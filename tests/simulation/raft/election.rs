@@ -24,7 +24,9 @@ impl RaftMember {
 
     pub(super) fn step_down(&mut self, now: SimulatedTime, rng: &mut SeededRng, term: u64) {
         if term > self.term {
-            (self.term, self.voted, self.leader) = (term, None, None);
+            self.term = term;
+            self.voted = None;
+            self.leader = None;
         }
         if let RaftRole::Leader(leading) = std::mem::replace(&mut self.role, RaftRole::Follower) {
             self.fail_reads(leading.reads);
@@ -33,7 +35,9 @@ impl RaftMember {
     }
 
     pub(super) fn follow(&mut self, now: SimulatedTime, rng: &mut SeededRng, leader: u64) {
-        (self.role, self.leader, self.last_heard) = (RaftRole::Follower, Some(leader), Some(now));
+        self.role = RaftRole::Follower;
+        self.leader = Some(leader);
+        self.last_heard = Some(now);
         self.postpone_election(now, rng);
     }
 
@@ -44,7 +48,9 @@ impl RaftMember {
             return;
         }
         if !pre {
-            (self.term, self.voted, self.leader) = (self.term + 1, Some(self.id), None);
+            self.term += 1;
+            self.voted = Some(self.id);
+            self.leader = None;
         }
         let votes = BTreeSet::from([self.id]);
         if members.is_quorum(&votes) {
@@ -117,7 +123,8 @@ impl RaftMember {
         let progress = PeerProgress { next, matched: 0, snapshot_sent: None };
         let peers: BTreeMap<_, _> = self.log.members().others(self.id).map(|id| (id, progress)).collect();
         let leading = LeaderState { peers, first: next, round: 0, reads: Vec::new() };
-        (self.role, self.leader) = (RaftRole::Leader(leading), Some(self.id));
+        self.role = RaftRole::Leader(leading);
+        self.leader = Some(self.id);
         self.append_own(now, LogEntry { term: self.term, payload: EntryPayload::Blank });
         self.due = now + HEARTBEAT_INTERVAL;
     }

@@ -164,7 +164,10 @@ impl RaftMember {
         let generation = self.log.generation();
         self.log.flushed(upto, generation);
         self.commit = applied;
-        (self.role, self.leader, self.last_heard, self.unconfirmed) = (RaftRole::Follower, None, None, None);
+        self.role = RaftRole::Follower;
+        self.leader = None;
+        self.last_heard = None;
+        self.unconfirmed = None;
         self.postpone_election(now, rng);
     }
 

@@ -62,7 +62,8 @@ impl EventFeed {
     /// Resets the feed after the state was replaced, because the events that led to it are unknown.
     pub(crate) fn restored(&mut self, applied: u64) {
         self.events.clear();
-        (self.floor, self.applied) = (applied, applied);
+        self.floor = applied;
+        self.applied = applied;
     }
 
     pub(crate) fn revision(&self) -> u64 {

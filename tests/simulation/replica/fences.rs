@@ -40,7 +40,8 @@ impl SimulatedReplica {
         let Some(pending) = self.keeper.fences.get_mut(&fence) else { return };
         let target = self.machine.feed.last_event(pending.revision);
         let Some(term) = term else { return self.refuse_fence(engine, fence) };
-        (pending.settled, pending.begun) = (Some((term, target)), engine.now);
+        pending.settled = Some((term, target));
+        pending.begun = engine.now;
         self.evaluate_fence(engine, fence);
     }
 

@@ -106,7 +106,8 @@ impl LeaseKeeper {
             self.take_settings(machine, now);
             let settings = query::settings(&machine.store).expect("the rows are valid");
             self.leases.set_terms(now, machine.at.index, LeaseTerms::from(&settings));
-            (self.settings, self.restored) = (settings, Some(machine.markers.restored));
+            self.settings = settings;
+            self.restored = Some(machine.markers.restored);
         }
         self.take_settings(machine, now);
         for (node, revision) in std::mem::take(&mut machine.markers.exited) {
@@ -258,7 +259,8 @@ impl SimulatedReplica {
             }
             self.keeper.leases.elected(now, term);
             self.keeper.routes.clear();
-            (self.keeper.elected, self.keeper.busy) = (engine.now, false);
+            self.keeper.elected = engine.now;
+            self.keeper.busy = false;
         }
         engine.after(0, self.address(), TimerEvent::Serve);
         self.evaluate_fences(engine);

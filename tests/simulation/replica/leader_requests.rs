@@ -94,10 +94,8 @@ impl SimulatedReplica {
         &mut self,
         engine: &mut SimulationEngine,
         command: Rc<[u8]>,
-        caller: Option<(SimAddress, u64)>,
+        requester: LeaderRequestOrigin,
     ) {
-        let requester =
-            caller.map_or(LeaderRequestOrigin::Nobody, |(to, call)| LeaderRequestOrigin::Caller { to, call });
         self.request_from_leader(engine, LeaderRequestKind::Propose(command), requester);
     }
 

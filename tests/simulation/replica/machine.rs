@@ -119,8 +119,10 @@ impl StateMachine {
 
     fn restore(&mut self, snapshot: &StateSnapshot) {
         self.store = snapshot.store.clone();
-        (self.at, self.digest) = (snapshot.at, snapshot.digest);
-        (self.changes, self.changes_floor) = (snapshot.changes.clone(), snapshot.changes_floor);
+        self.at = snapshot.at;
+        self.digest = snapshot.digest;
+        self.changes = snapshot.changes.clone();
+        self.changes_floor = snapshot.changes_floor;
     }
 
     /// Replaces the state with a snapshot from another replica.
@@ -164,8 +166,8 @@ impl StateMachine {
         self.restore(&checkpoint);
         let ring = self.feed.events_max();
         let restored = self.markers.restored;
-        (self.markers, self.feed) =
-            (ChangesSinceLeaseSync { restored, ..ChangesSinceLeaseSync::default() }, EventFeed::new(ring));
+        self.markers = ChangesSinceLeaseSync { restored, ..ChangesSinceLeaseSync::default() };
+        self.feed = EventFeed::new(ring);
         for entry in entries {
             self.apply_entry(&entry);
         }

@@ -23,7 +23,7 @@ use revoq_lease::RenewalBatch;
 pub(crate) use feed::FeedReadResult;
 pub(crate) use fences::PendingFence;
 use keeper::LeaseKeeper;
-use leader_requests::{LeaderRequest, PendingProposal, ReadBarrier, ReplyTarget};
+use leader_requests::{LeaderRequest, LeaderRequestOrigin, PendingProposal, ReadBarrier, ReplyTarget};
 pub(crate) use machine::{CommandResult, SUCCESSOR_ACTOR, StateMachine, StateSnapshot};
 use notices::NoticeSender;
 use relay::LeaderRelay;
@@ -194,7 +194,7 @@ impl SimulatedReplica {
         match request {
             RpcRequest::Propose { actor, operation } => {
                 let command = self.command(engine.now, &actor, &operation);
-                self.request_proposal(engine, command, Some((from, call)));
+                self.request_proposal(engine, command, LeaderRequestOrigin::Caller { to: from, call });
             }
             RpcRequest::Fence { revision } => self.request_fence(engine, revision, from, call),
             RpcRequest::LookUp { fingerprint } => self.request_lookup(engine, fingerprint, from, call),

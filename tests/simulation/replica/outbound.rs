@@ -103,7 +103,8 @@ impl BrokerWatcher {
         let last = sending.parts.is_empty();
         sending.begun = true;
         if last {
-            (self.cursor, self.announced) = (revision, revision);
+            self.cursor = revision;
+            self.announced = revision;
             self.sending = None;
         }
         Some(ControlMessage::Snapshot { revision, changes, first, last })

@@ -6,6 +6,7 @@ use std::rc::Rc;
 use revoq_lease::LeadershipProof;
 use revoq_state::{Command, Operation};
 
+use super::leader_requests::LeaderRequestOrigin;
 use super::{LeadershipProofPurpose, SimulatedReplica};
 use crate::clock::{SECOND, SimulatedTime};
 use crate::engine::SimulationEngine;
@@ -218,7 +219,7 @@ impl SimulatedReplica {
         let used = std::mem::take(&mut self.used).into_iter().collect();
         let operation = Operation::RecordUsage { used, time: self.clock.wall(engine.now) };
         let command = self.command(engine.now, "control-plane", &operation);
-        self.request_proposal(engine, command, None);
+        self.request_proposal(engine, command, LeaderRequestOrigin::Nobody);
     }
 
     /// Updates the lease keeper from the state, even if no request does so.

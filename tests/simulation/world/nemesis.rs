@@ -160,7 +160,8 @@ impl SimulatedCluster {
         if let SimAddress::Replica(slot) = address {
             // If its clock stood still, earlier lease settings have not aged either.
             let keeper = &mut self.replicas[usize::from(slot)].keeper;
-            (keeper.last_disturbed, keeper.terms_learned) = (now, now);
+            keeper.last_disturbed = now;
+            keeper.terms_learned = now;
         }
     }
 

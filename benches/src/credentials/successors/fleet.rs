@@ -199,7 +199,8 @@ fn instantiate(template: &NewCertificate, generation: u8, number: usize) -> Resu
     serial[0] = generation;
     let at = new.der.windows(serial.len()).position(|bytes| bytes == PLACEHOLDER);
     new.der[at.context("the template has no serial number")?..][..serial.len()].copy_from_slice(&serial);
-    (new.id, new.fingerprint) = (CertificateId(serial), Fingerprint::of(&new.der));
+    new.id = CertificateId(serial);
+    new.fingerprint = Fingerprint::of(&new.der);
     new.serial = Serial::from_bytes(&serial).expect("16 bytes");
     new.device = format!("device-{number:08}").parse()?;
     Ok(new)

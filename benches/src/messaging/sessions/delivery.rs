@@ -42,8 +42,8 @@ pub(super) async fn pairs(arguments: &SessionsArguments, machine: &MachineInfo) 
     let servers = start(arguments).await?;
     let mut all = Vec::new();
     for round in 0..arguments.runs {
-        for server in &servers {
-            all.push(measure(arguments, server, round).await?);
+        for (name, server) in &servers {
+            all.push(measure(arguments, name, server, round).await?);
         }
     }
     println!("medians of the runs [lowest – highest]");
@@ -114,7 +114,8 @@ async fn finish(
 
 async fn measure(
     arguments: &SessionsArguments,
-    (server, running): &NamedServer,
+    server: &'static str,
+    running: &RunningServer,
     round: usize,
 ) -> Result<PubSubPairResults> {
     let SessionsArguments { pairs: clients, payload, window, warm_ms, seconds, .. } = *arguments;

@@ -128,10 +128,10 @@ impl Suite<'_> {
         self.workloads.iter().for_each(|(name, workload)| println!("  {name:<20} {workload}"));
         let mut results = SuiteResults::default();
         for round in 0..*runs {
-            for server in &self.servers {
-                println!("{}, run {}", server.0, round + 1);
-                if let Err(error) = Box::pin(self.run_on(server, round, &mut results)).await {
-                    results.fail(server.0.clone(), &error);
+            for (name, plan) in &self.servers {
+                println!("{name}, run {}", round + 1);
+                if let Err(error) = Box::pin(self.run_on(name, plan, round, &mut results)).await {
+                    results.fail(name.clone(), &error);
                 }
             }
         }
@@ -145,7 +145,8 @@ impl Suite<'_> {
     /// Measures every workload on one server. Fails only if the server does not start or stop.
     async fn run_on(
         &self,
-        (name, plan): &(String, ServerPlan),
+        name: &str,
+        plan: &ServerPlan,
         round: usize,
         results: &mut SuiteResults,
     ) -> Result<()> {
@@ -170,7 +171,12 @@ impl Suite<'_> {
             let checked = measured.and_then(|cost| {
                 println!("  {case:<20} {cost}");
                 let checked = cost.check();
-                results.runs.push(WorkloadRun { server: name.clone(), workload: case.clone(), round, cost });
+                results.runs.push(WorkloadRun {
+                    server: name.to_owned(),
+                    workload: case.clone(),
+                    round,
+                    cost,
+                });
                 checked
             });
             if let Err(error) = &checked {

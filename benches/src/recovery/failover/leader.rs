@@ -125,7 +125,10 @@ async fn longest_wait(
     while succeeded <= start + duration {
         pace.tick().await;
         match within(OUTAGE_TIMEOUT, "waiting for service to resume", probe()).await {
-            Ok(()) => (longest, succeeded) = (longest.max(succeeded.elapsed()), Instant::now()),
+            Ok(()) => {
+                longest = longest.max(succeeded.elapsed());
+                succeeded = Instant::now();
+            }
             Err(error) if succeeded.elapsed() >= OUTAGE_TIMEOUT => return Err(error),
             Err(_) => {}
         }

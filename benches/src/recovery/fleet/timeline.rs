@@ -15,7 +15,8 @@ impl Timeline {
         for &(at_s, online) in &self.0 {
             longest_s = longest_s.max(at_s - reached_s);
             if online > most {
-                (most, reached_s) = (online, at_s);
+                most = online;
+                reached_s = at_s;
             }
         }
         longest_s

@@ -90,7 +90,8 @@ impl ClientRights {
 
     /// Sets the client's details, as returned by the control plane.
     pub(crate) fn set_details(&mut self, details: Arc<ClientDetails>) {
-        (self.details, self.has_new_details) = (Some(details), true);
+        self.details = Some(details);
+        self.has_new_details = true;
     }
 
     fn compile(

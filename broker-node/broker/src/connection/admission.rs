@@ -7,8 +7,8 @@ use std::time::Duration;
 use futures_util::TryFutureExt;
 use revoq_credentials::settings::table::SUSPENDED_CLIENTS;
 use revoq_credentials::{
-    AdmissionVerdict, DeviceName, Fingerprint, Principal, RejectionCause, SecretKind, SessionStorageMode,
-    State, TenantName, TransportCredential, UnregisteredCertificate, View,
+    AdmissionVerdict, Fingerprint, Principal, QualifiedDevice, RejectionCause, SecretKind,
+    SessionStorageMode, State, TenantName, TransportCredential, UnregisteredCertificate, View,
 };
 use revoq_mqtt::{ClientId, ReasonCode};
 use revoq_overload::{Request, Share, Step};
@@ -53,7 +53,7 @@ pub(super) struct AdmittedClient {
 
 /// The client's identity for the refusal log, which admission fills in even if it fails.
 pub(super) struct KnownClient {
-    pub(super) owner: Option<(TenantName, DeviceName)>,
+    pub(super) owner: Option<QualifiedDevice>,
     /// The client ID to show instead of one that has a token. It is updated once the credentials are verified.
     pub(super) masked_id: Option<ClientId>,
 }
@@ -89,7 +89,7 @@ pub(super) async fn admit(
     }
     let identified = Box::pin(identify(server, peer_info, request, &auth_method, owner));
     let (principal, username) = client.unless_left(identified).await?;
-    *owner = owner.take().or_else(|| Some((principal.tenant.clone(), principal.device.clone()?)));
+    *owner = owner.take().or_else(|| principal.qualified_device());
     *masked = masked_id::verified(&principal, request, &auth_method, username);
     let own_token = token_rule
         .filter(|rule| rule.restricts(&principal))
@@ -142,14 +142,14 @@ pub(super) async fn admit(
 /// Returns the tenant of a rejected client, if it is known. Of anonymous clients, only the tenant can be denied.
 pub(super) fn tenant_of_rejected(
     peer_info: &PeerInfo,
-    owner: Option<&(TenantName, DeviceName)>,
+    owner: Option<&QualifiedDevice>,
     rejection: &ConnectRejection,
 ) -> Option<TenantName> {
     let is_anonymous =
         matches!(peer_info.identity, HandshakeIdentity::Anonymous) && rejection.why.cause.is_suspension();
     let of_listener = || is_anonymous.then(|| peer_info.listener.tenant.clone().unwrap_or_default());
     let of_authority = || rejection.why.cause.field(CauseField::Tenant).parse().ok();
-    owner.map(|(tenant, _)| tenant.clone()).or_else(of_authority).or_else(of_listener)
+    owner.map(|device| device.tenant.clone()).or_else(of_authority).or_else(of_listener)
 }
 
 fn check_policies(
@@ -193,11 +193,11 @@ async fn identify<'a>(
     peer_info: &PeerInfo,
     request: &'a ConnectRequest,
     auth_method: &AuthMethod,
-    owner: &mut Option<(TenantName, DeviceName)>,
+    owner: &mut Option<QualifiedDevice>,
 ) -> Result<(Principal, &'a str), ConnectRejection> {
     let presented = principal(&server.access, &peer_info.identity).await;
     let mut principal = presented.inspect_err(|rejection| owner.clone_from(&rejection.device))?;
-    *owner = principal.device.clone().map(|device| (principal.tenant.clone(), device));
+    *owner = principal.qualified_device();
     principal = bind_to_listener(peer_info, principal)?;
     let username = login::username(server, peer_info, &principal, request);
     let verified = match auth_method {
@@ -494,7 +494,11 @@ pub(super) async fn principal(
             let cause = CauseCode::AwaitingApproval.with(CauseField::Certificate, id);
             let advice = format!("`revoqctl certificate approve {id}` approves it");
             let why = Box::new(Explanation::new(cause, "awaiting approval").detailed(advice));
-            Err(ConnectRejection { reason: ReasonCode::NotAuthorized, why, device: Some((tenant, device)) })
+            Err(ConnectRejection {
+                reason: ReasonCode::NotAuthorized,
+                why,
+                device: Some(QualifiedDevice { tenant, name: device }),
+            })
         }
         CertificateLookupResult::Rejected { why, device } => {
             Err(ConnectRejection { reason: ReasonCode::NotAuthorized, why, device })

@@ -12,7 +12,9 @@ use bytes::Bytes;
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use revoq_credentials::login::jwt;
-use revoq_credentials::{DeviceName, Fingerprint, Password, ScramVerifier, TenantName, Username, Verifier};
+use revoq_credentials::{
+    Fingerprint, Password, QualifiedDevice, ScramVerifier, TenantName, Username, Verifier,
+};
 use revoq_mqtt::{ClientId, ReasonCode};
 use revoq_proto::cause::CauseCode;
 use revoq_session::{AuthenticationRequest, AuthenticationResponse, CloseCause};
@@ -50,7 +52,7 @@ enum AuthStage {
     RefreshingJwt(JwtRefresh),
     RefreshedJwt,
     /// The client is rejected. Includes the device that the username belongs to, if known.
-    Rejected(ConnectRejection, Option<(TenantName, DeviceName)>),
+    Rejected(ConnectRejection, Option<QualifiedDevice>),
 }
 
 /// An exchange whose challenge has been generated.
@@ -271,9 +273,8 @@ impl MqttConnection {
         }
     }
 
-    fn accepted_device(&self) -> Option<(TenantName, DeviceName)> {
-        let entry = self.accepted.as_ref()?.registered.entry();
-        Some((entry.tenant.clone(), entry.device.clone()?))
+    fn accepted_device(&self) -> Option<QualifiedDevice> {
+        self.accepted.as_ref()?.registered.entry().qualified_device()
     }
 
     /// Returns the client's address, or `None` during admission and after a rejection.

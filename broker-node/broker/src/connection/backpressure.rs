@@ -113,7 +113,7 @@ impl MqttConnection {
     /// Discards the input of an abandoned connection. A normal DISCONNECT in it still cancels the will.
     pub(super) async fn discard_input(&mut self) {
         let Some(entry) = self.accepted.as_ref().map(|client| client.registered.entry()) else { return };
-        let device = entry.device.clone().map(|name| (entry.tenant.clone(), name));
+        let device = entry.qualified_device();
         if self.session.awaits_budget_since().is_none() {
             let why = Explanation::new(CauseCode::Unavailable, ABANDONED);
             self.server.record_rejection(entry.address, Some(entry.shown_id()), &why, device);

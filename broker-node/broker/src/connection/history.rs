@@ -75,7 +75,8 @@ impl MqttServer {
             .traces
             .add(&entry.identity(), now, "decision", &|| ("accepted".to_owned(), Bytes::new()));
         let mut activity = entry.activity.lock();
-        (activity.is_served, activity.since) = (true, now);
+        activity.is_served = true;
+        activity.since = now;
     }
 
     /// `reason` is that of the presence event.

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use prometheus_client::metrics::counter::Counter;
 use revoq_credentials::limits::JWT_BYTES_MAX;
 use revoq_credentials::login::jwt::{InvalidJwt, UnverifiedJwt, VerifiedJwt};
-use revoq_credentials::{AnonymousClientPolicy, DeviceName, Principal, TenantName};
+use revoq_credentials::{AnonymousClientPolicy, Principal, QualifiedDevice, TenantName};
 use revoq_mqtt::ReasonCode;
 use revoq_proto::current::jwt_login_response::Missing;
 use revoq_session::ConnectRequest;
@@ -30,7 +30,7 @@ pub(super) async fn verify(
     peer_info: &PeerInfo,
     presented: &Principal,
     request: &ConnectRequest,
-    owner: &mut Option<(TenantName, DeviceName)>,
+    owner: &mut Option<QualifiedDevice>,
 ) -> Result<Option<VerifiedLogin>, ConnectRejection> {
     let username = peer_info.listener.qualify(login::username(server, peer_info, presented, request));
     let tenant = login::tenant(presented, &username);
@@ -64,7 +64,7 @@ pub(super) async fn verify_data(
     server: &MqttServer,
     tenant: &TenantName,
     jwt: &[u8],
-    owner: &mut Option<(TenantName, DeviceName)>,
+    owner: &mut Option<QualifiedDevice>,
 ) -> Result<VerifiedJwt, ConnectRejection> {
     let found = look_up(server, tenant, jwt).await;
     let (result, counter) = interpret(server, tenant, found.as_deref(), owner);
@@ -77,16 +77,16 @@ fn interpret<'a>(
     server: &'a MqttServer,
     tenant: &TenantName,
     found: Result<&JwtLookupResult, &LookupError>,
-    owner: &mut Option<(TenantName, DeviceName)>,
+    owner: &mut Option<QualifiedDevice>,
 ) -> (Result<VerifiedJwt, ConnectRejection>, &'a Counter) {
     let counters = &server.metrics.authentications;
     match found {
         Ok(JwtLookupResult::Accepted(jwt)) => {
-            owner.get_or_insert((tenant.clone(), jwt.device.clone()));
+            owner.get_or_insert(QualifiedDevice::new(tenant, &jwt.device));
             (Ok(jwt.clone()), &counters.proven)
         }
         Ok(JwtLookupResult::Rejected { why, device: Some(device), .. }) => {
-            owner.get_or_insert((tenant.clone(), device.clone()));
+            owner.get_or_insert(QualifiedDevice::new(tenant, device));
             (Err(ConnectRejection::explained(ReasonCode::NotAuthorized, why.clone())), &counters.proven)
         }
         Ok(JwtLookupResult::Rejected { why, .. }) => (

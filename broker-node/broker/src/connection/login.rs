@@ -4,8 +4,8 @@ use bytes::Bytes;
 use revoq_credentials::login::jwt::VerifiedJwt;
 use revoq_credentials::settings::table;
 use revoq_credentials::{
-    AnonymousClientPolicy, DeviceName, Fingerprint, Principal, RejectionCause, SecretCredential, SecretKind,
-    TenantName,
+    AnonymousClientPolicy, DeviceName, Fingerprint, Principal, QualifiedDevice, RejectionCause,
+    SecretCredential, SecretKind, TenantName,
 };
 use revoq_mqtt::{ClientId, ReasonCode, Text};
 use revoq_proto::cause::{CauseCode, CauseField};
@@ -133,7 +133,7 @@ pub(super) async fn verify_connect_fields(
     peer_info: &PeerInfo,
     presented: &Principal,
     request: &ConnectRequest,
-    owner: &mut Option<(TenantName, DeviceName)>,
+    owner: &mut Option<QualifiedDevice>,
 ) -> Result<Option<VerifiedLogin>, ConnectRejection> {
     let access = &server.access;
     if access.view.load().settings().anonymous == AnonymousClientPolicy::Unchecked {
@@ -186,14 +186,14 @@ fn unknown_username(username: &str) -> Explanation {
 pub(super) async fn verify_topic_token(
     server: &MqttServer,
     token: Option<&str>,
-    owner: &mut Option<(TenantName, DeviceName)>,
+    owner: &mut Option<QualifiedDevice>,
 ) -> Result<VerifiedLogin, ConnectRejection> {
     let unknown = |text: &str| ConnectRejection::new(ReasonCode::NotAuthorized, text);
     let token = token.ok_or_else(|| unknown("the first topic contains no token"))?;
     let user = server.access.lookups.find_user(&TenantName::default(), token, clock::now().boot).await;
     match &*user.map_err(lookup_failure)? {
         UsernameLookupResult::Token(known) => {
-            *owner = Some((known.tenant.clone(), known.device.clone()));
+            *owner = Some(QualifiedDevice::new(&known.tenant, &known.device));
             Ok(known.clone().into())
         }
         UsernameLookupResult::Password(_) | UsernameLookupResult::Unknown => {

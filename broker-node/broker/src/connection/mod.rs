@@ -54,8 +54,8 @@ use crate::metrics::Metrics;
 use crate::registry::{ClientTransportKind, ConnectionEntry, RegistrationGuard};
 use crate::sessions::{ClientSubscriptions, SessionManager};
 use crate::transport::{
-    ClientHandshakeContext, ConnectionLimiter, ConnectionPermit, IncomingConnection, OpeningBytes, PeerInfo,
-    TopicToken, TransportStream, network,
+    ClientHandshakeContext, ConnectionLimiter, ConnectionPermit, IncomingConnection, ListenerTopicToken,
+    OpeningBytes, PeerInfo, TransportStream, network,
 };
 use admission::{AdmittedClient, ConnectAttempt, KnownClient, admit};
 use authenticate::EnhancedAuthentication;
@@ -318,7 +318,7 @@ impl MqttConnection {
         &mut self,
         permit: &ConnectionPermit,
         peer_info: &Arc<PeerInfo>,
-        topic_token: Option<(TopicToken, bool)>,
+        topic_token: Option<ListenerTopicToken>,
     ) -> Option<ConnectionEvent> {
         let event = poll_fn(|cx| self.poll(cx)).await;
         let ConnectionEvent::Connect(mut request) = event else { return Some(event) };

@@ -4,7 +4,7 @@ use std::error::Error as _;
 use std::io;
 use std::net::SocketAddr;
 
-use revoq_credentials::{DeviceName, TenantName};
+use revoq_credentials::QualifiedDevice;
 use revoq_mqtt::ClientId;
 use revoq_proto::cause::CauseCode;
 use revoq_session::{CloseCause, Error, is_transient};
@@ -30,7 +30,7 @@ impl MqttServer {
         address: SocketAddr,
         client_id: Option<&ClientId>,
         why: &Explanation,
-        device: Option<(TenantName, DeviceName)>,
+        device: Option<QualifiedDevice>,
     ) {
         self.record(refusal(address, client_id, why, device));
     }
@@ -51,7 +51,7 @@ fn refusal(
     address: SocketAddr,
     client_id: Option<&ClientId>,
     why: &Explanation,
-    device: Option<(TenantName, DeviceName)>,
+    device: Option<QualifiedDevice>,
 ) -> RefusedClient {
     let time = clock::now().millis();
     let client_id = client_id.map_or("", ClientId::as_str).to_owned();
@@ -66,12 +66,12 @@ impl MqttConnection {
         client_id: Option<&ClientId>,
         masked_id: Option<ClientId>,
         why: &Explanation,
-        device: Option<(TenantName, DeviceName)>,
+        device: Option<QualifiedDevice>,
     ) {
         let mut refusal = RefusedClient { masked_id, ..refusal(peer_info.address, client_id, why, device) };
         match &peer_info.identity {
             HandshakeIdentity::Issued(principal, _) if refusal.device.is_none() => {
-                refusal.device = principal.device.clone().map(|name| (principal.tenant.clone(), name));
+                refusal.device = principal.qualified_device();
             }
             HandshakeIdentity::UnknownLeaf { fingerprint, .. } => refusal.certificate = Some(*fingerprint),
             _ => {}

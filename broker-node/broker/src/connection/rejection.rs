@@ -1,7 +1,7 @@
 //! Why a CONNECT is rejected, and what the client is told.
 
 use revoq_credentials::settings::table::SUSPENDED_CLIENTS;
-use revoq_credentials::{DeviceName, RejectionCause, TenantName, View};
+use revoq_credentials::{QualifiedDevice, RejectionCause, TenantName, View};
 use revoq_mqtt::ReasonCode;
 use revoq_overload::Bottleneck;
 use revoq_proto::cause::{Cause, CauseCode};
@@ -16,7 +16,7 @@ pub(super) struct ConnectRejection {
     pub(super) reason: ReasonCode,
     pub(super) why: Box<Explanation>,
     /// The client's device, if known.
-    pub(super) device: Option<(TenantName, DeviceName)>,
+    pub(super) device: Option<QualifiedDevice>,
 }
 
 impl ConnectRejection {

@@ -125,7 +125,7 @@ impl MqttConnection {
                 refusals.inc();
                 if token.is_none() || !entry.version.is_v5() {
                     // The reason cannot be sent to the client, so record it for the operator.
-                    let device = entry.device.clone().map(|name| (entry.tenant.clone(), name));
+                    let device = entry.qualified_device();
                     let why = Explanation::new(CauseCode::MessageRefused, cause);
                     self.server.record_rejection(entry.address, Some(entry.shown_id()), &why, device);
                     if token.is_some() {

@@ -352,7 +352,8 @@ impl MqttConnection {
                 Poll::Ready(Ok(0)) => return Err(io::ErrorKind::WriteZero.into()),
                 Poll::Ready(Ok(count)) => {
                     self.unwritten.advance(count);
-                    (self.is_partially_written, self.needs_flush) = (true, true);
+                    self.is_partially_written = true;
+                    self.needs_flush = true;
                 }
             }
         }

@@ -9,7 +9,7 @@ use super::login::AuthMethod;
 use super::{ConnectionEvent, MqttConnection, assigned_id};
 use crate::clock;
 use crate::registry::ClientTransportKind;
-use crate::transport::{HandshakeIdentity, PeerInfo, TopicToken};
+use crate::transport::{HandshakeIdentity, ListenerTopicToken, PeerInfo, TopicToken};
 
 /// How tokens in topics apply to a connection.
 pub(super) struct TopicTokenRule {
@@ -41,11 +41,13 @@ impl TopicTokenRule {
 }
 
 impl MqttConnection {
-    /// Returns the rule from the listener's `topic_token` and `topic_token_required`, or else from the setting.
-    pub(super) fn topic_token_rule(&self, of_listener: Option<(TopicToken, bool)>) -> Option<TopicTokenRule> {
+    /// Returns the rule from the listener's options, or else from the setting.
+    pub(super) fn topic_token_rule(&self, of_listener: Option<ListenerTopicToken>) -> Option<TopicTokenRule> {
         let (pattern, origin) = match of_listener {
-            Some((pattern, false)) => (pattern, RuleOrigin::Listener),
-            Some((pattern, true)) => (pattern, RuleOrigin::RequiringListener),
+            Some(ListenerTopicToken { pattern, is_required: false }) => (pattern, RuleOrigin::Listener),
+            Some(ListenerTopicToken { pattern, is_required: true }) => {
+                (pattern, RuleOrigin::RequiringListener)
+            }
             None => (self.server.access.view.load().settings().topic_token.clone()?, RuleOrigin::Setting),
         };
         Some(TopicTokenRule { pattern, origin })

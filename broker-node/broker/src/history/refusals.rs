@@ -7,7 +7,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
 use parking_lot::Mutex;
-use revoq_credentials::{DeviceName, Fingerprint, Millis, TenantName};
+use revoq_credentials::{Fingerprint, Millis, QualifiedDevice, TenantName};
 use revoq_mqtt::ClientId;
 use revoq_proto::cause::CauseCode;
 use revoq_proto::current as v1;
@@ -32,7 +32,7 @@ pub(crate) struct RefusedClient {
     pub(crate) time: Millis,
     pub(crate) address: SocketAddr,
     /// The client's tenant and device, if known.
-    pub(crate) device: Option<(TenantName, DeviceName)>,
+    pub(crate) device: Option<QualifiedDevice>,
     /// The external certificate that the client presented, if any.
     pub(crate) certificate: Option<Fingerprint>,
     /// Empty if the client was refused during the handshake.
@@ -44,7 +44,7 @@ pub(crate) struct RefusedClient {
 
 impl RefusedClient {
     pub(crate) fn identity(&self) -> ClientIdentity<'_> {
-        let (tenant, device) = self.device.as_ref().map(|(tenant, device)| (tenant, device)).unzip();
+        let (tenant, device) = self.device.as_ref().map(|device| (&device.tenant, &device.name)).unzip();
         let key =
             tenant.zip(device).map(|(tenant, device)| ClientKey::new(tenant.as_str(), device.as_str(), ""));
         let key = key.or(self.certificate.map(Into::into));
@@ -61,7 +61,7 @@ impl RefusedClient {
     pub(crate) fn into_wire(self) -> v1::Refusal {
         let client_id = self.identity().client_id.to_owned();
         let (tenant, device) =
-            self.device.map(|(tenant, name)| (tenant.to_string(), name.to_string())).unzip();
+            self.device.map(|device| (device.tenant.to_string(), device.name.to_string())).unzip();
         v1::Refusal {
             time_ms: self.time.0,
             address: self.address.to_string(),
@@ -76,7 +76,7 @@ impl RefusedClient {
 
     /// Returns `tenant/device` for logs, or an empty string if the device is unknown.
     pub(crate) fn device_path(&self) -> String {
-        self.device.as_ref().map(|(tenant, device)| format!("{tenant}/{device}")).unwrap_or_default()
+        self.device.as_ref().map(QualifiedDevice::to_string).unwrap_or_default()
     }
 }
 
@@ -113,7 +113,7 @@ impl RecentRefusals {
         let is_identified = source.is_ok();
         let source = self.by_tenant.hasher().hash_one(source);
         let queue =
-            self.by_tenant.entry(refusal.device.as_ref().map(|(tenant, _)| tenant.clone())).or_default();
+            self.by_tenant.entry(refusal.device.as_ref().map(|device| device.tenant.clone())).or_default();
         let is_repeat = |earlier: &RefusedClient| {
             earlier.lasting_cause() == refusal.lasting_cause()
                 && (is_identified || earlier.client_id == refusal.client_id)
@@ -250,7 +250,8 @@ mod tests {
         let refusals = RefusalLog::default();
         record(&refusals, 1, "quiet", 1);
         let network = Ipv4Addr::LOCALHOST.into();
-        let device = Some((TenantName::default(), "d".parse().expect("a name")));
+        let device =
+            Some(QualifiedDevice { tenant: TenantName::default(), name: "d".parse().expect("a name") });
         for number in 0..2_000 {
             let retry = RefusedClient { client_id: number.to_string(), ..refusal(2, "noisy") };
             refusals.record(RefusedClient { device: device.clone(), ..retry.clone() }, network, 1);
@@ -268,8 +269,10 @@ mod tests {
         let refusals = RefusalLog::default();
         for number in 0..3_000 {
             let tenant = if number < 3 { "quiet" } else { "noisy" };
-            let device =
-                Some((tenant.parse().expect("a name"), format!("pump-{number}").parse().expect("a name")));
+            let device = Some(QualifiedDevice {
+                tenant: tenant.parse().expect("a name"),
+                name: format!("pump-{number}").parse().expect("a name"),
+            });
             refusals.record(RefusedClient { device, ..refusal(number, "x") }, Ipv4Addr::LOCALHOST.into(), 1);
         }
         let times = |found: Vec<RefusedClient>| found.iter().map(|one| one.time.0).collect::<Vec<_>>();

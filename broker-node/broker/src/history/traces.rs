@@ -68,7 +68,8 @@ impl TraceRegistry {
                 let keys = ClientKey::split(&wanted.keys).collect();
                 OpenTrace { addresses: request.address.parse().ok(), request, keys, ..OpenTrace::default() }
             });
-            (trace.polled, trace.with_payloads) = (now, wanted.with_payloads);
+            trace.polled = now;
+            trace.with_payloads = wanted.with_payloads;
             Some((std::mem::take(&mut trace.events), trace.events_count))
         })
     }

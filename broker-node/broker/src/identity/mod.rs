@@ -149,7 +149,8 @@ async fn join(
     // Write the proof before the node exists, so that no crash can leave a node without a proof.
     deposit(&response)?;
     if !response.offer.is_empty() {
-        (request.prepare, request.offer) = (false, response.offer);
+        request.prepare = false;
+        request.offer = response.offer;
         let offered = response.certificates;
         response = send_join(&channel, &request).await?;
         // A replica of an earlier release ignores the offer and issues another certificate.

@@ -378,7 +378,8 @@ impl SessionClaim {
                 Ok(Ok(mut session_claim)) => {
                     granted.get_or_init(|| (session_claim.generation, session_claim.claim));
                     let (will, reason, detail) = end.await.unwrap_or((WillReport::VOID, None, None));
-                    (session_claim.reason, session_claim.detail) = (reason, detail);
+                    session_claim.reason = reason;
+                    session_claim.detail = detail;
                     session_claim.release(0, will, 0);
                 }
                 Ok(Err(_)) => _ = claimant.cut(DisconnectCause::Lapsed),
@@ -491,7 +492,8 @@ impl SessionClaim {
     /// Starts message delivery once the client is accepted. Returns the resumed session, if there is one.
     pub(crate) async fn start_delivery(&mut self) -> Result<Option<ResumedSession>, ClaimError> {
         let resumed = if self.is_present { Some(self.read_session().await?) } else { None };
-        (self.expiry_s, self.will) = (self.requested_expiry_s, WillReport::UNCHECKED);
+        self.expiry_s = self.requested_expiry_s;
+        self.will = WillReport::UNCHECKED;
         if !self.is_persistent() {
             return Ok(None);
         }
@@ -542,7 +544,9 @@ impl SessionClaim {
 
     /// Releases the client id after the connection has ended. The session is stored for `expiry_s` seconds.
     pub(crate) fn release(mut self, expiry_s: u32, will: WillReport, streams_opened: u32) {
-        (self.expiry_s, self.will, self.streams_opened) = (expiry_s, will, streams_opened);
+        self.expiry_s = expiry_s;
+        self.will = will;
+        self.streams_opened = streams_opened;
     }
 }
 

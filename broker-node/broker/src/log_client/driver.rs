@@ -301,7 +301,8 @@ impl<'a> LogStreamReader<'a> {
                         }
                         continue;
                     }
-                    (self.last_frame_at, is_served) = (Instant::now(), true);
+                    self.last_frame_at = Instant::now();
+                    is_served = true;
                     self.handle_frame(&frame.items)?;
                     if self.last_frame_at < renewal.deadline() {
                         continue;

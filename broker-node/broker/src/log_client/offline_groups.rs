@@ -25,8 +25,10 @@ use crate::mesh::SharedSubscriptionStore as _;
 const CHECK_INTERVAL: Duration = Duration::from_millis(250);
 /// The longest interval between two reads for a group. It doubles with each read that finds nothing.
 const READ_INTERVAL_MAX: Duration = Duration::from_secs(8);
-/// The maximum number of messages that the members hold at a time, and their size in bytes.
-const PAGE: (u32, u32) = (100, 256 * 1024);
+/// The number of messages that the members hold at a time.
+const PAGE_MESSAGES: u32 = 100;
+/// Their size in bytes.
+const PAGE_BYTES: u32 = 256 * 1024;
 
 type GroupKey = (TenantName, TopicFilter);
 
@@ -72,7 +74,8 @@ impl OfflineGroups {
             self.0.remove(key);
             return;
         };
-        (group.is_moving, group.read_at) = (false, Instant::now() + group.read_interval);
+        group.is_moving = false;
+        group.read_at = Instant::now() + group.read_interval;
         group.read_interval = (2 * group.read_interval).min(READ_INTERVAL_MAX);
     }
 }
@@ -106,8 +109,8 @@ impl LogClient {
         let request = PageRequest {
             tenant: tenant.to_string(),
             group: Some(group),
-            messages_max: PAGE.0,
-            bytes_max: PAGE.1,
+            messages_max: PAGE_MESSAGES,
+            bytes_max: PAGE_BYTES,
             // Otherwise the page could hold messages that were just removed.
             at_least: self.committed().0,
             ..PageRequest::default()

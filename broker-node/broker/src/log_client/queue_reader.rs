@@ -176,7 +176,8 @@ impl QueueReader {
         if state.cursor.take(stored.position, has_room) {
             let was_empty = state.buffered.is_empty();
             state.enqueue(stored, self.session);
-            (state.read_until, state.backlog) = (stored.position, BacklogPhase::CaughtUp);
+            state.read_until = stored.position;
+            state.backlog = BacklogPhase::CaughtUp;
             drop(state);
             if was_empty {
                 wakeups.wake(&self.entry);

@@ -202,8 +202,10 @@ impl LogClientState {
     /// connections that held claims, and the waiters of all unanswered commands.
     pub(super) fn reset(&mut self) -> (Vec<Arc<ConnectionEntry>>, Vec<CommandWaiter>) {
         self.end_stream();
-        (self.incarnation, self.commands) = (None, CommandQueue::default());
-        (self.overflow_bytes, self.overflow_bytes_max) = (0, 0);
+        self.incarnation = None;
+        self.commands = CommandQueue::default();
+        self.overflow_bytes = 0;
+        self.overflow_bytes_max = 0;
         self.shares.clear();
         self.generation.0 += 1;
         self.committed = Position::START;
@@ -373,7 +375,8 @@ impl LogClientState {
     /// Ends the current stream.
     pub(super) fn end_stream(&mut self) {
         self.commands.close();
-        (self.stream, self.is_open) = (self.stream + 1, false);
+        self.stream += 1;
+        self.is_open = false;
         self.wake();
     }
 

@@ -15,7 +15,8 @@ use bytes::Bytes;
 use prometheus_client::metrics::counter::Counter;
 use revoq_credentials::{
     AuthorityName, CertificateChain, CertificateId, DeviceName, Fingerprint, Millis, NotTaken,
-    PathCertificate, Principal, Revision, State, TenantName, TransportCredential, UnregisteredCertificate,
+    PathCertificate, Principal, QualifiedDevice, Revision, State, TenantName, TransportCredential,
+    UnregisteredCertificate,
 };
 use revoq_overload::Share;
 use revoq_proto::client::ControlChannel;
@@ -55,7 +56,7 @@ pub(crate) enum CertificateLookupResult {
     /// Registered. The view may still deny it.
     Registered(Principal),
     /// Registered, but suspended, revoked or deleted.
-    Denied(State, Option<(TenantName, DeviceName)>),
+    Denied(State, Option<QualifiedDevice>),
     /// Registered as suspended by its authority's rule, until an administrator approves it.
     AwaitsApproval {
         tenant: TenantName,
@@ -67,7 +68,7 @@ pub(crate) enum CertificateLookupResult {
     Rejected {
         why: Box<Explanation>,
         /// The device that the certificate would belong to, if known.
-        device: Option<(TenantName, DeviceName)>,
+        device: Option<QualifiedDevice>,
     },
     /// Not registered.
     Unknown,
@@ -353,13 +354,13 @@ fn decode(
             return Some(CertificateLookupResult::Unknown);
         }
         let device = response.refused_device;
-        let device = device.and_then(|of| Some((of.tenant.parse().ok()?, of.name.parse().ok()?)));
+        let device = device.and_then(|of| qualified_device(&of.tenant, &of.name));
         let cause = response.typed_cause.unwrap_or_else(|| released_text::first_use(&response.refusal));
         let why = Box::new(Explanation::with_text(cause, response.refusal));
         return Some(CertificateLookupResult::Rejected { why, device });
     };
     let denied = |state| {
-        let owner = certificate.tenant.parse().ok().zip(certificate.device.parse().ok());
+        let owner = qualified_device(&certificate.tenant, &certificate.device);
         Some(CertificateLookupResult::Denied(state, owner))
     };
     match effective {
@@ -395,6 +396,10 @@ fn decode(
             Some(CertificateLookupResult::Registered(Principal { tenant, device, credential, secret: None }))
         }
     }
+}
+
+fn qualified_device(tenant: &str, name: &str) -> Option<QualifiedDevice> {
+    Some(QualifiedDevice { tenant: tenant.parse().ok()?, name: name.parse().ok()? })
 }
 
 fn chain(

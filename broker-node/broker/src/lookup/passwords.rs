@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use aws_lc_rs::digest::{SHA256, digest};
 use revoq_credentials::limits::{ITERATIONS_DEFAULT, SALT_BYTES_DEFAULT};
-use revoq_credentials::{DeviceName, Fingerprint, Password, TenantName, Username, Verifier};
+use revoq_credentials::{DeviceName, Fingerprint, Password, QualifiedDevice, TenantName, Username, Verifier};
 use revoq_overload::Share;
 use revoq_proto::current as v1;
 
@@ -39,8 +39,8 @@ impl PasswordLookupResult {
     }
 
     /// Returns the device that owns the password, if there is one.
-    pub(crate) fn device(&self) -> Option<(TenantName, DeviceName)> {
-        self.known.as_ref().map(|known| (known.tenant.clone(), known.device.clone()))
+    pub(crate) fn device(&self) -> Option<QualifiedDevice> {
+        self.known.as_ref().map(|known| QualifiedDevice::new(&known.tenant, &known.device))
     }
 }
 

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use revoq_credentials::{DeviceName, Fingerprint, Millis, Password, TenantName, Username};
+use revoq_credentials::{DeviceName, Fingerprint, Millis, Password, QualifiedDevice, TenantName, Username};
 use revoq_overload::Share;
 use revoq_proto::convert::values::optional_time;
 use revoq_proto::current as v1;
@@ -27,10 +27,10 @@ pub(crate) enum UsernameLookupResult {
 
 impl UsernameLookupResult {
     /// Returns the device that owns the password or token.
-    pub(crate) fn device(&self) -> Option<(TenantName, DeviceName)> {
+    pub(crate) fn device(&self) -> Option<QualifiedDevice> {
         match self {
-            UsernameLookupResult::Password(known) => Some((known.tenant.clone(), known.device.clone())),
-            UsernameLookupResult::Token(known) => Some((known.tenant.clone(), known.device.clone())),
+            UsernameLookupResult::Password(known) => Some(QualifiedDevice::new(&known.tenant, &known.device)),
+            UsernameLookupResult::Token(known) => Some(QualifiedDevice::new(&known.tenant, &known.device)),
             UsernameLookupResult::Unknown => None,
         }
     }

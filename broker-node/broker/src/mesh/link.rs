@@ -84,8 +84,10 @@ impl MeshLinkSendState {
 
     /// Starts a stream with our `hello`, replacing any previous stream.
     pub(super) fn begin(&mut self, stream: u64, hello: Hello, received: u64) {
-        (self.stream, self.received) = (stream, received);
-        (self.phase, self.hello) = (LinkPhase::Greeting, Some(hello));
+        self.stream = stream;
+        self.received = received;
+        self.phase = LinkPhase::Greeting;
+        self.hello = Some(hello);
         self.release_waiters();
     }
 
@@ -97,7 +99,8 @@ impl MeshLinkSendState {
         }
         let resent = self.outbox.reopen(received);
         self.phase = LinkPhase::Open;
-        (self.announcement, self.interest) = (announcement.parts, announcement.sum);
+        self.announcement = announcement.parts;
+        self.interest = announcement.sum;
         self.wake();
         resent
     }
@@ -117,7 +120,9 @@ impl MeshLinkSendState {
         self.announcement.clear();
         self.ack_waiters.clear();
         self.blocked_publishers.clear();
-        (self.is_frame_due, self.acknowledged, self.reported) = (false, None, None);
+        self.is_frame_due = false;
+        self.acknowledged = None;
+        self.reported = None;
         self.wake();
     }
 
@@ -267,7 +272,8 @@ impl MeshLinkSendState {
             return Poll::Ready(Some(MeshFrame { items, is_announced, ..frame }));
         }
         if self.phase == LinkPhase::Open && (self.outbox.has_unsent() || self.is_frame_due) {
-            (self.is_frame_due, self.reported) = (false, Some(self.received));
+            self.is_frame_due = false;
+            self.reported = Some(self.received);
             let (items, last) = self.outbox.take().unwrap_or_default();
             // The checksum is valid only after the last notice.
             let interest = if self.outbox.has_unsent() { 0 } else { self.interest };

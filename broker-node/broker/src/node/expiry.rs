@@ -40,6 +40,7 @@ pub(crate) async fn report(
         if let Err(status) = channel.call(Persistence::READ, call).await {
             tracing::debug!(reason = status.message(), "cannot report the expiry of the node's certificates");
         }
-        (sent, sent_at) = (Some(report), Instant::now());
+        sent = Some(report);
+        sent_at = Instant::now();
     }
 }

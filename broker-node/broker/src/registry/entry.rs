@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 
 use parking_lot::Mutex;
-use revoq_credentials::{DeviceName, Millis, Principal, SessionStorageMode, TenantName};
+use revoq_credentials::{DeviceName, Millis, Principal, QualifiedDevice, SessionStorageMode, TenantName};
 use revoq_mqtt::{ClientId, Version};
 use revoq_proto::diagnostics::ClientKey;
 
@@ -131,6 +131,11 @@ impl ConnectionEntry {
             inspections: InspectionRequests::default(),
             admitted: AtomicBool::new(false),
         }
+    }
+
+    /// Returns `None` for an anonymous client.
+    pub(crate) fn qualified_device(&self) -> Option<QualifiedDevice> {
+        Some(QualifiedDevice::new(&self.tenant, self.device.as_ref()?))
     }
 
     pub(crate) fn identity(&self) -> ClientIdentity<'_> {

@@ -116,7 +116,8 @@ impl RetainedStore {
             && (after <= before || !self.memory.is_shared() || self.memory.admits(0, after - before));
         let is_stored = has_room && inner.messages.insert(message.topic(), (version, copy)).is_ok();
         if is_stored {
-            (inner.bytes, inner.version) = (bytes, version);
+            inner.bytes = bytes;
+            inner.version = version;
             self.memory.resize(before, after);
         }
         is_stored

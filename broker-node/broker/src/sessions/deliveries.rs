@@ -237,7 +237,8 @@ impl ClientSubscriptions {
     ) {
         self.collect_progress(session, clock::tick(clock::now()));
         self.storage.close(state, &mut self.snapshots.progress);
-        (self.read, self.turn) = (None, MemoryTurn::default());
+        self.read = None;
+        self.turn = MemoryTurn::default();
         entry.mailbox.put_back(&mut self.snapshots.suspend());
     }
 }

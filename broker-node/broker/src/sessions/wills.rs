@@ -86,7 +86,7 @@ impl FiredWill {
     /// up.
     fn authorize(&mut self, view: &View) -> Result<(), WillDenial> {
         let is_admitted = view.verdict(&self.principal, clock::now().millis()) == AdmissionVerdict::Allow;
-        let client = Some((self.client_id.as_str(), is_admitted));
+        let client = Some(will::WillOwner { id: self.client_id.as_str(), is_admitted });
         will::check(view, &self.principal.tenant, self.message.topic(), client)?;
         if self.rights.renew(view, &self.principal, &self.client_id) == RightsUpdate::NeedDetails {
             return Err(WillDenial::Undecidable);

@@ -43,6 +43,12 @@ pub(crate) enum IncomingConnection {
     Tunnel(Box<DuplexStream>, Box<PeerInfo>),
 }
 
+/// A listener's `topic_token` and `topic_token_required` options.
+pub(crate) struct ListenerTopicToken {
+    pub(crate) pattern: TopicToken,
+    pub(crate) is_required: bool,
+}
+
 impl IncomingConnection {
     /// Returns the address of the client, or of its proxy.
     fn peer(&self) -> SocketAddr {
@@ -52,12 +58,13 @@ impl IncomingConnection {
             IncomingConnection::Tunnel(_, peer_info) => peer_info.address,
         }
     }
-    /// Returns the listener's `topic_token` and `topic_token_required` options.
-    pub(crate) fn topic_token(&self) -> Option<(TopicToken, bool)> {
+
+    pub(crate) fn topic_token(&self) -> Option<ListenerTopicToken> {
         match self {
-            IncomingConnection::Socket(_, _, layers) => {
-                Some((layers.topic_token.clone()?, layers.topic_token_required))
-            }
+            IncomingConnection::Socket(_, _, layers) => Some(ListenerTopicToken {
+                pattern: layers.topic_token.clone()?,
+                is_required: layers.topic_token_required,
+            }),
             IncomingConnection::Quic(..) | IncomingConnection::Tunnel(..) => None,
         }
     }

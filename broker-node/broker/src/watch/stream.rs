@@ -200,7 +200,8 @@ impl WatchStream<'_> {
             AbortOnDropHandle::new(self.driver.workers.spawn(inquiries::serve(context.clone(), replica)));
         context.metrics.watch_streams.inc();
         self.last_received = Instant::now();
-        (self.renewed, self.renew_at) = (tokio::time::Instant::now(), tokio::time::Instant::now());
+        self.renewed = tokio::time::Instant::now();
+        self.renew_at = tokio::time::Instant::now();
         let mut reporting = Box::pin(usage::report(&context.access, self.out.clone()));
         let removal = loop {
             tokio::select! {

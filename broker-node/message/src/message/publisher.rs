@@ -117,7 +117,8 @@ impl PublisherStamp {
             bytes.put_uint(text.len() as u64, 2);
             bytes.put_slice(text.as_bytes());
         }
-        (self.properties, self.received_ms) = (validated(bytes), Some(received_ms));
+        self.properties = validated(bytes);
+        self.received_ms = Some(received_ms);
     }
 }
 

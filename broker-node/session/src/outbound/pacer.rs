@@ -69,7 +69,8 @@ impl AckPacer {
     #[inline]
     pub(super) fn count_sent(&mut self, now: MonotonicMillis, bytes: usize) {
         if self.messages == 0 {
-            (self.progress_at, self.awaits_first_ack) = (now, true);
+            self.progress_at = now;
+            self.awaits_first_ack = true;
             self.start_period_if_due(now);
         }
         self.messages += 1;
@@ -90,9 +91,11 @@ impl AckPacer {
         } else if self.awaits_first_ack && self.unacknowledged < self.initial_limit() {
             self.is_suspended = false;
         }
-        (self.progress_at, self.awaits_first_ack) = (now, false);
+        self.progress_at = now;
+        self.awaits_first_ack = false;
         self.start_period_if_due(now);
-        (self.unacknowledged, self.messages) = (self.unacknowledged - bytes, self.messages - 1);
+        self.unacknowledged -= bytes;
+        self.messages -= 1;
         self.acknowledged[0] = self.acknowledged[0].saturating_add(bytes);
     }
 
@@ -112,7 +115,8 @@ impl AckPacer {
         if now >= self.period_end {
             let period_ms = u64::from(self.keepalive_s) * 1_000 / 4;
             let previous = if now < self.period_end + period_ms { self.acknowledged[0] } else { 0 };
-            (self.acknowledged, self.period_end) = ([0, previous], now + period_ms);
+            self.acknowledged = [0, previous];
+            self.period_end = now + period_ms;
         }
     }
 }

@@ -164,7 +164,8 @@ impl OutboundQueue {
         self.at_least_once.retain(&mut may_stay);
         if let Some(queue) = &mut self.exactly_once {
             queue.waiting.retain(|entry| may_stay(&entry.queued));
-            (queue.reserved, queue.checked) = (0, (0, None));
+            queue.reserved = 0;
+            queue.checked = (0, None);
         }
         before - self.guaranteed()
     }

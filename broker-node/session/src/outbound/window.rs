@@ -121,7 +121,8 @@ impl SendWindow {
     /// ([MQTT-4.4.0-1]).
     pub(crate) fn new(size_max: u16, in_flight: Vec<InFlightExchange>, memory: HeldMemory) -> SendWindow {
         let mut window = SendWindow::default();
-        (window.size_max, window.memory) = (size_max, memory);
+        window.size_max = size_max;
+        window.memory = memory;
         let used = in_flight.iter().map(|exchange| slot(exchange.packet_id) + 1).max().unwrap_or(0);
         window.slots.resize(used, None);
         for InFlightExchange { packet_id, stage } in in_flight {

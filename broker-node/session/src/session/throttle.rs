@@ -53,7 +53,8 @@ impl Session {
         {
             let throttle = connected.throttle.get_or_insert_default();
             if throttle.budget.as_ref().map(Arc::as_ptr) != budget.as_ref().map(Arc::as_ptr) {
-                (throttle.budget, throttle.wait) = (budget, None);
+                throttle.budget = budget;
+                throttle.wait = None;
             }
         }
     }

@@ -193,7 +193,8 @@ fn columns_from_titles(titles: &[ColumnTitle]) -> Result<Vec<ColumnRole>, String
     if let Some(device) = device {
         order[device] = ColumnRole::Device;
     }
-    (order[username], order[password]) = (ColumnRole::Username, ColumnRole::Password);
+    order[username] = ColumnRole::Username;
+    order[password] = ColumnRole::Password;
     Ok(order)
 }
 

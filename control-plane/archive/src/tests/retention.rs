@@ -50,7 +50,8 @@ proptest! {
         for (step, count) in [(1, 1)].into_iter().chain(steps) {
             if step == 0 {
                 let history = History { epoch: log.history.epoch + 1_000, kept: revision - count / 3, ..ORIGINAL };
-                (log, revision) = (Log::new(history, 100), history.epoch + 1);
+                log = Log::new(history, 100);
+                revision = history.epoch + 1;
                 histories.push(history);
             }
             revision += count;

@@ -9,7 +9,9 @@ use crate::world::{World, message};
 /// Sends 600 messages, and 20 more per second, to a peer that drops all but 100 per second.
 fn throttled(rate: Option<u32>, duration_ms: u64) -> World {
     let mut world = World::new(&["# out 1"]);
-    (world.peer.is_v3, world.options.rate, world.queue) = (true, rate, vec![message("a", 1); 600]);
+    world.peer.is_v3 = true;
+    world.options.rate = rate;
+    world.queue = vec![message("a", 1); 600];
     let mut second = u64::MAX;
     world.run_with(duration_ms, |world| {
         if std::mem::replace(&mut second, world.now / 1_000) != second {
@@ -66,7 +68,8 @@ fn the_offline_queue_selects_the_messages_that_wait_for_a_connection() {
 fn every_possible_loss_is_counted() {
     let mut world = World::new(&["# both 0"]);
     for (has_session, clean_session) in [(false, false), (true, false), (false, false), (true, true)] {
-        (world.peer.has_session, world.options.clean_session) = (has_session, clean_session);
+        world.peer.has_session = has_session;
+        world.options.clean_session = clean_session;
         world.run(5_000);
     }
     world.queue.push(message("out", 1));

@@ -7,7 +7,9 @@ use crate::world::{World, message};
 /// A peer that denies the topics with this prefix, and one that closes the connection on them.
 fn refusing(prefix: &'static str) -> [World; 2] {
     let [mut denies, mut closes] = [(); 2].map(|()| World::new(&["# out 1"]));
-    (denies.peer.denied, closes.peer.fatal, closes.peer.is_v3) = (Some(prefix), Some(prefix), true);
+    denies.peer.denied = Some(prefix);
+    closes.peer.fatal = Some(prefix);
+    closes.peer.is_v3 = true;
     [denies, closes]
 }
 
@@ -58,7 +60,8 @@ fn good_messages_keep_pace_with_refused_ones_on_many_topics() {
         for (seed, mut world) in (0..2).flat_map(|seed| refusing("bad").map(|world| (seed, world))) {
             let mut good = Vec::new();
             let mut bad = Vec::new();
-            (world.seed, world.is_fast) = (seed, true);
+            world.seed = seed;
+            world.is_fast = true;
             world.run_with(150_000, |world| {
                 let now = world.now.min(120_000);
                 while (bad.len() as u64) < now / period_ms * period_ms / 1_000 {
@@ -113,7 +116,8 @@ fn a_topic_that_was_refused_is_tried_again_after_a_resend() {
     enqueue(&mut world, &[vec!["bad".to_owned(); 5], numbered("good", 1)].concat());
     world.run_with(40_000, |world| {
         if world.set_aside.len() == 5 && world.resent == 0 && world.is_active() {
-            (world.peer.fatal, world.resent) = (None, 1);
+            world.peer.fatal = None;
+            world.resent = 1;
             world.queue.push(message("bad", 1));
         }
     });
@@ -127,7 +131,8 @@ fn a_peer_that_refuses_everything_keeps_the_backlog_whenever_it_is_fixed() {
             enqueue(&mut world, &topics);
             world.run_with(fixed_at + 30_000, |world| {
                 if world.now >= fixed_at {
-                    (world.peer.denied, world.peer.fatal) = (None, None);
+                    world.peer.denied = None;
+                    world.peer.fatal = None;
                 } else {
                     assert_eq!(world.progress.until.0, 0);
                 }

@@ -13,7 +13,8 @@ fn enqueue_inbound(world: &mut World, topics: &[&str]) {
 #[test]
 fn the_limits_of_the_peer_are_respected_and_reported() {
     let mut world = World::new(&["# out 1"]);
-    (world.peer.limits.packet_size_max, world.peer.limits.retain_available) = (NonZeroU32::new(200), false);
+    world.peer.limits.packet_size_max = NonZeroU32::new(200);
+    world.peer.limits.retain_available = false;
     world.peer.refusals.push_back(ReasonCode::PacketTooLarge);
     world.queue = vec![
         message("a", 1),
@@ -37,7 +38,8 @@ fn the_limits_of_the_peer_are_respected_and_reported() {
 #[test]
 fn a_denied_mapping_loses_nothing_in_either_direction() {
     let mut world = World::new(&["a out 1 l/ bad/", "a in 1 bad/ r/", "ok in 1"]);
-    (world.peer.denied, world.local.denied) = (Some("bad"), Some("bad"));
+    world.peer.denied = Some("bad");
+    world.local.denied = Some("bad");
     world.queue = vec![message("l/a", 1); 2];
     enqueue_inbound(&mut world, &["r/a", "ok", "r/a"]);
     world.run_with(60_000, |world| assert!(!world.is_active()));
@@ -55,7 +57,8 @@ fn an_inbound_message_is_skipped_only_if_it_is_denied_after_a_success() {
     enqueue_inbound(&mut world, &["a", "b"]);
     world.run(5_000);
     assert!(world.local.topics().ends_with(&["a", "b"]), "{:?}", world.local.topics());
-    (world.local.accepted, world.local.denied) = (Vec::new(), Some("bad"));
+    world.local.accepted = Vec::new();
+    world.local.denied = Some("bad");
     enqueue_inbound(&mut world, &["bad", "bad", "c"]);
     world.run(5_000);
     assert_eq!(
@@ -124,7 +127,9 @@ fn a_message_crosses_once_but_a_response_with_its_properties_crosses_too() {
 fn a_removed_rule_maps_its_backlog_and_stays_until_its_replacement_works() {
     let mut world = World::new(&["new/# in 1", "new/+/covered in 1"]);
     world.rules.removed = rules(&["# both 1 l/ r/"]);
-    (world.peer.has_session, world.peer.denied, world.queue) = (true, Some("new"), vec![message("l", 1)]);
+    world.peer.has_session = true;
+    world.peer.denied = Some("new");
+    world.queue = vec![message("l", 1)];
     enqueue_inbound(&mut world, &["r/a"]);
     world.run(30_000);
     world.assert_error("refused the subscription to new/#");
@@ -141,10 +146,12 @@ fn a_removed_rule_maps_its_backlog_and_stays_until_its_replacement_works() {
 #[test]
 fn retained_messages_and_subscriptions_are_repeated_only_for_a_new_session() {
     let mut world = World::new(&["a out 1", "# both 1"]);
-    (world.peer.is_v3, world.peer.refuses_bridge_flag) = (true, true);
+    world.peer.is_v3 = true;
+    world.peer.refuses_bridge_flag = true;
     world.retained.push(Publish { retain: true, ..message("a", 1) });
     for (has_session, copies) in [(false, 1), (true, 1), (false, 2)] {
-        (world.peer.has_session, world.tracker) = (has_session, None);
+        world.peer.has_session = has_session;
+        world.tracker = None;
         world.run(40_000);
         assert_eq!((world.peer.accepted.len(), world.peer.filters.len()), (copies, copies));
         world.assert_error("does not support the bridge flag");
@@ -175,7 +182,8 @@ fn a_message_that_is_too_large_for_the_log_is_skipped() {
 fn a_deletion_ends_the_session_only_if_its_messages_are_finished() {
     for (denied, filters) in [(Some("a"), vec!["+#"]), (None, vec!["+#", "-#"])] {
         let mut world = World::new(&["# in 1"]);
-        (world.is_deleted, world.local.denied) = (true, denied);
+        world.is_deleted = true;
+        world.local.denied = denied;
         enqueue_inbound(&mut world, &["a"]);
         world.run(5_000);
         assert_eq!(world.peer.filters, filters);
@@ -188,10 +196,12 @@ fn a_new_subscription_overwrites_no_local_retained_message() {
     for (is_v3, has_session) in [(true, true), (true, false), (false, true), (false, false)] {
         let mut world = World::new(&["# out 1"]);
         let stored = ["changed", "deleted", "theirs"].map(|topic| (topic.to_owned(), retained(topic, 1)));
-        (world.peer.is_v3, world.peer.retained) = (is_v3, Some(stored.into()));
+        world.peer.is_v3 = is_v3;
+        world.peer.retained = Some(stored.into());
         world.retained.push(retained("ours", 1));
         world.run(5_000);
-        (world.rules.current, world.peer.has_session) = (rules(&["# both 1"]), has_session);
+        world.rules.current = rules(&["# both 1"]);
+        world.peer.has_session = has_session;
         world.queue = vec![retained("changed", 2), retained("deleted", 0)];
         world.run(5_000);
         assert_eq!(world.local.topics(), ["theirs"]);

@@ -41,7 +41,8 @@ fn simulate(world: &mut World, has_refusals: bool) -> [Vec<String>; 2] {
             _ => {}
         });
         if world.random(2) == 0 {
-            (world.progress, world.tracker) = (committed, None);
+            world.progress = committed;
+            world.tracker = None;
         }
     }
     world.run(60_000);
@@ -53,7 +54,8 @@ fn every_message_arrives_in_order_and_the_bridge_recovers() {
     for seed in 0..200_u64 {
         let mut world = World::new(&["# both 1 here/ there/"]);
         let has_refusals = seed.is_multiple_of(2);
-        (world.seed, world.peer.is_v3) = (seed, seed.is_multiple_of(3));
+        world.seed = seed;
+        world.peer.is_v3 = seed.is_multiple_of(3);
         let expected = simulate(&mut world, has_refusals);
         assert!(world.is_active() && world.peer.queue.is_empty(), "seed {seed}: {:?}", world.progress);
         assert_eq!(

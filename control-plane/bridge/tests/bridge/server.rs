@@ -55,7 +55,9 @@ impl Server {
     }
 
     pub(crate) fn disconnect(&mut self) {
-        (self.input, self.output, self.sent) = (BytesMut::new(), BytesMut::new(), None);
+        self.input = BytesMut::new();
+        self.output = BytesMut::new();
+        self.sent = None;
         self.is_closed = false;
     }
 
@@ -104,7 +106,8 @@ impl Server {
             Packet::Connect(_) if self.refuses_bridge_flag && Connect::is_bridge(frame) => return None,
             Packet::Connect(connect) => {
                 let session_present = std::mem::replace(&mut self.has_session, true) && !connect.clean_start;
-                (self.sent, self.connections) = (Some(0), self.connections + 1);
+                self.sent = Some(0);
+                self.connections += 1;
                 let properties = Box::new(self.limits.clone());
                 Packet::ConnAck(ConnAck { session_present, reason: ReasonCode::Success, properties })
             }

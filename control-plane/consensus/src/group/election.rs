@@ -46,7 +46,9 @@ impl ElectionTimer {
     /// Starts a new timeout, after an attempt or a change of the vote.
     pub(super) fn restart(&mut self, now: Instant, term: u64, jitter: f64) {
         self.first_attempt = self.first_attempt.filter(|_| term == self.term);
-        (self.started, self.term, self.jitter) = (now, term, jitter);
+        self.started = now;
+        self.term = term;
+        self.jitter = jitter;
     }
 
     /// Records that this replica starts a pre-vote.

@@ -49,7 +49,10 @@ impl Group {
                         return Err(Error::Unknown("the leader stopped before it responded".to_owned()));
                     }
                     Err(_) if *applied.borrow() == reached => return Err(proposal_timed_out()),
-                    Err(_) => (deadline, reached) = (Instant::now() + PROPOSE_TIMEOUT, *applied.borrow()),
+                    Err(_) => {
+                        deadline = Instant::now() + PROPOSE_TIMEOUT;
+                        reached = *applied.borrow();
+                    }
                 }
             }
         })

@@ -47,7 +47,8 @@ impl JournalFiles {
             let mut size = 0;
             let content = fs::read(&path)?;
             for record in record::split(&content).take_while(|record| record.verify().is_some()) {
-                (files.last, size) = (Some(record.header), size + record.bytes.len() as u64);
+                files.last = Some(record.header);
+                size += record.bytes.len() as u64;
             }
             if size > 0 {
                 File::options().write(true).open(path)?.set_len(size)?;
@@ -87,7 +88,8 @@ impl JournalFiles {
             *self.sizes.entry(first).or_default() += size;
             self.bytes += size;
             file.write_all(record.bytes)?;
-            (last, writer) = (Some(header), Some(file));
+            last = Some(header);
+            writer = Some(file);
         }
         writer.map_or(Ok(()), |mut file| file.flush())?;
         self.last = last;

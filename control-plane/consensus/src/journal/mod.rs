@@ -91,12 +91,15 @@ impl Journal {
             for record in record::split(&content).skip_while(|record| record.header.index <= after) {
                 let RecordHeader { index, before, .. } = record.header;
                 if page.entries.is_empty() {
-                    (page.before, page.after) = (before, before);
+                    page.before = before;
+                    page.after = before;
                 }
                 let is_next = index == next && before == page.after;
                 let Some(entry) = record.verify().filter(|_| is_next) else { break 'files };
                 page.entries.push(entry);
-                (page.after, next, bytes) = (record.header.after, next + 1, bytes + record.bytes.len());
+                page.after = record.header.after;
+                next += 1;
+                bytes += record.bytes.len();
                 if next > applied || bytes >= bytes_max {
                     break 'files;
                 }

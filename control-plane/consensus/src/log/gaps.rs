@@ -48,14 +48,14 @@ fn gapless_tables(store: &GroupStore) -> io::Result<Vec<IndexRange>> {
     Ok(select_gapless(&tables, rows_and_deletions(store)?))
 }
 
-fn select_gapless(tables: &[Table], totals: Option<(u64, u64)>) -> Vec<IndexRange> {
+fn select_gapless(tables: &[Table], totals: Option<Totals>) -> Vec<IndexRange> {
     // After startup, RocksDB reports row counts for only the first 20 files. For the others, only the overall
     // total is available. No file has more entries than indexes, so if the totals match, every file is complete.
     let expected = |table: &Table| if table.rows > 0 { table.rows } else { table.indices() };
     // A truncation extends its file to the highest index.
     let rows = tables.iter().map(expected).try_fold(0, u64::checked_add);
     let deletions = tables.iter().map(|table| table.deletions).sum();
-    let is_complete = rows.is_some_and(|rows| totals == Some((rows, deletions)));
+    let is_complete = rows.is_some_and(|rows| totals == Some(Totals { rows, deletions }));
     let is_gapless = |table: &&Table| match table.rows {
         0 => is_complete,
         rows => table.deletions == 0 && rows == table.indices(),
@@ -63,10 +63,16 @@ fn select_gapless(tables: &[Table], totals: Option<(u64, u64)>) -> Vec<IndexRang
     tables.iter().filter(is_gapless).map(|table| table.range).collect()
 }
 
-/// Returns the total number of rows and of deletions in all SST files of the log.
-fn rows_and_deletions(store: &GroupStore) -> io::Result<Option<(u64, u64)>> {
+/// The counts of all SST files of the log together.
+#[derive(Clone, Copy, PartialEq)]
+struct Totals {
+    rows: u64,
+    deletions: u64,
+}
+
+fn rows_and_deletions(store: &GroupStore) -> io::Result<Option<Totals>> {
     let [rows, deletions] = store.table_totals(&store.log_family()?, ["# entries", "# deletions"])?;
-    Ok(rows.zip(deletions))
+    Ok(rows.zip(deletions).map(|(rows, deletions)| Totals { rows, deletions }))
 }
 
 /// An SST file of the log. Its counts are 0 if RocksDB does not report them.
@@ -154,8 +160,8 @@ mod tests {
     fn a_truncation_in_a_table_without_counts_proves_nothing() {
         let table = |range, rows| Table { range, rows, deletions: 0 };
         let tables = [table((0, 9), 10), table((10, 19), 0), table((5, u64::MAX), 0)];
-        assert_eq!(select_gapless(&tables[..2], Some((20, 0))), [(0, 9), (10, 19)]);
-        assert_eq!(select_gapless(&tables, Some((21, 1))), [(0, 9)]);
+        assert_eq!(select_gapless(&tables[..2], Some(Totals { rows: 20, deletions: 0 })), [(0, 9), (10, 19)]);
+        assert_eq!(select_gapless(&tables, Some(Totals { rows: 21, deletions: 1 })), [(0, 9)]);
     }
 
     #[tokio::test]

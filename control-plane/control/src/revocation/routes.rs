@@ -139,7 +139,8 @@ struct RateLimit {
 impl RateLimit {
     fn admits(&mut self, now: Instant) -> bool {
         if now.duration_since(self.since) >= Duration::from_secs(1) {
-            (self.since, self.used) = (now, 0);
+            self.since = now;
+            self.used = 0;
         }
         self.used += 1;
         self.used <= self.per_second

@@ -179,7 +179,12 @@ async fn exit_code_indicates_whether_a_restart_can_help() -> Result<()> {
     let data = replicas.data(2);
     let at = replicas.get(0).address().to_string();
     // `ulimit -f` counts blocks of 512 bytes.
-    let mut process = ReplicaProcess::start_limited(&data, "replica-2", Some((&token, &at)), "-f 512")?;
+    let mut process = ReplicaProcess::start_limited(
+        &data,
+        "replica-2",
+        Some(&Join { token, endpoints: vec![at] }),
+        "-f 512",
+    )?;
     ensure!(commit_until_exit(&replicas, &mut process).await? == 3, "{}", process.log());
     let log = process.log();
     ensure!(log.contains("ERROR") && log.contains("stopping this replica: disk error at"), "{log}");

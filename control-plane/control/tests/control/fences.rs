@@ -225,7 +225,8 @@ async fn a_restart_does_not_bring_back_the_default_grace_period() -> Result<()> 
 /// A node falls silent under `stale_grace`, which is then lowered. The replica restarts without that event.
 async fn fence_after_a_restart(stale_grace: &str, expected: FenceState) -> Result<()> {
     let mut replicas = TestCluster::start_with(1, |config| {
-        (config.limits.changes_kept, config.limits.changes_in_memory) = (20, 10);
+        config.limits.changes_kept = 20;
+        config.limits.changes_in_memory = 10;
     })
     .await?;
     replicas.set(0, "stale_grace", stale_grace).await?;

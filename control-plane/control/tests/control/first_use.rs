@@ -178,7 +178,8 @@ async fn first_uses_share_commits_and_fail_independently() -> Result<()> {
     let mut other = LookupsClient::new(replicas.channel_as(2, &broker)?);
     let mut chains =
         (0..100).map(|n| factory.first_use_request(&format!("pump-{n}"))).collect::<Result<Vec<_>>>()?;
-    (chains[1], chains[2]) = (FactoryAuthority::new()?.first_use_request("stranger")?, chains[3].clone());
+    chains[1] = FactoryAuthority::new()?.first_use_request("stranger")?;
+    chains[2] = chains[3].clone();
     let request = |range: std::ops::Range<usize>| v1::FirstUsesRequest { chains: chains[range].to_vec() };
     expect_error(one.register(request(0..65)).await, Code::InvalidArgument, &["at most 64"])?;
 

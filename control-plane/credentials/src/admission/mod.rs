@@ -23,7 +23,7 @@ use crate::settings::{AnonymousClientPolicy, ClientCertificateMode};
 use crate::state::State;
 use crate::x509::PublicKeyType;
 pub use external_authorities::{ExternalAuthorities, UnregisteredCertificate};
-pub use principal::{Principal, SecretCredential, SecretKind, TransportCredential};
+pub use principal::{Principal, QualifiedDevice, SecretCredential, SecretKind, TransportCredential};
 pub use view::{AffectedPrincipals, View, ViewBuilder};
 
 /// Whether a principal may have a session.

@@ -1,5 +1,6 @@
 //! Principals: the authenticated identity of a connection.
 
+use std::fmt;
 use std::sync::Arc;
 
 use crate::authority_path::CertificateChain;
@@ -22,7 +23,34 @@ pub struct Principal {
     pub secret: Option<SecretCredential>,
 }
 
+/// A device's name together with its tenant's.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct QualifiedDevice {
+    /// The tenant.
+    pub tenant: TenantName,
+    /// The device.
+    pub name: DeviceName,
+}
+
+impl QualifiedDevice {
+    /// Copies both names.
+    pub fn new(tenant: &TenantName, name: &DeviceName) -> QualifiedDevice {
+        QualifiedDevice { tenant: tenant.clone(), name: name.clone() }
+    }
+}
+
+impl fmt::Display for QualifiedDevice {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}/{}", self.tenant, self.name)
+    }
+}
+
 impl Principal {
+    /// The device; `None` for an anonymous client.
+    pub fn qualified_device(&self) -> Option<QualifiedDevice> {
+        Some(QualifiedDevice::new(&self.tenant, self.device.as_ref()?))
+    }
+
     /// The fingerprint of the client certificate.
     pub fn certificate(&self) -> Option<Fingerprint> {
         match &self.credential {

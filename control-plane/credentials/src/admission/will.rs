@@ -38,22 +38,29 @@ impl WillDenial {
     }
 }
 
-/// Checks everything except the policies. `client` holds the client identifier and whether the client's
-/// credentials would be accepted now. It is `None` if the client is unknown.
+/// The client that left a will.
+#[derive(Debug, Clone, Copy)]
+pub struct WillOwner<'a> {
+    /// The client identifier.
+    pub id: &'a str,
+    /// Whether the client's credentials would be accepted now.
+    pub is_admitted: bool,
+}
+
+/// Checks everything except the policies. `client` is `None` if the client is unknown.
 pub fn check(
     view: &View,
     tenant: &TenantName,
     topic: &Topic,
-    client: Option<(&str, bool)>,
+    client: Option<WillOwner<'_>>,
 ) -> Result<(), WillDenial> {
-    let (client_id, is_admitted) = client.unzip();
     let is_reserved = topic.is_system() || topic.is_renewal() || topic.is_event();
-    if client_id.map_or(is_reserved, |id| topic.is_reserved_for(id.as_bytes())) {
+    if client.map_or(is_reserved, |client| topic.is_reserved_for(client.id.as_bytes())) {
         return Err(WillDenial::ReservedTopic);
     }
     // A deleted tenant has no policies, which would otherwise allow everything.
     view.tenant(tenant).ok_or(WillDenial::Credential)?;
-    match (view.settings().will_on_cut, is_admitted) {
+    match (view.settings().will_on_cut, client.map(|client| client.is_admitted)) {
         (true, _) | (false, Some(true)) => Ok(()),
         (false, Some(false)) => Err(WillDenial::Credential),
         (false, None) => Err(WillDenial::Undecidable),

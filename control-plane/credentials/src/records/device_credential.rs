@@ -73,8 +73,8 @@ impl DeviceCredential {
         }
     }
 
-    /// Records an authentication. `changed` is the new status and its revision, if the state changed.
-    pub fn record_use(&mut self, time: Millis, changed: Option<(Status, Revision)>) {
+    /// Records an authentication. `changed` is the new status, if the state changed at the revision `at`.
+    pub fn record_use(&mut self, time: Millis, at: Revision, changed: Option<Status>) {
         let (status, revision, first, last) = match self {
             DeviceCredential::Certificate(of) => {
                 (&mut of.status, &mut of.revision, &mut of.first_used, &mut of.last_used)
@@ -90,7 +90,8 @@ impl DeviceCredential {
             }
         };
         if let Some(changed) = changed {
-            (*status, *revision) = changed;
+            *status = changed;
+            *revision = at;
         }
         first.get_or_insert(time);
         *last = (*last).max(Some(time));

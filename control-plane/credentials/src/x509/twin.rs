@@ -94,7 +94,8 @@ fn difference(from: &[u8], less: &[u8]) -> Vec<u8> {
     for (digit, less) in digits.iter_mut().rev().zip(less) {
         let (first, once) = digit.overflowing_sub(less);
         let (second, twice) = first.overflowing_sub(borrows.into());
-        (*digit, borrows) = (second, once || twice);
+        *digit = second;
+        borrows = once || twice;
     }
     digits
 }

@@ -153,8 +153,10 @@ impl Delivery {
 
     /// Ends the backoff, because the configuration has changed.
     pub fn handle_change(&mut self) {
-        (self.progress.retry_at, self.failures) = (None, 0);
-        (self.search, self.run_max) = (Search::None, REJECTED_RUN_FIRST);
+        self.progress.retry_at = None;
+        self.failures = 0;
+        self.search = Search::None;
+        self.run_max = REJECTED_RUN_FIRST;
     }
 
     /// Handles a new message in the queue, which can show whether the receiver works.
@@ -317,11 +319,14 @@ impl Delivery {
 
     /// Removes a batch from the backlog, together with the accepted message that follows the end of a run.
     fn finish(&mut self, batch: &SentBatch) {
-        (self.progress.until, self.progress.failing_since, self.failures) = (batch.last, None, 0);
+        self.progress.until = batch.last;
+        self.progress.failing_since = None;
+        self.failures = 0;
         match self.search {
             Search::Proven { rejected, .. } if batch.last < rejected => return,
             Search::Proven { accepted, .. } => {
-                (self.progress.delivered, self.progress.until) = (self.progress.delivered + 1, accepted);
+                self.progress.delivered += 1;
+                self.progress.until = accepted;
             }
             _ => {}
         }

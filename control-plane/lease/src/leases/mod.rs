@@ -182,7 +182,9 @@ impl LeaseTracker {
         for node in self.nodes.values_mut() {
             node.incarnations.clear();
             node.presumed = true;
-            (node.since, node.last_request, node.requests_lease) = (now, now, false);
+            node.since = now;
+            node.last_request = now;
+            node.requests_lease = false;
         }
         self.leading = Some(LeaderState {
             term,
@@ -228,7 +230,9 @@ impl LeaseTracker {
                 self.removed.remove(&row.node);
             }
             if node.fence != row.fence {
-                (node.fence, node.fence_changed, node.requests_lease) = (row.fence, now, false);
+                node.fence = row.fence;
+                node.fence_changed = now;
+                node.requests_lease = false;
             }
         }
         for id in gone {
@@ -315,7 +319,8 @@ impl LeaseTracker {
         let floor = self.leading.as_ref().ok_or(RenewalError::NotLeader)?.proven;
         let node = self.nodes.get_mut(&renewal.node).filter(|node| node.removed.is_none());
         let node = node.ok_or(RenewalError::UnknownNode(renewal.node))?;
-        (node.last_request, node.requests_lease) = (now, true);
+        node.last_request = now;
+        node.requests_lease = true;
         if node.fence.is_some() {
             return Err(RenewalError::Fenced(renewal.node));
         }

@@ -26,7 +26,10 @@ impl ModelState {
     pub(crate) fn complete_fence(&mut self, broker: usize) -> Option<()> {
         let broker = &mut self.brokers[broker];
         let applies = matches!(broker.fencing, ModelFencing::Pending(_)) && broker.is_completion_proposed;
-        applies.then(|| (broker.fencing, broker.is_completion_proposed) = (ModelFencing::Fenced, false))
+        applies.then(|| {
+            broker.fencing = ModelFencing::Fenced;
+            broker.is_completion_proposed = false;
+        })
     }
 
     /// A completion that was proposed earlier names the revision of the deleted row, so it can never apply.

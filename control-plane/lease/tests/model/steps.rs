@@ -149,7 +149,8 @@ impl ModelState {
         let term = 1 + self.replicas.iter().map(|replica| replica.term).max()?;
         for (at, other) in self.replicas.iter_mut().enumerate() {
             if at == replica || at == voter || !config.votes {
-                (other.term, other.leads) = (term, at == replica);
+                other.term = term;
+                other.leads = at == replica;
                 other.tracker.iter_mut().for_each(|tracker| tracker.stale = true);
             }
         }
@@ -164,7 +165,8 @@ impl ModelState {
         if replica.term == term {
             return None;
         }
-        (replica.term, replica.leads) = (term, false);
+        replica.term = term;
+        replica.leads = false;
         replica.tracker.iter_mut().for_each(|tracker| tracker.stale = true);
         Some(())
     }
@@ -181,7 +183,11 @@ impl ModelState {
 
     fn crash(&mut self, replica: usize) -> Option<()> {
         let replica = &mut self.replicas[replica];
-        replica.leads.then(|| (replica.leads, replica.tracker, replica.settling) = (false, None, None))
+        replica.leads.then(|| {
+            replica.leads = false;
+            replica.tracker = None;
+            replica.settling = None;
+        })
     }
 
     /// The broker updates its view and then sweeps the registry, on one thread and without awaiting in
@@ -372,7 +378,8 @@ impl ModelState {
 
     fn exit(&mut self, broker: usize) {
         let broker = &mut self.brokers[broker];
-        (broker.exited, broker.fresh) = (true, 0);
+        broker.exited = true;
+        broker.fresh = 0;
     }
 
     fn report_exit(&mut self, broker: usize, evidence: ExitEvidence, config: &Config) -> Option<()> {

@@ -311,8 +311,10 @@ pub(super) fn reattach(
     }
     if session.holder.is_none() {
         sessions::remove_from_indexes(transaction, &key, &session);
-        (session.holder, session.expires_at, session.due, session.offline_since) =
-            (Some(process), None, None, None);
+        session.holder = Some(process);
+        session.expires_at = None;
+        session.due = None;
+        session.offline_since = None;
         // The connection that was reported as lost has not ended.
         session.disconnect = None;
         index_connection(transaction, &key, &process, claim);

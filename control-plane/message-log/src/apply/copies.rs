@@ -33,7 +33,8 @@ pub(super) fn store(
     for InFlightCopy { position, delivery } in copies {
         let usage = transaction.usage(tenant)?;
         let len = delivery.len() as u64;
-        (usage.queued, usage.queued_bytes) = (usage.queued + 1, usage.queued_bytes + len);
+        usage.queued += 1;
+        usage.queued_bytes += len;
         transaction.put_bytes(keys::in_flight_copy(tenant, session.number, *position), delivery.to_vec());
         row.copies.get_or_insert_default().push((*position, len));
     }
@@ -56,7 +57,8 @@ pub(super) fn release(
             continue;
         }
         let usage = transaction.usage(session.tenant)?;
-        (usage.queued, usage.queued_bytes) = (usage.queued - 1, usage.queued_bytes - len);
+        usage.queued -= 1;
+        usage.queued_bytes -= len;
         transaction.release_disk(cost(usize::try_from(len).unwrap_or(usize::MAX)));
         transaction.delete(keys::in_flight_copy(session.tenant, session.number, position));
     }

@@ -30,7 +30,8 @@ pub(super) fn join(
     transaction: &mut LogEntryTransaction<'_>,
     session: SessionRef<'_>,
     filter: &str,
-    (group, number): GroupMember,
+    group: u64,
+    number: Position,
 ) -> Result<(), ReadError> {
     let tenant = session.tenant;
     let row = transaction.row::<SharedSubscriptionRow>(&keys::group(tenant, group))?;
@@ -48,7 +49,7 @@ pub(super) fn join(
         store_and_announce(transaction, tenant, group, &row);
         return Ok(());
     }
-    mark_connected(transaction, tenant, (group, number), row)
+    mark_connected(transaction, tenant, group, number, row)
 }
 
 /// Marks a session as connected in each of its shared subscriptions.
@@ -62,7 +63,7 @@ pub(super) fn go_online(
         let is_there = transaction.exists(&keys::connected_member(tenant, *group, *queue))?;
         let row = transaction.row::<SharedSubscriptionRow>(&keys::group(tenant, *group))?;
         if let Some(row) = row.filter(|_| !is_there) {
-            mark_connected(transaction, tenant, (*group, *queue), row)?;
+            mark_connected(transaction, tenant, *group, *queue, row)?;
         }
     }
     Ok(())
@@ -71,7 +72,8 @@ pub(super) fn go_online(
 fn mark_connected(
     transaction: &mut LogEntryTransaction<'_>,
     tenant: &str,
-    (group, queue): GroupMember,
+    group: u64,
+    queue: Position,
     mut row: SharedSubscriptionRow,
 ) -> Result<(), ReadError> {
     transaction.mark(keys::connected_member(tenant, group, queue));
@@ -106,7 +108,7 @@ pub(super) fn go_offline(
         let Some(mut row) = transaction.row::<SharedSubscriptionRow>(&keys::group(tenant, *group))? else {
             continue;
         };
-        mark_disconnected(transaction, tenant, (*group, *queue), &mut row)?;
+        mark_disconnected(transaction, tenant, *group, *queue, &mut row)?;
         if row.present > 0 {
             schedule_redistribution(transaction, tenant, *group, &mut row);
         }
@@ -118,7 +120,8 @@ pub(super) fn go_offline(
 fn mark_disconnected(
     transaction: &mut LogEntryTransaction<'_>,
     tenant: &str,
-    (group, queue): GroupMember,
+    group: u64,
+    queue: Position,
     row: &mut SharedSubscriptionRow,
 ) -> Result<(), ReadError> {
     let present = keys::connected_member(tenant, group, queue);
@@ -133,7 +136,8 @@ fn mark_disconnected(
 pub(super) fn leave(
     transaction: &mut LogEntryTransaction<'_>,
     session: SessionRef<'_>,
-    (group, number): GroupMember,
+    group: u64,
+    number: Position,
 ) -> Result<(), ReadError> {
     let tenant = session.tenant;
     let member = keys::member(tenant, group, number);
@@ -145,7 +149,7 @@ pub(super) fn leave(
         queues::release(transaction, tenant, position, |queued| queued.filter == number)?;
     }
     change_progress(transaction, session, |groups| groups.retain(|(_, other)| *other != number))?;
-    mark_disconnected(transaction, tenant, (group, number), &mut row)?;
+    mark_disconnected(transaction, tenant, group, number, &mut row)?;
     row.members -= 1;
     if row.members > 0 {
         transaction.put(member, &QueueRow { subscribers: 0, ..queue });

@@ -40,7 +40,9 @@ pub(super) fn claim(
     let tally = (!compat::lacks_session_counts(transaction)?).then(SessionTally::default);
     let new = DeliveryProgressRow { floor: session.claim, tally, ..DeliveryProgressRow::default() };
     let mut row = if session.number == session.claim { new } else { transaction.row(&key)?.unwrap_or(new) };
-    (row.claim, row.previous_claim, row.activity) = (session.claim, taken_over, transaction.activity());
+    row.claim = session.claim;
+    row.previous_claim = taken_over;
+    row.activity = transaction.activity();
     offline_counts::set_offline(transaction, session.tenant, &mut row, false)?;
     transaction.put(key, &row);
     Ok(row.groups)

@@ -303,7 +303,8 @@ fn put(
     transaction.put_large(key, row);
     transaction.charge_disk(cost(row.message.len()));
     let usage = transaction.usage(tenant)?;
-    (usage.queued, usage.queued_bytes) = (usage.queued + 1, usage.queued_bytes + row.message.len() as u64);
+    usage.queued += 1;
+    usage.queued_bytes += row.message.len() as u64;
     Ok(())
 }
 
@@ -463,7 +464,8 @@ fn retain(
     transaction.charge_disk(cost(message.len()));
     let usage = transaction.usage(tenant)?;
     let bytes = message.len() as u64;
-    (usage.retained, usage.retained_bytes) = (usage.retained + 1, usage.retained_bytes + bytes);
+    usage.retained += 1;
+    usage.retained_bytes += bytes;
     let expires = expires(transaction, parsed);
     if let Some(expires) = expires {
         transaction.mark(keys::timer(expires, &key));
@@ -502,7 +504,8 @@ fn remove(transaction: &mut LogEntryTransaction<'_>, tenant: &str, key: &[u8]) -
     })?;
     let Some((len, expires)) = summary else { return Ok(0) };
     let usage = transaction.usage(tenant)?;
-    (usage.retained, usage.retained_bytes) = (usage.retained - 1, usage.retained_bytes - len as u64);
+    usage.retained -= 1;
+    usage.retained_bytes -= len as u64;
     if let Some(expires) = expires {
         transaction.delete(keys::timer(expires, key));
     }

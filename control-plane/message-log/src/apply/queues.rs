@@ -54,7 +54,8 @@ pub(super) fn remove(
     }
     transaction.delete_once(key);
     let usage = transaction.usage(tenant)?;
-    (usage.queued, usage.queued_bytes) = (usage.queued - 1, usage.queued_bytes - len as u64);
+    usage.queued -= 1;
+    usage.queued_bytes -= len as u64;
     transaction.release_disk(quota::cost(len));
     Ok((true, len))
 }

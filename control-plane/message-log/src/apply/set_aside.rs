@@ -72,13 +72,15 @@ fn insert(
     while totals.messages >= SET_ASIDE_MESSAGES_MAX || totals.bytes + bytes > SET_ASIDE_BYTES_MAX {
         let range = totals.first..END;
         let Some((oldest, _)) = take_first(transaction, queue, totals, range)? else { break };
-        (totals.first, totals.evicted) = (Position(oldest.0 + 1), totals.evicted + 1);
+        totals.first = Position(oldest.0 + 1);
+        totals.evicted += 1;
     }
     transaction.put_large(keys::set_aside(queue.tenant, queue.number, position), row);
     transaction.charge_disk(bytes);
     totals.first = if totals.messages == 0 { position } else { totals.first.min(position) };
     totals.last = totals.last.max(position);
-    (totals.messages, totals.bytes) = (totals.messages + 1, totals.bytes + bytes);
+    totals.messages += 1;
+    totals.bytes += bytes;
     Ok(())
 }
 
@@ -95,7 +97,8 @@ fn take_first(
     let bytes = cost(row.len());
     transaction.delete(key);
     transaction.release_disk(bytes);
-    (totals.messages, totals.bytes) = (totals.messages - 1, totals.bytes - bytes);
+    totals.messages -= 1;
+    totals.bytes -= bytes;
     Ok(Some((position, row)))
 }
 

@@ -96,7 +96,7 @@ pub(super) fn create(
     }
     row.filter = match group {
         Some(group) => {
-            groups::join(transaction, session.to_ref(), filter, (*group, position))?;
+            groups::join(transaction, session.to_ref(), filter, *group, position)?;
             Some(position)
         }
         None => join(transaction, position, session, filter)?.map(|queue| {
@@ -229,7 +229,7 @@ fn leave(
     }
     let Some(number) = subscription.filter else { return Ok(()) };
     if let Some(group) = subscription.group {
-        return groups::leave(transaction, session, (group, number));
+        return groups::leave(transaction, session, group, number);
     }
     transaction.delete(keys::subscriber(tenant, number, session.number));
     let key = keys::filter(tenant, filter);

@@ -220,11 +220,13 @@ impl EntryBatcher {
             if !packed.is_empty() && (!fits || is_second_step) {
                 break;
             }
-            (commands, bytes) = (commands + next.count, bytes + next.commands.len());
+            commands += next.count;
+            bytes += next.commands.len();
             steps += u64::from(next.from.is_none());
             packed.extend(self.waiting.pop_front());
         }
-        (self.commands, self.bytes) = (self.commands - commands, self.bytes - bytes);
+        self.commands -= commands;
+        self.bytes -= bytes;
         let awaited: u64 = packed.iter().map(|batch: &QueuedBatch| batch.awaited).sum();
         self.awaited -= awaited;
         debug_assert!(

@@ -98,7 +98,8 @@ impl CommandBudget {
         self.round.entries += 1;
         self.round.commands += commands;
         self.round.work += now.saturating_sub(self.completed_at.max(submitted + round_trip));
-        (self.round_trip, self.completed_at) = (Some(round_trip), now);
+        self.round_trip = Some(round_trip);
+        self.completed_at = now;
         if self.round.entries >= ROUND_ENTRIES && now >= self.round.since + QUEUEING {
             self.end_round(now, round_trip);
         }
@@ -146,7 +147,8 @@ impl CommandBudget {
         for node in self.nodes.values_mut() {
             let target = SHARE_MAX.min(if node.is_waiting() { busy } else { idle });
             let growth = target.saturating_sub(node.share).min(free);
-            (node.share, free) = (target.min(node.share + growth), free - growth);
+            node.share = target.min(node.share + growth);
+            free -= growth;
         }
     }
 }

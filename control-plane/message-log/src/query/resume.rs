@@ -37,7 +37,8 @@ pub fn in_flight(
         Ok(true)
     })?;
     if let Some(progress) = row::<DeliveryProgressRow>(reader, &keys::progress(tenant, session))? {
-        (resumed.exchanges, resumed.floor) = (progress.exchanges, progress.floor);
+        resumed.exchanges = progress.exchanges;
+        resumed.floor = progress.floor;
     }
     assign_identifiers(&mut resumed.exchanges);
     Ok(resumed)

@@ -343,13 +343,15 @@ impl<'a> LogEntryTransaction<'a> {
 
     pub(crate) fn count_evicted(&mut self, tenant: &str) -> Result<(), ReadError> {
         let tenant = self.tenant(tenant)?;
-        (tenant.evicted, tenant.usage.dropped) = (tenant.evicted + 1, tenant.usage.dropped + 1);
+        tenant.evicted += 1;
+        tenant.usage.dropped += 1;
         Ok(())
     }
 
     pub(crate) fn count_rejected(&mut self, tenant: &str) -> Result<(), ReadError> {
         let tenant = self.tenant(tenant)?;
-        (tenant.rejected, tenant.usage.dropped) = (tenant.rejected + 1, tenant.usage.dropped + 1);
+        tenant.rejected += 1;
+        tenant.usage.dropped += 1;
         Ok(())
     }
 

@@ -73,7 +73,8 @@ fn a_clean_disconnect_discards_the_will() {
     for expiry_s in [0, 100] {
         let mut log = TestLog::new();
         connect_and_disconnect(&mut log, 0, |detach| {
-            (detach.is_will_void, detach.expiry_s) = (true, expiry_s);
+            detach.is_will_void = true;
+            detach.expiry_s = expiry_s;
         });
         assert_eq!(log.wills(), [""; 0]);
         assert_eq!(session_exists(&log), expiry_s > 0);

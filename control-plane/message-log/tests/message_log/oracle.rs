@@ -93,7 +93,9 @@ fn filter_matches(filter: &str, topic: &Topic) -> bool {
 
 impl ReferenceModel {
     pub(crate) fn begin(&mut self, index: u64, time: u64) {
-        (self.index, self.next_offset, self.time) = (index, 0, time);
+        self.index = index;
+        self.next_offset = 0;
+        self.time = time;
         self.effects.clear();
     }
 

@@ -48,8 +48,8 @@ impl Authority {
         let mut params = CertificateParams::default();
         let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).expect("a key");
         params.distinguished_name.push(DnType::CommonName, name);
-        (params.is_ca, params.key_usages) =
-            (IsCa::Ca(rcgen::BasicConstraints::Unconstrained), key_usages.to_vec());
+        params.is_ca = IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
+        params.key_usages = key_usages.to_vec();
         Authority { der: params.self_signed(&key).expect("a certificate").der().to_vec(), key }
     }
 

@@ -151,7 +151,8 @@ impl Archiver {
                 while let Some(job) = schedule.poll_job(now, state.clock.now()) {
                     jobs.push(writer.run(job, schedule.chain().cloned()));
                 }
-                (wake_at, is_caught_up) = (schedule.next_timeout(now), schedule.segment_at().is_none());
+                wake_at = schedule.next_timeout(now);
+                is_caught_up = schedule.segment_at().is_none();
             });
             tokio::select! {
                 Some(outcome) = jobs.next() => finished = Some(outcome),

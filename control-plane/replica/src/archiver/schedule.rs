@@ -164,7 +164,8 @@ impl Schedule {
                 let interval =
                     if later_epoch.is_some() { SUPERSEDED_SURVEY_INTERVAL } else { SURVEY_INTERVAL };
                 self.survey_at = now + interval.max(SURVEY_PAUSE_FACTOR * duration);
-                (self.later_epoch, self.fork) = (later_epoch, fork);
+                self.later_epoch = later_epoch;
+                self.fork = fork;
             }
             JobOutcome::BaseWritten(mut chain) => {
                 if self.chain.is_none() {
@@ -178,9 +179,13 @@ impl Schedule {
                         Arc::make_mut(&mut chain.segments).extend(later);
                         chain.end = old.end;
                     }
-                    None => (self.has_gap, self.jobs[Job::Segment as usize].failure) = (false, None),
+                    None => {
+                        self.has_gap = false;
+                        self.jobs[Job::Segment as usize].failure = None;
+                    }
                 }
-                (self.chain, self.needs_pruning) = (Some(chain), true);
+                self.chain = Some(chain);
+                self.needs_pruning = true;
             }
             JobOutcome::SegmentWritten(end, bytes) => {
                 let covered = end.header.name.after..end.header.name.last;

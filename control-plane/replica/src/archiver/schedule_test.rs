@@ -52,7 +52,8 @@ impl Leader {
 
     #[track_caller]
     fn pass(&mut self, ms: u64, expected: &[Job]) {
-        (self.now, self.time) = (self.now + Duration::from_millis(ms), self.time + ms);
+        self.now += Duration::from_millis(ms);
+        self.time += ms;
         let jobs: Vec<_> =
             std::iter::from_fn(|| self.schedule.poll_job(self.now, Millis(self.time))).collect();
         assert_eq!(jobs, expected);

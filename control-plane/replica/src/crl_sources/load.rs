@@ -207,7 +207,8 @@ impl CrlLoader {
     ) -> Result<(), Error> {
         let CrlFile { content, permit: _permit } = file;
         let VerifiedCrl { list, issuer, delta_url, skipped, scope } = self.verify(job, content).await?;
-        (job.config.issuer, outcome.delta_url) = (issuer, delta_url);
+        job.config.issuer = issuer;
+        outcome.delta_url = delta_url;
         outcome.warnings.extend(warnings(
             list.header(),
             &job.config,

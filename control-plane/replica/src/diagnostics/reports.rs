@@ -60,8 +60,8 @@ pub fn merge(mut sum: v1::ClientReport, other: v1::ClientReport) -> v1::ClientRe
     for event in events {
         match sum.history.iter_mut().find(|later| is_repeat(later, &event)) {
             Some(later) => {
-                (later.count, later.first_ms) =
-                    (later.count + event.count, later.first_ms.min(event.first_ms));
+                later.count += event.count;
+                later.first_ms = later.first_ms.min(event.first_ms);
             }
             None => sum.history.push(event),
         }

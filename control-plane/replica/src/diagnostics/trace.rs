@@ -104,7 +104,8 @@ async fn run(
         // The last update has a place reserved, so that skipped events are always reported.
         let has_room = is_last || updates.capacity() > 1;
         if (unreported > 0 || status != reported) && has_room && updates.try_send(update).is_ok() {
-            (reported, unreported) = (status, 0);
+            reported = status;
+            unreported = 0;
         }
         if is_last {
             break;

@@ -56,6 +56,13 @@ pub async fn run(
     }
 }
 
+/// The term and index after which a recovered log continues.
+#[derive(Clone, Copy)]
+struct RecoveryPoint {
+    term: u64,
+    index: u64,
+}
+
 /// Opens the log and runs its tasks until `stop`. See [`MessageLogHost::open`] for `recovery`.
 async fn host(
     cluster: &Arc<Cluster>,
@@ -66,7 +73,8 @@ async fn host(
     stop: CancellationToken,
 ) {
     let by_clock = cluster.state.clock.now().0.saturating_mul(INDEXES_PER_MS);
-    let recovery = recovery.map(|term| (term, by_clock.max(cluster.state.epoch().unwrap_or_default().0)));
+    let recovery = recovery
+        .map(|term| RecoveryPoint { term, index: by_clock.max(cluster.state.epoch().unwrap_or_default().0) });
     // Not cancelled by `stop`, because `MessageLogHost::release` can only close a fully opened log.
     let (hosted, stream_events) = match log.open(recovery).await {
         Ok(opened) => opened,
@@ -173,11 +181,10 @@ impl MessageLogHost {
     /// Opens the store and starts the group. The replica votes only after the data directory has recorded the
     /// store.
     ///
-    /// With `recovery`, this replica first becomes the only member, and the log continues after that term and
-    /// index.
+    /// With `recovery`, this replica first becomes the only member.
     async fn open(
         &self,
-        recovery: Option<(u64, u64)>,
+        recovery: Option<RecoveryPoint>,
     ) -> Result<(Arc<RunningMessageLog>, StreamEventReceiver), Error> {
         let workers =
             MessageLogRuntime::start("messages").map_err(|error| Error::Unavailable(error.to_string()))?;
@@ -191,7 +198,7 @@ impl MessageLogHost {
             Ok::<_, Error>(store)
         });
         let store = opened.await.map_err(|error| Error::Unavailable(error.to_string()))??;
-        if let Some((term, index)) = recovery {
+        if let Some(RecoveryPoint { term, index }) = recovery {
             let store = store.clone();
             let config = self.config.clone();
             let address = self.address.clone();

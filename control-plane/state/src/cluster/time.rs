@@ -205,7 +205,8 @@ impl ClusterTime {
     }
 
     fn verify(&mut self, offset: ClockOffset) {
-        (self.verified, self.floor) = (Some(offset), None);
+        self.verified = Some(offset);
+        self.floor = None;
     }
 
     /// As long as only a minority of the clocks is wrong, the true time lies between two bounds. The lower

@@ -230,8 +230,8 @@ impl CrlImport {
         let difference = EntryDifference::new(reader, source, self.list.entries(), mode)?;
         let removed = difference.changes.iter().filter(|entry| entry.reason.is_none()).count();
         if std::mem::take(&mut self.report.is_unchanged) {
-            (self.report.added, self.report.removed) =
-                ((difference.changes.len() - removed) as u64, removed as u64);
+            self.report.added = (difference.changes.len() - removed) as u64;
+            self.report.removed = removed as u64;
         }
         self.queue_batches(begun, difference.issuers(reader, source)?, KNOWN_BATCH_MAX, Effect::DenyIssuers);
         self.queue_changes(reader, source, begun, &difference.changes, &[Effect::Revoke, Effect::Hold])?;

@@ -217,8 +217,8 @@ impl ReferenceModel {
             TransitionTarget::Authority(index) => {
                 let authority = &mut self.authorities[index];
                 change(&mut authority.status);
-                (authority.changed, authority.holds_successors) =
-                    (self.step, holds(authority.holds_successors));
+                authority.changed = self.step;
+                authority.holds_successors = holds(authority.holds_successors);
             }
             TransitionTarget::Device(tenant, device) if transition != Transition::Delete => {
                 self.devices.get_mut(&(tenant, device)).into_iter().for_each(change);

@@ -153,7 +153,8 @@ fn a_time_that_stems_from_one_slow_clock_is_not_confirmed() {
 fn a_majority_moves_the_time_in_both_directions() {
     let mut world = ClockSimulation::new(3);
     for error in [40 * DAY, 0] {
-        (world.replicas[0].error, world.replicas[1].error) = (error, error);
+        world.replicas[0].error = error;
+        world.replicas[1].error = error;
         world.run(SECOND);
         assert_eq!(world.errors(), [error; 3]);
     }

@@ -107,7 +107,8 @@ async fn devices_in_state(
             continue;
         }
         found.devices.extend(page.devices.into_iter().filter(|device| device.state == state));
-        (found.revision, request.page_token) = (page.revision, page.next_page_token);
+        found.revision = page.revision;
+        request.page_token = page.next_page_token;
         if found.devices.len() == limit || request.page_token.is_empty() {
             break;
         }

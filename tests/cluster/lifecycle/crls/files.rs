@@ -87,7 +87,8 @@ async fn a_listed_intermediate_denies_everything_below_it() -> Result<()> {
     ensure!(ctl(&lab, "crl status").await?["uncovered_issuers"] == json!(["CN=Line"]));
 
     let stale = root.crl_with(5, [], |params| {
-        (params.this_update, params.next_update) = (date_time_ymd(2020, 1, 1), date_time_ymd(2020, 1, 2));
+        params.this_update = date_time_ymd(2020, 1, 1);
+        params.next_update = date_time_ymd(2020, 1, 2);
     })?;
     write(&lab, "ca.crl", stale)?;
     for (after, is_locked_out) in [("never", false), ("1h", true)] {

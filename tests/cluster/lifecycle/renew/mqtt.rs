@@ -101,7 +101,8 @@ async fn a_renewal_is_private_repeatable_and_keeps_the_names() -> Result<()> {
     ensure!(client.next_message().await?.topic.as_str() == ACCEPTED);
 
     let mut persistent = connect_persistent(&lab, &old).await?;
-    (publish.qos, publish.packet_id) = (QoS::ExactlyOnce, Some(PacketId::FIRST));
+    publish.qos = QoS::ExactlyOnce;
+    publish.packet_id = Some(PacketId::FIRST);
     publish.properties = Default::default();
     persistent.send(&Packet::Publish(publish)).await?;
     ensure!(persistent.next_message().await?.topic.as_str() == ACCEPTED);

@@ -102,7 +102,8 @@ fn an_acknowledged_change_that_was_never_applied_is_detected() {
     ));
     let log = log(&[(SUSPEND, 0), (REACTIVATE, 1)]);
     passes(&history(records.clone()), &log);
-    (records[2].responded, records[2].outcome) = (HistoryTime(6_000), done(30));
+    records[2].responded = HistoryTime(6_000);
+    records[2].outcome = done(30);
     assert_eq!(violated_rules(&history(records), &log), [HistoryRule::Effect]);
 }
 
@@ -323,7 +324,8 @@ fn service_after_a_completed_fence_is_detected() {
 fn a_reactivation_before_the_fence_allows_service() {
     let (mut records, log) = fenced();
     records.push(record(3, OperationRequest::Connect { broker: 1 }, 26..27, OperationOutcome::Served));
-    (records[1].invoked, records[1].responded) = (HistoryTime(21_000), HistoryTime(25_000));
+    records[1].invoked = HistoryTime(21_000);
+    records[1].responded = HistoryTime(25_000);
     passes(&history(records), &log);
 }
 

@@ -126,7 +126,8 @@ fn acknowledge_unapplied(run: &mut SimulatedRun, random: &mut SmallRng) -> Optio
     let number = pick(run, random, unknown)?;
     let revision = run.log.last()?.revision + 1;
     let record = &mut run.history.records[number];
-    (record.responded, record.outcome) = (record.invoked.plus(10), OperationOutcome::Done { revision });
+    record.responded = record.invoked.plus(10);
+    record.outcome = OperationOutcome::Done { revision };
     Some(HistoryRule::Effect)
 }
 
@@ -155,7 +156,8 @@ fn reorder(run: &mut SimulatedRun, random: &mut SmallRng) -> Option<HistoryRule>
     let second = pick(run, random, |_, record| is_done(record) && one.precedes(record))?;
     let other = run.history.records[second];
     let times = |from: OperationRecord, to: &mut OperationRecord| {
-        (to.invoked, to.responded) = (from.invoked, from.responded);
+        to.invoked = from.invoked;
+        to.responded = from.responded;
     };
     times(other, &mut run.history.records[first]);
     times(one, &mut run.history.records[second]);

@@ -253,7 +253,8 @@ impl ClusterSimulation {
         }
         let it = &mut self.brokers[usize::from(broker)];
         if !it.cut_off {
-            (it.view, it.fresh_until) = (self.head, self.now + LEASE);
+            it.view = self.head;
+            it.fresh_until = self.now + LEASE;
         }
         self.schedule(5..60, SimulationEvent::Grant(broker));
     }

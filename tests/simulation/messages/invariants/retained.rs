@@ -69,9 +69,10 @@ impl RetainedInvariant {
                     (self.acknowledged.get(&(client % 2, topic)).copied().unwrap_or_default(), state.own);
             }
             MqttPacket::Unsubscribe { topic, .. } => {
-                self.states
-                    .entry((link, topic))
-                    .and_modify(|state| (state.required, state.order) = (None, None));
+                self.states.entry((link, topic)).and_modify(|state| {
+                    state.required = None;
+                    state.order = None;
+                });
             }
             _ => {}
         }
@@ -166,7 +167,8 @@ impl Invariant for RetainedInvariant {
                 }
             }
             ObservedMessagingEvent::NodesChanged => {
-                (self.nodes_changed, self.routed) = (context.engine.now, BTreeMap::new());
+                self.nodes_changed = context.engine.now;
+                self.routed = BTreeMap::new();
             }
             ObservedMessagingEvent::Sent { link, client, packet } => {
                 self.handle_sent(link, client, packet, context);

@@ -35,7 +35,8 @@ impl ConfirmedSubscriptions {
         };
         let known = self.0.entry(key).or_insert(TrackedSubscription { client, claim, since });
         if known.claim <= claim {
-            (known.claim, known.since) = (claim, since.map(|since| known.since.unwrap_or(since)));
+            known.claim = claim;
+            known.since = since.map(|since| known.since.unwrap_or(since));
         }
     }
 

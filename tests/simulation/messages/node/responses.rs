@@ -221,9 +221,11 @@ impl SimulatedBroker {
         let known = self.links.get_mut(&link);
         match (known, outcome) {
             (Some(known), Outcome::Claimed { session, claim, is_present }) => {
-                (known.session, known.is_present) = (Some((session, claim)), is_present);
+                known.session = Some((session, claim));
+                known.is_present = is_present;
                 known.window = SendWindow::new(claim);
-                (known.since, known.merger.progress) = (position, SnapshotProgress::new(claim));
+                known.since = position;
+                known.merger.progress = SnapshotProgress::new(claim);
                 if is_present && connect.expiry_s > 0 {
                     return self.resume(engine, link);
                 }

@@ -47,7 +47,9 @@ impl DeviceBatch {
                 bail!("a claim failed: {outcome:?}")
             };
             ensure!(is_present == device.queue.is_some(), "the session of {} was lost", device.name);
-            (device.session, device.claim, since) = (session, claim, since.max(position.0));
+            device.session = session;
+            device.claim = claim;
+            since = since.max(position.0);
         }
         if self.0[0].queue.is_some() {
             self.resume(node, since).await?;
@@ -204,7 +206,9 @@ pub(super) async fn count_online(node: &SimulatedNode) -> Result<usize> {
         if page.next.is_empty() {
             return Ok(online);
         }
-        (request.after, request.at, request.is_current) = (page.next, page.at, false);
+        request.after = page.next;
+        request.at = page.at;
+        request.is_current = false;
     }
 }
 

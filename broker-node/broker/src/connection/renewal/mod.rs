@@ -10,7 +10,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use prometheus_client::metrics::counter::Counter;
 use revoq_credentials::limits::CSR_BYTES_MAX;
-use revoq_credentials::{Principal, TenantName};
+use revoq_credentials::{Principal, QualifiedDevice, TenantName};
 use revoq_mqtt::ClientId;
 use revoq_overload::Share;
 use revoq_proto::cause::CauseCode;
@@ -161,7 +161,8 @@ impl MqttServer {
         };
         counter.inc();
         if let Err(error) = result {
-            let device = client.and_then(|client| Some((client.tenant.clone(), client.device.clone()?)));
+            let device =
+                client.and_then(|client| Some(QualifiedDevice::new(&client.tenant, client.device.as_ref()?)));
             self.record_rejection(
                 address,
                 client_id,

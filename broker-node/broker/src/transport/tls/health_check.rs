@@ -9,10 +9,11 @@ const ALERT_SIZE: usize = 2;
 /// The size of an empty Certificate message and a Finished message, with SHA-256 and with SHA-384.
 const ANONYMOUS_FLIGHT_SIZES: [usize; 2] = [8 + 36, 8 + 52];
 /// The `ssl-hello-chk` of `haproxy` sends an SSL 3.0 `ClientHello` with this text in place of random bytes.
-const HAPROXY_MARK: (usize, &[u8]) = (15, b"HAPROXYSSLCHK");
+const HAPROXY_MARK: &[u8] = b"HAPROXYSSLCHK";
+const HAPROXY_MARK_OFFSET: usize = 15;
 
 pub(super) fn is_hello_check(hello: &[u8]) -> bool {
-    hello.get(HAPROXY_MARK.0..).is_some_and(|random| random.starts_with(HAPROXY_MARK.1))
+    hello.get(HAPROXY_MARK_OFFSET..).is_some_and(|random| random.starts_with(HAPROXY_MARK))
 }
 
 /// Follows the sizes of the records that a peer sends. A TLS 1.3 peer without a certificate finishes its side
@@ -37,7 +38,8 @@ impl RecordSizes {
             let skipped = self.left.min(u16::try_from(bytes.len()).unwrap_or(u16::MAX));
             self.left -= skipped;
             let Some((byte, rest)) = bytes[usize::from(skipped)..].split_first() else { return };
-            (self.header[usize::from(self.filled)], bytes) = (*byte, rest);
+            self.header[usize::from(self.filled)] = *byte;
+            bytes = rest;
             self.filled += 1;
             if usize::from(self.filled) == HEADER_SIZE {
                 self.begin_record();
@@ -47,7 +49,8 @@ impl RecordSizes {
 
     fn begin_record(&mut self) {
         let [kind, _, _, high, low] = self.header;
-        (self.filled, self.left) = (0, u16::from_be_bytes([high, low]));
+        self.filled = 0;
+        self.left = u16::from_be_bytes([high, low]);
         let size = usize::from(self.left).saturating_sub(OVERHEAD);
         if kind == APPLICATION_DATA && size != ALERT_SIZE {
             let total = usize::from(self.plaintext) + size;

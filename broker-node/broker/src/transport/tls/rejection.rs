@@ -7,7 +7,7 @@
 use std::future::Future;
 use std::sync::{Arc, OnceLock};
 
-use revoq_credentials::{DeviceName, Fingerprint, Principal, TenantName};
+use revoq_credentials::{Fingerprint, Principal, QualifiedDevice};
 use rustls::Error;
 
 use super::records::LargeMessage;
@@ -20,7 +20,7 @@ tokio::task_local! {
 /// The details of one handshake, recorded in case it fails.
 #[derive(Debug, Default)]
 pub(crate) struct CertificateRejection {
-    device: OnceLock<(TenantName, DeviceName)>,
+    device: OnceLock<QualifiedDevice>,
     certificate: OnceLock<Fingerprint>,
     error: OnceLock<Error>,
     large_message: OnceLock<LargeMessage>,
@@ -36,7 +36,7 @@ impl CertificateRejection {
     }
 
     /// Returns the certificate's device, if one of our authorities issued it.
-    pub(crate) fn device(&self) -> Option<(TenantName, DeviceName)> {
+    pub(crate) fn device(&self) -> Option<QualifiedDevice> {
         self.device.get().cloned()
     }
 
@@ -69,7 +69,7 @@ pub(crate) fn spawn(task: impl Future<Output = ()> + Send + 'static) {
 
 /// Records the device whose certificate the client presents.
 pub(super) fn record_device(principal: &Principal) {
-    let device = principal.device.clone().map(|device| (principal.tenant.clone(), device));
+    let device = principal.qualified_device();
     // Outside a handshake, nothing needs the record.
     let _ = HERE.try_with(|current| device.map(|device| current.device.set(device)));
 }

@@ -111,7 +111,8 @@ impl TlsSocket {
 
     /// Marks the handshake as complete. Held bytes are now sent with the next write or flush.
     pub(crate) fn open(&mut self) {
-        (self.phase, self.outgoing) = (TlsSocketPhase::Open, None);
+        self.phase = TlsSocketPhase::Open;
+        self.outgoing = None;
     }
 
     /// Returns whether the peer sent nothing before the handshake failed.

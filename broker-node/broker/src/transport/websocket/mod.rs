@@ -97,7 +97,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> WebSocket<S> {
             let payload = match self.reader.decode(&mut buffer[..count]) {
                 Ok(payload) => payload,
                 Err(fault) => {
-                    (self.code, self.is_broken) = (fault.code(), true);
+                    self.code = fault.code();
+                    self.is_broken = true;
                     return Poll::Ready(Err(io::Error::new(io::ErrorKind::InvalidData, fault)));
                 }
             };
@@ -149,7 +150,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> WebSocket<S> {
         let mut slices = [IoSlice::new(&[]); 2 * FRAMES_MAX];
         for (frame, slices) in frames.iter().zip(slices.chunks_exact_mut(2)) {
             let (payload, rest) = bytes.split_at(frame.left.min(bytes.len()));
-            (slices[0], slices[1]) = (IoSlice::new(frame.head()), IoSlice::new(payload));
+            slices[0] = IoSlice::new(frame.head());
+            slices[1] = IoSlice::new(payload);
             bytes = rest;
         }
         Pin::new(&mut self.io).poll_write_vectored(cx, &slices[..2 * frames.len()])

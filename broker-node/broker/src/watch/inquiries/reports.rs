@@ -73,7 +73,8 @@ impl Responder {
         }
         let counts = counts?;
         let live = self.live_connections(key);
-        (report.recent, report.total) = (Some(counts.recent(self.now)), Some(counts.total()));
+        report.recent = Some(counts.recent(self.now));
+        report.total = Some(counts.total());
         report.connections_count = live.len() as u64;
         if query.with_history {
             let described: Vec<_> =
@@ -95,7 +96,8 @@ impl Responder {
         let mut session = describe(&self.context, entry);
         let mut unacknowledged = None;
         if with_activity && let Some(inspection) = request(&self.context.access.history, entry, None).await {
-            (session.activity, unacknowledged) = (Some(inspection.activity), inspection.unacknowledged);
+            session.activity = Some(inspection.activity);
+            unacknowledged = inspection.unacknowledged;
         }
         let stalled = unacknowledged.filter(|(_, since)| since.0 + STALLED_MS <= self.now);
         let stall = stalled.map(|(count, since)| v1::ClientEvent {

@@ -150,7 +150,8 @@ impl AuditLogReader<'_> {
         while (list.items.len() as u64) < limit {
             let wanted = (limit - list.items.len() as u64).min(PAGE_SIZE.into());
             let page = self.page(after, u32::try_from(wanted).expect("at most a page")).await?;
-            (list.revision, list.last) = (Some(page.revision), Some(page.last));
+            list.revision = Some(page.revision);
+            list.last = Some(page.last);
             // A replica of release 0.1.0 does not report how far it scanned.
             let until = page.entries.last().map_or(page.until, |newest| page.until.max(newest.number));
             list.items.extend(page.entries.into_iter().map(AuditEntry::from));

@@ -177,7 +177,8 @@ async fn until_empty(api: &ControlPlaneClient, name: &str, limit: Duration) -> b
             if left == 0 && !is_first {
                 return true;
             }
-            (pause, is_first) = (Duration::from_millis(status.lease_ms / 2), false);
+            pause = Duration::from_millis(status.lease_ms / 2);
+            is_first = false;
         }
         sleep(pause).await;
     }

@@ -207,7 +207,8 @@ impl AuditReplayResult {
     }
 
     fn record_response(&mut self, response: v1::ReplayResponse) {
-        (self.until, self.unfinished_total) = (response.until, response.unfinished_total);
+        self.until = response.until;
+        self.unfinished_total = response.unfinished_total;
         self.submitted = self.submitted.max(response.submitted);
         self.unfinished.extend(response.unfinished.into_iter().map(|left| {
             let v1::replay_response::Unfinished { number, action, subject, reason } = left;

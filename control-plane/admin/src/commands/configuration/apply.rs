@@ -154,7 +154,8 @@ async fn plan_and_apply(
         warnings.into_inner().into_iter().filter(|text| !report.warnings.contains(text)).collect();
     app.warn(&new);
     report.warnings.extend(new);
-    (report.revision, report.applied) = (done?, true);
+    report.revision = done?;
+    report.applied = true;
     let confirmed = steps::wait(&api).await;
     let printed = app.output.document_or_text(&report, || report.result());
     confirmed.and(printed)

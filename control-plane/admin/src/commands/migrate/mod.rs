@@ -76,8 +76,8 @@ pub async fn run(app: &mut CommandContext<'_>, command: ImportCommand) -> Result
     let mut wider_access = Vec::new();
     if findings.errors.is_empty() {
         let cluster = state::read(&api, &tenant).await?;
-        (batches, wider_access) =
-            (steps::plan(&source, &cluster), conflicts::wider_access(&source, &cluster));
+        batches = steps::plan(&source, &cluster);
+        wider_access = conflicts::wider_access(&source, &cluster);
         if arguments.no_bridges {
             bridges::skip_all(&source, &mut findings);
         } else {
@@ -120,7 +120,8 @@ pub async fn run(app: &mut CommandContext<'_>, command: ImportCommand) -> Result
         // Only now, so that no node opens these listeners before the policies exist.
         files::write(&arguments.out, &source.broker_config, files::PUBLIC, true)?;
         let bridged = apply::run_bridges(&api, tenant.as_str(), &bridge_plans, &mut report.findings).await?;
-        (report.revision, report.applied) = (report.revision.max(bridged), true);
+        report.revision = report.revision.max(bridged);
+        report.applied = true;
         app.output.document_or_text(&report, || report.result())?;
     }
     app.warn(&report.findings.warnings());

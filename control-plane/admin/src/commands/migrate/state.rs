@@ -99,7 +99,8 @@ async fn read_policies(
         if policy.text.is_empty() && ClusterState::needs_text(&policy.name) {
             let request = v1::PolicyName { tenant: tenant.into(), name: policy.name };
             let shown = api.read(request, rpc!(PoliciesClient::show)).await?;
-            (policy, clients) = (shown.policy.ok_or(Error::IncompleteResponse("the policy"))?, shown.clients);
+            policy = shown.policy.ok_or(Error::IncompleteResponse("the policy"))?;
+            clients = shown.clients;
         }
         state.policies.insert(policy.name, (policy.text, clients));
     }

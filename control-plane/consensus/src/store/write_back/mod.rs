@@ -367,7 +367,8 @@ impl WriteBackGuard<'_> {
             dirty.rows.frozen = RowChanges::default();
             dirty.state_meta.applied == frozen.state_meta.applied
         });
-        (published.frozen, published.pinned) = (None, Weak::new());
+        published.frozen = None;
+        published.pinned = Weak::new();
         published.cached_bytes = self.cache.bytes();
         published.flushes += 1;
         published.flushed_rows += frozen.rows.active.len() as u64;

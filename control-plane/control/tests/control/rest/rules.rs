@@ -193,7 +193,8 @@ async fn any_replica_repeats_the_response_to_any_change() -> Result<()> {
     let (_, first) = client.post(2, path, "key", &body).await?;
     ensure!(first["key_pem"].is_string() && first["repeated"].is_null(), "{first}");
     let mut expected = first;
-    (expected["key_pem"], expected["repeated"]) = (Value::Null, json!(true));
+    expected["key_pem"] = Value::Null;
+    expected["repeated"] = json!(true);
     for n in 0..3 {
         assert_eq!(client.post(n, path, "key", &body).await?.1, expected);
     }

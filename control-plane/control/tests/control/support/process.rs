@@ -6,6 +6,7 @@ use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
 use anyhow::{Context, Result};
+use revoq_control::Join;
 use revoq_proto::client::{Options, Tls, endpoint};
 use revoq_proto::context::Bundle;
 use revoq_proto::v1;
@@ -25,7 +26,7 @@ pub(crate) struct ReplicaProcess {
 
 impl ReplicaProcess {
     /// Starts a replica with the data directory `data`. `join` is a join token and the address to join.
-    pub(crate) fn start(data: &Path, name: &str, join: Option<(&str, &str)>) -> Result<ReplicaProcess> {
+    pub(crate) fn start(data: &Path, name: &str, join: Option<&Join>) -> Result<ReplicaProcess> {
         ReplicaProcess::spawn(data, &mut Command::new(env!("CARGO_BIN_EXE_revoq-control")), name, join)
     }
 
@@ -33,7 +34,7 @@ impl ReplicaProcess {
     pub(crate) fn start_limited(
         data: &Path,
         name: &str,
-        join: Option<(&str, &str)>,
+        join: Option<&Join>,
         limit: &str,
     ) -> Result<ReplicaProcess> {
         let mut command = Command::new("sh");
@@ -42,18 +43,13 @@ impl ReplicaProcess {
         ReplicaProcess::spawn(data, command.arg(env!("CARGO_BIN_EXE_revoq-control")), name, join)
     }
 
-    fn spawn(
-        data: &Path,
-        command: &mut Command,
-        name: &str,
-        join: Option<(&str, &str)>,
-    ) -> Result<ReplicaProcess> {
+    fn spawn(data: &Path, command: &mut Command, name: &str, join: Option<&Join>) -> Result<ReplicaProcess> {
         let log = data.with_extension("log");
         command
             .args(["--name", name, "--listen", "127.0.0.1:0", "--http-listen", "127.0.0.1:0", "--data"])
             .arg(data);
-        if let Some((token, at)) = join {
-            command.args(["--join-token", token, "--join-endpoints", at]);
+        if let Some(Join { token, endpoints }) = join {
+            command.args(["--join-token", token, "--join-endpoints", &endpoints.join(",")]);
         }
         let file = File::options().create(true).append(true).open(&log)?;
         let child = command.stdin(Stdio::null()).stdout(file.try_clone()?).stderr(file).spawn()?;
@@ -103,11 +99,11 @@ impl ProcessCluster {
             let name = format!("replica-{n}");
             let process = match n {
                 0 => ReplicaProcess::start(&data, &name, None)?,
-                _ => ReplicaProcess::start(
-                    &data,
-                    &name,
-                    Some((&processes.token().await?, &address(&processes.data(0))?)),
-                )?,
+                _ => {
+                    let endpoints = vec![address(&processes.data(0))?];
+                    let join = Join { token: processes.token().await?, endpoints };
+                    ReplicaProcess::start(&data, &name, Some(&join))?
+                }
             };
             processes.running.push(Some(process));
             let address = until("the replica has an address", async || Ok(address(&data).ok())).await?;

@@ -77,7 +77,8 @@ fn make_room(
     for rows in [1, STEP_ROWS] {
         let from = keys::queued(tenant, row.number, row.first);
         for (key, bytes) in transaction.scan(&from, &to, rows)? {
-            (row.first, row.before) = (keys::last_number(&key)?, decode_row(&key, &bytes)?);
+            row.first = keys::last_number(&key)?;
+            row.before = decode_row(&key, &bytes)?;
             if row.count - row.before <= enough {
                 return Ok(());
             }

@@ -125,7 +125,8 @@ impl AdminOperations {
             let mut hash = GENESIS;
             while let entries @ [_, ..] = &query::audit(&reader, after, VERIFY_PAGE_SIZE)?[..] {
                 for entry in entries {
-                    (after, hash) = (entry.number, entry.hash);
+                    after = entry.number;
+                    hash = entry.hash;
                     if let Err(fault) = verifier.check(entry) {
                         return Ok(AuditVerification::Broken(fault.to_string()));
                     }

@@ -185,7 +185,8 @@ fn with_defaults(
 ) -> (v1::ConfigureBridgeRequest, v1::BridgeOptions) {
     let mut request = declared.bridge.unwrap_or_default();
     let mut options = declared.options.unwrap_or_default();
-    (request.tenant, request.name) = (target.tenant.to_string(), target.name.clone());
+    request.tenant = target.tenant.to_string();
+    request.name = target.name.clone();
     let v1::ConfigureBridgeRequest { url, protocol, client_id, username, certificate, ca, .. } = &mut request;
     for text in
         [url, protocol, client_id, username, certificate, ca, &mut options.alpn, &mut options.state_topic]

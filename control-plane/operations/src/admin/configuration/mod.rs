@@ -218,7 +218,8 @@ impl<'a> Plan<'a> {
         match compared {
             Ok(None) => {}
             Ok(Some(Difference { before, after, secrets, commit })) => {
-                (result.before, result.after) = (before.map(named), after.map(named));
+                result.before = before.map(named);
+                result.after = after.map(named);
                 result.changed_secrets = secrets.into_iter().map(str::to_owned).collect();
                 self.commits.push((self.results.len(), commit));
             }

@@ -1,7 +1,5 @@
 //! Collects the facts about one client.
 
-use revoq_proto::cause::CauseCode;
-use revoq_replica::brokers::sessions::SessionFilter;
 use std::collections::BTreeSet;
 
 use revoq_api::{AdminAction, AuthenticatedCaller};
@@ -9,9 +7,11 @@ use revoq_consensus::StateReader;
 use revoq_credentials::policy::ClientLimits;
 use revoq_credentials::{Device, Millis, State, TenantName};
 use revoq_message_log::{Client, query as log};
+use revoq_proto::cause::CauseCode;
 use revoq_proto::convert::parse;
 use revoq_proto::current as v1;
 use revoq_replica::Error;
+use revoq_replica::brokers::sessions::SessionFilter;
 use revoq_replica::diagnostics::reports::{self, Detail};
 use revoq_replica::diagnostics::stored::of_client as stored_findings;
 use revoq_replica::diagnostics::unrecorded;
@@ -23,7 +23,7 @@ use super::remedies::CurrentRules;
 use super::{existing_device, keys_of, lists, problems, status};
 use crate::admin::AdminOperations;
 use crate::admin::certificates::shared_devices::{self, SharedDevice};
-use crate::admin::sessions::persistent::CredentialAndMessageState;
+use crate::admin::sessions::persistent::{CountingBudget, CredentialAndMessageState};
 use crate::admin::token_mask::TokenMask;
 
 /// The most connections, and the most persistent sessions, in a diagnosis.
@@ -33,7 +33,7 @@ const CLIENT_ID_SESSIONS: u32 = 5;
 /// The most events in a diagnosis.
 const EVENTS_MAX: usize = 200; // limit: diagnostics
 /// The queued messages, and their bytes, that are counted for all sessions together.
-const BACKLOG_COUNTED_MAX: (usize, u64) = (10_000, 32 * 1024 * 1024);
+const BACKLOG_COUNTED_MAX: CountingBudget = CountingBudget { messages: 10_000, bytes: 32 * 1024 * 1024 };
 
 impl AdminOperations {
     pub(crate) async fn diagnose(
@@ -141,9 +141,7 @@ fn conclude(
 ) -> Result<(), Error> {
     let status = match bridge_status(rules.reader, device.filter(|_| !diagnosis.is_connected))? {
         Some(text) => text.into(),
-        None => {
-            status::explain(rules.client, device.map(|own| (own.status.state, rules.verdicts)), diagnosis)
-        }
+        None => status::explain(rules.client, device.map(|own| own.status.state), rules.verdicts, diagnosis),
     };
     let mut found =
         problems::list(rules.client, status.problem, diagnosis, &|event| rules.have_remedied(event));
@@ -151,7 +149,9 @@ fn conclude(
     let expired = expired.filter(|expired| device.is_some_and(|own| own.created.0 <= expired.time));
     found.extend(expired.and_then(|expired| problems::expired_session(&expired, diagnosis)));
     found.extend(shared_device(rules.reader, device, rules.now)?);
-    (diagnosis.status, diagnosis.typed_cause, diagnosis.problems) = (status.text, status.cause, found);
+    diagnosis.status = status.text;
+    diagnosis.typed_cause = status.cause;
+    diagnosis.problems = found;
     Ok(())
 }
 

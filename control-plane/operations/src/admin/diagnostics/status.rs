@@ -43,10 +43,11 @@ fn offline(cause: impl Into<Cause>, because: &str, next_step: &str) -> Connectio
     }
 }
 
-/// `device` is `None` for an anonymous client.
+/// `device` is the device's state, or `None` for an anonymous client.
 pub(super) fn explain(
     client: &v1::ClientName,
-    device: Option<(State, Verdicts<'_>)>,
+    device: Option<State>,
+    verdicts: Verdicts<'_>,
     facts: &v1::Diagnosis,
 ) -> ConnectionStatus {
     if let Some(session) = facts.connections.first().and_then(|newest| newest.session.as_ref()) {
@@ -63,8 +64,8 @@ pub(super) fn explain(
             .into();
     }
     let is_new = facts.history.first().is_some_and(awaits_approval);
-    let denied = device.and_then(|(state, verdicts)| denial(client, state, verdicts, is_new));
-    denied.unwrap_or_else(|| last_attempt(client, device.map(|(_, verdicts)| verdicts), facts))
+    let denied = device.and_then(|state| denial(client, state, verdicts, is_new));
+    denied.unwrap_or_else(|| last_attempt(client, device.map(|_| verdicts), facts))
 }
 
 /// Returns the status if no credential of the device would be accepted. `is_new` says that a
@@ -280,7 +281,7 @@ mod tests {
     fn cause(state: State, verdicts: Verdicts<'_>, mut facts: v1::Diagnosis) -> String {
         facts.history.iter_mut().for_each(complete_event);
         let ConnectionStatus { text: status, problem, .. } =
-            explain(&Default::default(), Some((state, verdicts)), &v1::Diagnosis { time_ms: NOW, ..facts });
+            explain(&Default::default(), Some(state), verdicts, &v1::Diagnosis { time_ms: NOW, ..facts });
         assert!(problem.is_some(), "{status} has no next step");
         status.strip_prefix("Not connected: ").expect("the prefix is present").to_owned()
     }

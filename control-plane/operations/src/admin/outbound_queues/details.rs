@@ -60,7 +60,8 @@ fn describe(
     if let Some(subscription) = log::subscription(messages, &id)? {
         let totals =
             log::set_aside_totals(messages, QueueRef { tenant: &id.tenant, number: subscription.queue })?;
-        (details.set_aside, details.set_aside_evicted) = (totals.messages, totals.evicted);
+        details.set_aside = totals.messages;
+        details.set_aside_evicted = totals.evicted;
         let losses = subscription.progress.bridge.and_then(|bridge| bridge.possible_losses);
         details.possible_losses = losses
             .into_iter()

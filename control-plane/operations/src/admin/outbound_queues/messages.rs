@@ -311,7 +311,8 @@ fn list(mut after: Position, next: NextMessage<'_>) -> Result<Listed, ReadError>
             size: payload.len() as u64,
             payload: payload.slice(..payload.len().min(LISTED_PAYLOAD_BYTES_MAX)),
         };
-        (after, bytes) = (stored.position, bytes + stored.message.size() + reason.len());
+        after = stored.position;
+        bytes += stored.message.size() + reason.len();
         listed.push((stored.position, message, reason));
     }
     Ok((listed, false))

@@ -7,12 +7,24 @@ use revoq_rows::{ReadError, Reader};
 use revoq_state::query::{self, AdmissionEvaluator, renewals};
 use revoq_state::revocation::crl;
 
+/// The state of something that a credential depends on.
+pub(crate) struct InheritedState {
+    /// For example, `device default/pump-7`.
+    pub(crate) source: String,
+    pub(crate) state: State,
+}
+
+impl InheritedState {
+    pub(crate) fn new(source: String, state: State) -> InheritedState {
+        InheritedState { source, state }
+    }
+}
+
 /// A credential with any denial that it inherits.
 pub(crate) struct WithInheritedDenial<T> {
     pub(crate) item: T,
-    /// The source of the denial, such as `device default/pump-7`, and its state. Set only if that state is
-    /// more restrictive than the credential's own.
-    pub(crate) denied_by: Option<(String, State)>,
+    /// Set only if its state is more restrictive than the credential's own.
+    pub(crate) denied_by: Option<InheritedState>,
 }
 
 pub(crate) fn certificate(
@@ -22,15 +34,27 @@ pub(crate) fn certificate(
 ) -> Result<WithInheritedDenial<Certificate>, ReadError> {
     let mut above = tenant_and_device_states(reader, &certificate.tenant, &certificate.device)?;
     let principal = admissions.principal(&DeviceCredential::Certificate(Box::new(certificate.clone())))?;
-    above
-        .extend(admissions.view().path_denial(&principal).map(|denial| (denial.to_string(), denial.state())));
+    above.extend(
+        admissions
+            .view()
+            .path_denial(&principal)
+            .map(|denial| InheritedState::new(denial.to_string(), denial.state())),
+    );
     let holds =
         query::crls::listings(reader, &certificate.id)?.into_iter().filter(crl::CertificateListing::is_hold);
-    above.extend(holds.map(|hold| (crl::subject(&certificate.tenant, &hold.source), State::Suspended)));
+    above.extend(
+        holds.map(|hold| {
+            InheritedState::new(crl::subject(&certificate.tenant, &hold.source), State::Suspended)
+        }),
+    );
     let predecessor = renewals::denied_predecessor(reader, &certificate.id)?;
-    above.extend(predecessor.map(|(id, status)| (format!("predecessor {id}"), status.state)));
+    above.extend(
+        predecessor.map(|(id, status)| InheritedState::new(format!("predecessor {id}"), status.state)),
+    );
     let of_lineage = admissions.view().predecessor_denial(&principal);
-    above.extend(of_lineage.map(|denial| (format!("predecessor's {denial}"), denial.state())));
+    above.extend(
+        of_lineage.map(|denial| InheritedState::new(format!("predecessor's {denial}"), denial.state())),
+    );
     let denied_by = most_restrictive_denial(certificate.status.state, above);
     Ok(WithInheritedDenial { item: certificate, denied_by })
 }
@@ -55,19 +79,19 @@ fn tenant_and_device_states(
     reader: &dyn Reader,
     tenant: &TenantName,
     device: &DeviceName,
-) -> Result<Vec<(String, State)>, ReadError> {
+) -> Result<Vec<InheritedState>, ReadError> {
     let of_tenant = query::tenant(reader, tenant)?.map(|tenant| tenant.status.state);
     let of_device = query::device(reader, tenant, device)?.map(|device| device.status.state);
     Ok(vec![
-        (format!("tenant {tenant}"), of_tenant.unwrap_or(State::Deleted)),
-        (format!("device {tenant}/{device}"), of_device.unwrap_or(State::Deleted)),
+        InheritedState::new(format!("tenant {tenant}"), of_tenant.unwrap_or(State::Deleted)),
+        InheritedState::new(format!("device {tenant}/{device}"), of_device.unwrap_or(State::Deleted)),
     ])
 }
 
 /// Returns the most restrictive denial, if it is more restrictive than `own`. The first one wins a tie.
-fn most_restrictive_denial(own: State, above: Vec<(String, State)>) -> Option<(String, State)> {
-    let denied = above.into_iter().rev().filter(|(_, state)| state.is_denied() && *state > own);
-    denied.max_by_key(|(_, state)| *state)
+fn most_restrictive_denial(own: State, above: Vec<InheritedState>) -> Option<InheritedState> {
+    let denied = above.into_iter().rev().filter(|above| above.state.is_denied() && above.state > own);
+    denied.max_by_key(|above| above.state)
 }
 
 impl From<WithInheritedDenial<Certificate>> for v1::Certificate {
@@ -92,8 +116,8 @@ impl From<WithInheritedDenial<Token>> for v1::Token {
 }
 
 /// Encodes the source of an inherited denial and the resulting effective state.
-fn denied_by(denial: Option<(String, State)>) -> (String, i32) {
-    denial.map_or_else(Default::default, |(subject, state)| (subject, v1::State::from(state).into()))
+fn denied_by(denial: Option<InheritedState>) -> (String, i32) {
+    denial.map_or_else(Default::default, |denial| (denial.source, v1::State::from(denial.state).into()))
 }
 
 #[cfg(test)]
@@ -103,8 +127,9 @@ mod tests {
     #[test]
     fn the_first_most_restrictive_denial_is_reported() {
         use State::{Active, Revoked, Suspended};
-        let above =
-            |states: &[State]| states.iter().zip(0..).map(|(state, n)| (format!("{n}"), *state)).collect();
+        let above = |states: &[State]| {
+            states.iter().zip(0..).map(|(state, n)| InheritedState::new(format!("{n}"), *state)).collect()
+        };
         for (own, states, expected) in [
             (Active, &[Active, Active][..], None),
             (Active, &[Active, Suspended], Some(("1", Suspended))),
@@ -114,7 +139,7 @@ mod tests {
             (Revoked, &[Suspended], None),
         ] {
             let worst = most_restrictive_denial(own, above(states));
-            let worst = worst.as_ref().map(|(subject, state)| (subject.as_str(), *state));
+            let worst = worst.as_ref().map(|worst| (worst.source.as_str(), worst.state));
             assert_eq!(worst, expected, "{own} {states:?}");
         }
     }

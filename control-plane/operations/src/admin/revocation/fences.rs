@@ -77,7 +77,8 @@ async fn with_earlier_parts(
 /// approximate number.
 fn without_counts(mut update: v1::FenceUpdate) -> v1::FenceUpdate {
     for node in &mut update.nodes {
-        (node.sessions_cut, node.gate_micros) = (0, 0);
+        node.sessions_cut = 0;
+        node.gate_micros = 0;
     }
     update
 }

@@ -6,7 +6,7 @@ use revoq_message_log::{Client, query as log};
 use revoq_replica::Error;
 use revoq_replica::blocking::run_blocking;
 
-use super::persistent::{BYTES_COUNTED_MAX, MESSAGES_COUNTED_MAX, SESSIONS_NOT_IN_LOG, SESSIONS_SCANNED_MAX};
+use super::persistent::{CountingBudget, SESSIONS_NOT_IN_LOG, SESSIONS_SCANNED_MAX};
 use crate::admin::{AdminOperations, ensure_tenant_exists};
 
 const ROWS: usize = 100;
@@ -34,7 +34,7 @@ impl AdminOperations {
                 log::offline_page(&states.messages, tenant, after.as_ref(), ROWS, SESSIONS_SCANNED_MAX)?;
             let mut sessions = Vec::new();
             for (device, id) in &page.clients {
-                let mut budget = (MESSAGES_COUNTED_MAX / ROWS, BYTES_COUNTED_MAX / ROWS as u64);
+                let mut budget = CountingBudget::share_of_page(ROWS);
                 sessions.extend(states.describe(&Client { tenant, device, id }, &mask, &mut budget, now)?);
             }
             // A client ID can be an access token, which must not appear in a URL.

@@ -17,7 +17,7 @@ use revoq_rows::{ReadError, Reader};
 use revoq_state::query;
 
 use crate::access::{AccessTarget, AuthorizationProof};
-use crate::admin::revocation::effective_state;
+use crate::admin::revocation::effective_state::{self, InheritedState};
 use crate::admin::token_mask::{TokenMask, masked_token};
 use crate::admin::{AdminOperations, pages};
 
@@ -26,15 +26,28 @@ const SESSIONS_MAX: usize = 20;
 /// The maximum number of sessions scanned per page.
 pub(super) const SESSIONS_SCANNED_MAX: usize = 200_000;
 /// The maximum number of queued messages counted per page.
-pub(super) const MESSAGES_COUNTED_MAX: usize = 100_000;
+const MESSAGES_COUNTED_MAX: usize = 100_000;
 /// The maximum number of queued bytes counted per page.
-pub(super) const BYTES_COUNTED_MAX: u64 = 256 * 1024 * 1024;
+const BYTES_COUNTED_MAX: u64 = 256 * 1024 * 1024;
 /// The maximum number of subscriptions listed per session.
 const SUBSCRIPTIONS_LISTED_MAX: usize = 100;
 /// The maximum total size of the listed filters.
 const FILTER_BYTES_LISTED_MAX: usize = 64 * 1024;
 /// A connected client is reported as slow if a message stays unacknowledged for longer than this.
 const SLOW_ACK_THRESHOLD: Duration = Duration::from_secs(2);
+
+/// How much more of the sessions' backlogs a request may read in order to count them.
+pub(crate) struct CountingBudget {
+    pub(crate) messages: usize,
+    pub(crate) bytes: u64,
+}
+
+impl CountingBudget {
+    /// Returns one of `shares` equal parts of a page's budget.
+    pub(super) fn share_of_page(shares: usize) -> CountingBudget {
+        CountingBudget { messages: MESSAGES_COUNTED_MAX / shares, bytes: BYTES_COUNTED_MAX / shares as u64 }
+    }
+}
 
 pub(crate) const SESSIONS_NOT_IN_LOG: &str = "this cluster keeps sessions in the memory of broker nodes, which \
     cannot list them: the metric revoq_broker_sessions_away counts them, and a client can discard its own \
@@ -109,12 +122,7 @@ impl AdminOperations {
         let mask = self.token_mask().await;
         let describe = move |one: &v1::Session| {
             let client = Client { tenant: &one.tenant, device: &one.device, id: &one.client_id };
-            states.describe(
-                &client,
-                &mask,
-                &mut (MESSAGES_COUNTED_MAX / count, BYTES_COUNTED_MAX / count as u64),
-                now,
-            )
+            states.describe(&client, &mask, &mut CountingBudget::share_of_page(count), now)
         };
         run_blocking(move || connections.iter().map(describe).collect()).await
     }
@@ -172,7 +180,7 @@ impl AdminOperations {
         let request = request.clone();
         let mask = self.token_mask().await;
         let found = run_blocking(move || {
-            states.describe(&client(&request), &mask, &mut (MESSAGES_COUNTED_MAX, BYTES_COUNTED_MAX), now)
+            states.describe(&client(&request), &mask, &mut CountingBudget::share_of_page(1), now)
         });
         Ok(found.await?.filter(|found| number == 0 || found.session == number))
     }
@@ -262,7 +270,7 @@ impl CredentialAndMessageState {
         // An empty token precedes every tenant.
         let from = SessionSearchCursor::from(criteria.page_token.as_str());
         let mut scan_budget = SESSIONS_SCANNED_MAX;
-        let mut counted = (MESSAGES_COUNTED_MAX, BYTES_COUNTED_MAX);
+        let mut counted = CountingBudget::share_of_page(1);
         let tenants = match tenant {
             Some(tenant) => vec![tenant.to_string()],
             None => log::tenants(&self.messages)?,
@@ -300,22 +308,22 @@ impl CredentialAndMessageState {
         Ok(found)
     }
 
-    /// Describes a client's session, without tokens. The client's ID may be masked. `messages` and `bytes` are the
-    /// remaining budget for counting backlogs.
+    /// Describes a client's session, without tokens. The client's ID may be masked.
     pub(crate) fn describe(
         &self,
         client: &Client<'_>,
         mask: &TokenMask,
-        (messages, bytes): &mut (usize, u64),
+        budget: &mut CountingBudget,
         now: Millis,
     ) -> Result<Option<v1::KeptSession>, Error> {
         let id = mask.real_id(self, client)?;
         let client = &Client { id: &id, ..*client };
         let Some(stored) = log::persistent_session(&self.messages, client)? else { return Ok(None) };
         let session = SessionRef { tenant: client.tenant, number: stored.number };
-        let backlog = log::backlog(&self.messages, session, *messages, *bytes)?;
-        *messages = messages.saturating_sub(usize::try_from(backlog.messages).unwrap_or(usize::MAX));
-        *bytes = bytes.saturating_sub(backlog.bytes);
+        let backlog = log::backlog(&self.messages, session, budget.messages, budget.bytes)?;
+        budget.messages =
+            budget.messages.saturating_sub(usize::try_from(backlog.messages).unwrap_or(usize::MAX));
+        budget.bytes = budget.bytes.saturating_sub(backlog.bytes);
         let node = stored.holder.map(|holder| self.node(holder.node)).transpose()?;
         let blocking_denial = blocking_denial(&self.credentials, client, &stored)?;
         let waited_ms = backlog.oldest.map_or(0, |oldest| now.0.saturating_sub(oldest));
@@ -372,22 +380,22 @@ fn blocking_denial(
     state: &dyn Reader,
     client: &Client<'_>,
     stored: &PersistentSession,
-) -> Result<Option<(String, State)>, ReadError> {
+) -> Result<Option<InheritedState>, ReadError> {
     let Ok(name) = client.tenant.parse::<TenantName>() else { return Ok(None) };
     let tenant = query::tenant(state, &name)?.map_or(State::Deleted, |tenant| tenant.status.state);
     if tenant.is_denied() {
-        return Ok(Some((format!("tenant {name}"), tenant)));
+        return Ok(Some(InheritedState::new(format!("tenant {name}"), tenant)));
     }
     if let Ok(device) = client.device.parse::<DeviceName>() {
         let state = query::device(state, &name, &device)?.map_or(State::Deleted, |row| row.status.state);
         if state.is_denied() {
-            return Ok(Some((format!("device {name}/{device}"), state)));
+            return Ok(Some(InheritedState::new(format!("device {name}/{device}"), state)));
         }
     }
     for fingerprint in &stored.fingerprints {
         // Revoked credentials are ignored: the device has a replacement, or the session would have ended.
         if let Some(what) = suspended(state, &Fingerprint(fingerprint.0))? {
-            return Ok(Some((what, State::Suspended)));
+            return Ok(Some(InheritedState::new(what, State::Suspended)));
         }
     }
     Ok(None)
@@ -398,8 +406,8 @@ fn suspended(state: &dyn Reader, fingerprint: &Fingerprint) -> Result<Option<Str
     let (what, own) = if let Some(certificate) = query::certificate_by_fingerprint(state, fingerprint)? {
         let seen =
             effective_state::certificate(state, &mut query::AdmissionEvaluator::new(state)?, certificate)?;
-        if let Some((authority, State::Suspended)) = seen.denied_by {
-            return Ok(Some(authority));
+        if let Some(InheritedState { source, state: State::Suspended }) = seen.denied_by {
+            return Ok(Some(source));
         }
         (format!("certificate {}", seen.item.id), seen.item.status.state)
     } else if let Some(password) = query::password_by_fingerprint(state, fingerprint)? {
@@ -412,12 +420,14 @@ fn suspended(state: &dyn Reader, fingerprint: &Fingerprint) -> Result<Option<Str
     Ok((own == State::Suspended).then_some(what))
 }
 
-fn backlog_reason(blocking_denial: Option<(String, State)>, is_offline: bool, waited: Duration) -> String {
+fn backlog_reason(blocking_denial: Option<InheritedState>, is_offline: bool, waited: Duration) -> String {
     match blocking_denial {
-        Some((what, State::Suspended)) => {
-            format!("{what} is suspended: the client cannot connect until you reactivate it")
+        Some(InheritedState { source, state: State::Suspended }) => {
+            format!("{source} is suspended: the client cannot connect until you reactivate it")
         }
-        Some((what, state)) => format!("{what} is {state}: the client can no longer connect"),
+        Some(InheritedState { source, state }) => {
+            format!("{source} is {state}: the client can no longer connect")
+        }
         None if is_offline => "the client is offline".to_owned(),
         None if waited > SLOW_ACK_THRESHOLD => {
             "the client is connected but slow to acknowledge messages".to_owned()
@@ -454,7 +464,7 @@ mod tests {
 
     #[test]
     fn the_reason_for_a_backlog_is_explained() {
-        let device = |state| Some(("device default/pump".to_owned(), state));
+        let device = |state| Some(InheritedState::new("device default/pump".to_owned(), state));
         let long = Duration::from_secs(60);
         for (blocking_denial, is_offline, waited, expected) in [
             (device(State::Suspended), true, long, "device default/pump is suspended: "),

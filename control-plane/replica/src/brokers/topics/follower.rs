@@ -105,7 +105,8 @@ impl MessageFollower {
             let bytes = self.shown_bytes + message.payload.len();
             let has_room = self.shown < MESSAGES_MAX && (self.shown == 0 || bytes <= BYTES_MAX);
             if has_room && self.try_send(Update::Message(message)) {
-                (self.shown, self.shown_bytes) = (self.shown + 1, bytes);
+                self.shown += 1;
+                self.shown_bytes = bytes;
             } else {
                 self.left_out += 1;
             }
@@ -113,7 +114,8 @@ impl MessageFollower {
     }
 
     fn begin_second(&mut self, now: Instant) {
-        (self.shown, self.shown_bytes) = (0, 0);
+        self.shown = 0;
+        self.shown_bytes = 0;
         if self.left_out > 0 && self.try_send(Update::LeftOut(self.left_out)) {
             self.left_out = 0;
         }

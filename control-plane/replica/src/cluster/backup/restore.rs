@@ -147,7 +147,8 @@ impl RestoreBootstrapper<'_> {
                 format!("dropped every denial after revision {revision}"),
             )?;
         }
-        (member.node, member.cluster) = (node.0, cluster.name);
+        member.node = node.0;
+        member.cluster = cluster.name;
         let writes = state.changes.into_writes().collect();
         Ok(Beginning { index, node: node.0, address: member.address.clone(), writes })
     }

@@ -97,7 +97,8 @@ impl SegmentSender {
                 return Ok(Some(OTHER_KEY));
             }
             if digest.is_empty() || !page.entries.is_empty() {
-                (after, digest) = (self.send(history, after, &page, &keyring)?, page.after.to_vec());
+                after = self.send(history, after, &page, &keyring)?;
+                digest = page.after.to_vec();
             }
             if after >= target {
                 return Ok(None);

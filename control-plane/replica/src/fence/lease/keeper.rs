@@ -318,7 +318,8 @@ impl LeaseKeeper {
             self.take_settings(table);
             let (revision, settings) = self.backend.settings()?;
             table.leases.set_terms(moment(), revision, LeaseTerms::from(&settings));
-            (table.settings, table.restored) = (settings, restored);
+            table.settings = settings;
+            table.restored = restored;
         }
         self.take_settings(table);
         let nodes = self.marks.nodes();

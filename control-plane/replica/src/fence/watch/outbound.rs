@@ -267,7 +267,8 @@ impl OutboundWatchStream {
     }
 
     fn progress(&mut self) -> Message {
-        (self.reported, self.progress_due) = (self.cursor, None);
+        self.reported = self.cursor;
+        self.progress_due = None;
         Message::Progress(Progress { revision: self.cursor })
     }
 

@@ -76,7 +76,8 @@ impl PendingSessionQueries {
     pub(crate) fn reply(&mut self, reply: SessionsReply) -> usize {
         let Some(open) = self.open.get_mut(&reply.query) else { return 0 };
         open.answer.count = open.answer.count.max(reply.count);
-        (open.answer.offline_sessions, open.answer.queued_messages) = (reply.away, reply.waiting);
+        open.answer.offline_sessions = reply.away;
+        open.answer.queued_messages = reply.waiting;
         open.answer.refusals = reply.refusals;
         open.answer.traffic = reply.traffic;
         open.answer.listeners = reply.listeners;

@@ -95,7 +95,8 @@ pub(super) async fn follow(
                     // Some events are unavailable, so any credential may have become invalid.
                     cursor.revision = context.cluster.state.stale_read()?.applied();
                     events = events_after(cursor.revision);
-                    (scope.is_everything, pending.is_everything) = (true, true);
+                    scope.is_everything = true;
+                    pending.is_everything = true;
                 }
                 if scope.is_everything || !scope.tenants.is_empty() {
                     scan(&context, &commands, scope).await?;

@@ -152,7 +152,10 @@ impl MessageReads for MessagesService {
         for read in request.get_ref().reads.iter().flat_map(|read| &read.read) {
             match read {
                 Read::Session(session) => at_least = at_least.max(session.at_least),
-                Read::Retained(retained) => (at_least, is_current) = (at_least.max(retained.at_least), true),
+                Read::Retained(retained) => {
+                    at_least = at_least.max(retained.at_least);
+                    is_current = true;
+                }
             }
         }
         if is_current {

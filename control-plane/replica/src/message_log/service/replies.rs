@@ -98,7 +98,8 @@ fn add_in_flight(
 ) -> Result<bool, Error> {
     let SessionResumeState { received, exchanges, floor, .. } =
         query::in_flight(reader, session.tenant, session.number)?;
-    (reply.received, reply.floor) = (received.into_iter().map(u32::from).collect(), floor.0);
+    reply.received = received.into_iter().map(u32::from).collect();
+    reply.floor = floor.0;
     let mut bytes = reply.encoded_len();
     let mut is_complete = true;
     for revoq_message_log::InFlightMessage { packet_id, message, is_at_least_once } in exchanges {
@@ -235,7 +236,8 @@ fn retained_within(
             break;
         }
         let further = retained_page(reader, tenant, filter, "", limit - messages, queries)?;
-        (messages, bytes) = (messages + further.messages.len(), bytes + further.encoded_len());
+        messages += further.messages.len();
+        bytes += further.encoded_len();
         reply.further.push(further);
     }
     Ok(reply)

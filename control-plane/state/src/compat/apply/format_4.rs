@@ -56,10 +56,12 @@ pub(crate) fn step(
         let (start, end) = revoq_rows::prefix(table.to_vec());
         for (key, bytes) in transaction.scan(&start.max(progress.next.clone()), &end, left)? {
             visit(transaction, &key, &bytes)?;
-            (progress.next, left) = (successor(&key), left - 1);
+            progress.next = successor(&key);
+            left -= 1;
         }
         if left > 0 {
-            (progress.passes, progress.next) = (progress.passes + 1, Vec::new());
+            progress.passes += 1;
+            progress.next = Vec::new();
         }
     }
     let completes = progress.end.is_none() && progress.passes == PASSES.len();

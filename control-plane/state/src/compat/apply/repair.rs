@@ -75,7 +75,8 @@ fn visit(
                 }
                 _ => token(transaction, &decode_row(&key, &bytes)?)?,
             }
-            (from, left) = (successor(&key), left - 1);
+            from = successor(&key);
+            left -= 1;
         }
         if left == 0 {
             return Ok(Some(from));

@@ -278,7 +278,8 @@ fn remove(transaction: &mut CommandTransaction<'_>, known: Reregistration) -> Re
         let alias = certificates::keys::with_id(prefix, &certificate);
         if transaction.exists(&alias)? {
             transaction.delete(alias);
-            (row.aliases, total) = (row.aliases - 1, total.saturating_sub(1));
+            row.aliases -= 1;
+            total = total.saturating_sub(1);
         }
     }
     transaction.put(keys::alias_count(), &total);

@@ -46,7 +46,7 @@ fn touch(transaction: &mut CommandTransaction<'_>, mut credential: DeviceCredent
             .after(status.state.to_string())
             .detail("first use".to_owned());
     }
-    credential.record_use(time, status.map(|status| (status, transaction.revision)));
+    credential.record_use(time, transaction.revision, status);
     match &credential {
         DeviceCredential::Certificate(of) => transaction.put(certificates::keys::certificate(&of.id), &**of),
         DeviceCredential::Password(of) => {

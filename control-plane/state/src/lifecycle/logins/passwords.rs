@@ -160,7 +160,8 @@ pub(crate) fn set_status(
     status: Status,
     device: Status,
 ) -> Result<(), ReadError> {
-    (password.status, password.revision) = (status, transaction.revision);
+    password.status = status;
+    password.revision = transaction.revision;
     if status.state == State::Deleted {
         unlink(transaction, &password)?;
     } else {

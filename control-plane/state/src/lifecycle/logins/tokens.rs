@@ -88,7 +88,8 @@ pub(crate) fn set_status(
     status: Status,
     device: Status,
 ) -> Result<(), ReadError> {
-    (token.status, token.revision) = (status, transaction.revision);
+    token.status = status;
+    token.revision = transaction.revision;
     let Token { tenant, device: owner, fingerprint, .. } = &token;
     if status.state == State::Deleted {
         transaction.delete(logins::keys::token(fingerprint));

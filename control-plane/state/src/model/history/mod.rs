@@ -102,7 +102,8 @@ impl Script {
             let mut shorter = self.clone();
             shorter.steps.remove(index);
             if let Err(failure) = shorter.run() {
-                (self, trace) = (shorter, failure);
+                self = shorter;
+                trace = failure;
             }
         }
         if self.steps.len() < before { self.shrink(trace) } else { trace }

@@ -133,7 +133,8 @@ impl History {
                 client.session = None;
                 client.is_offline = client.first_use(&self.cluster).is_some();
             } else if client.row(&self.cluster).is_none() {
-                (client.is_offline, origin.is_in_doubt) = (true, true);
+                client.is_offline = true;
+                origin.is_in_doubt = true;
             }
         }
     }

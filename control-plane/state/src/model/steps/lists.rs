@@ -205,7 +205,8 @@ impl ModelTestRun {
         match *step {
             CrlStep::Begin { .. } if outcome.changed > 0 => {
                 self.trace.push(format!("{id:?} begins list {}", published.number));
-                (source.newest, source.is_importing) = (source.newest.max(Some(published.number)), true);
+                source.newest = source.newest.max(Some(published.number));
+                source.is_importing = true;
             }
             CrlStep::Write { batch, .. } => {
                 let newest = &self.lists.issuers[&id].published[source.newest.unwrap_or_default() - 1].truth;
@@ -235,7 +236,8 @@ impl ModelTestRun {
         let stored = crls::expect_source(&self.cluster.store, &tenant_name(id.tenant), &id.name());
         let source = self.reference.source(id);
         let header = published.list.header();
-        (source.is_loaded, source.is_importing) = (true, false);
+        source.is_loaded = true;
+        source.is_importing = false;
         // After a restore, a delta list may extend the full list of the backup.
         source.next_update = stored.expect("the source exists").full.and_then(|full| full.next_update);
         source.is_locked_out = source.next_update.is_some_and(|due| self.cluster.time > due);
@@ -254,7 +256,8 @@ impl ModelTestRun {
 
     /// A restore ends all imports and loses entries, but none that holds a registered leaf.
     pub(super) fn restore_lists(&mut self) {
-        (self.lists.imports, self.lists.delayed) = (Vec::new(), Vec::new());
+        self.lists.imports = Vec::new();
+        self.lists.delayed = Vec::new();
         self.maintain_lists();
         let is_held = |run: &ModelTestRun, leaf| run.reference.is_listed(leaf, |reason| reason == HOLD);
         let held: Vec<_> = (0..PKI.leaves.len()).filter(|leaf| is_held(self, *leaf)).collect();

@@ -86,7 +86,8 @@ fn outnumber(
     for (mut from, to) in names.iter().flat_map(indexes).map(revoq_rows::prefix) {
         let mut left = usize::try_from(most + 1).unwrap_or(usize::MAX);
         while let entries @ [.., (last, _)] = reader.scan(&from, &to, left.min(PAGE_SIZE_MAX))?.as_slice() {
-            (from, left) = (successor(last), left - entries.len());
+            from = successor(last);
+            left -= entries.len();
             if left == 0 {
                 return Ok(true);
             }

@@ -75,7 +75,8 @@ impl CrlSource {
     pub(crate) fn begin(&mut self, pending: PendingImport) {
         let header = pending.header;
         if self.is_newest(&header) {
-            (self.newest, self.is_newest_tied) = (Some(header), false);
+            self.newest = Some(header);
+            self.is_newest_tied = false;
         } else if self
             .newest
             .is_some_and(|newest| !header.is_older_than(&newest) && newest.digest != header.digest)
@@ -92,13 +93,18 @@ impl CrlSource {
             self.awaited = None;
         }
         self.next_update = self.lists().filter_map(|list| list.next_update).min();
-        (self.pending, self.entries, self.imported) = (None, entries, Some((revision, time)));
+        self.pending = None;
+        self.entries = entries;
+        self.imported = Some((revision, time));
         self.is_locked_out = self.is_lockout_due(time);
     }
 
     /// Forgets the sequence and the scope. The entries stay until the next full list replaces them.
     pub(crate) fn reset(&mut self) {
-        (self.full, self.delta, self.newest, self.pending) = (None, None, None, None);
+        self.full = None;
+        self.delta = None;
+        self.newest = None;
+        self.pending = None;
         self.awaited = self.awaited.map(|_| CrlVersion::default());
     }
 

@@ -25,10 +25,12 @@ fn split<T>(entries: &[T], entries_max: usize, size: impl Fn(&T) -> usize) -> Ve
     let mut count = 0;
     let mut bytes = 0;
     let is_last = |entry: &T| {
-        (count, bytes) = (count + 1, bytes + size(entry));
+        count += 1;
+        bytes += size(entry);
         let is_full = count == entries_max || bytes >= REQUEST_BYTES;
         if is_full {
-            (count, bytes) = (0, 0);
+            count = 0;
+            bytes = 0;
         }
         is_full
     };

@@ -105,8 +105,9 @@ impl AdminOperations {
             self.revoke_cas(permit, &planner, &mut revoked).await?;
         }
         let done = self.commit_plan(permit, &planner.tenant, "revoke", plan).await?;
-        (response.revision, response.credentials, response.unchanged) =
-            (done.revision.0, done.changed, done.unchanged);
+        response.revision = done.revision.0;
+        response.credentials = done.changed;
+        response.unchanged = done.unchanged;
         // From now on, no further CA certificate with one of these numbers can be added.
         if self.revoke_cas(permit, &planner, &mut revoked).await? {
             response.revision = self.covering_revision(permit).await?.0;

@@ -256,7 +256,9 @@ pub(crate) fn set_key_source(
     request: &v1::ConfigureJwtIssuerRequest,
 ) -> Result<(), Error> {
     if has_static_keys(request) {
-        (config.jwks_url, config.refresh_ms, config.ca_certificates) = (None, None, None);
+        config.jwks_url = None;
+        config.refresh_ms = None;
+        config.ca_certificates = None;
     }
     if let Some(text) = &request.jwks_url {
         config.jwks_url = url("jwks_url", text)?;

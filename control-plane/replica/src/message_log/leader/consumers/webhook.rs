@@ -145,7 +145,8 @@ impl WebhookSender {
         if webhook == *self.webhook && (allowed.is_none() || allowed == self.allowed) {
             return Ok(Clearance::Send);
         }
-        (self.webhook, self.endpoint) = (Arc::new(webhook), None);
+        self.webhook = Arc::new(webhook);
+        self.endpoint = None;
         self.delivery.handle_change();
         Ok(Clearance::Changed)
     }

@@ -67,7 +67,10 @@ impl<'a> WillAuthorizer<'a> {
             self.admissions.view(),
             &tenant,
             topic,
-            client.as_ref().map(|client| client.id).zip(is_admitted),
+            client
+                .as_ref()
+                .zip(is_admitted)
+                .map(|(client, is_admitted)| will::WillOwner { id: client.id, is_admitted }),
         );
         let policies =
             self.policies_of(&tenant, client.as_ref().and_then(|client| client.device.as_ref()))?;

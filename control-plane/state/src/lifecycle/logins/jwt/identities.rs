@@ -39,7 +39,8 @@ pub(super) fn record_first_use(
             (tenants::apply::add_device(transaction, tenant, name, &Labels::new(), None)?, "; device created")
         }
     };
-    (identity.first_used, identity.last_used) = (Some(transaction.time), Some(transaction.time));
+    identity.first_used = Some(transaction.time);
+    identity.last_used = Some(transaction.time);
     let status = identity.status.used().unwrap_or(identity.status);
     set_status(transaction, identity, status, device.status)?;
     Ok(described(format!("issuer {}{created}", issuer.name)))

@@ -85,7 +85,8 @@ pub(super) fn update(
             let remedy = "it was removed permanently; give a new key";
             return Err(Refusal::invalid("signing key", &key.label(), remedy).into());
         }
-        (new.keys, new.problem) = (usable_keys(transaction, &new, new_keys)?, None);
+        new.keys = usable_keys(transaction, &new, new_keys)?;
+        new.problem = None;
     }
     // A key or rule that a lost history withdrew returns only when an administrator adds it.
     for added in new.keys_and_rules().difference(&old.keys_and_rules()) {

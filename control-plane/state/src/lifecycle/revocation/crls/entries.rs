@@ -61,7 +61,8 @@ pub(super) fn rematch(
         return Ok(OperationResult::one_if(false));
     }
     let coverage = source.coverage_mut();
-    (coverage.rematch, coverage.matched) = (to, transaction.revision);
+    coverage.rematch = to;
+    coverage.matched = transaction.revision;
     sources::save(transaction, &source)?;
     Ok(OperationResult { announce: to.is_none(), ..enforce(transaction, source, batch)? })
 }

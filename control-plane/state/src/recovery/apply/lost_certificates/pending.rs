@@ -130,7 +130,8 @@ impl PendingTransition {
         if self.transition == Transition::Reactivate {
             return;
         }
-        (self.at.1, self.after) = (self.at.1.max(earlier.at.1), self.after.max(earlier.after));
+        self.at.1 = self.at.1.max(earlier.at.1);
+        self.after = self.after.max(earlier.after);
         if let (Some((new, old)), Selection::IssuedBefore(_, cutoff)) =
             (self.cutoffs(earlier), &mut self.selection)
         {
