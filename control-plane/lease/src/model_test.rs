@@ -40,7 +40,8 @@ fn no_process_serves_a_view_older_than_a_completed_fence() {
     assert!(outcome.is_ok(), "{outcome:?}");
     let completed = completed.get();
     assert!(completed > 500, "too few walks completed a fence: {completed}");
-    assert!(noticed.get().min(spared.get()) > 100, "too few checks of notices: {noticed:?}, {spared:?}");
+    // The rarer count is about 100, and these bounds must hold for every seed.
+    assert!(noticed.get().min(spared.get()) > 25, "too few checks of notices: {noticed:?}, {spared:?}");
 }
 
 #[test]

@@ -81,6 +81,8 @@ pub(super) struct ReferenceModel {
     pub(super) authorities: Vec<ReferenceAuthority>,
     /// By tenant and CA: the intermediates that complete the path of every leaf below them.
     pub(super) intermediates: BTreeSet<(usize, usize)>,
+    /// The leaves that a replay restored from audit text. Without their DER, no later intermediate can be matched to them.
+    pub(super) incomplete: BTreeSet<usize>,
     pub(super) devices: BTreeMap<(usize, usize), Status>,
     pub(super) credentials: BTreeMap<ModelCredentialId, ReferenceCredential>,
     pub(super) serials: Vec<ReferenceRevokedSerial>,
@@ -96,6 +98,7 @@ impl ReferenceModel {
             tenants: [Status::ACTIVE; TENANTS],
             authorities: Vec::new(),
             intermediates: BTreeSet::new(),
+            incomplete: BTreeSet::new(),
             devices: BTreeMap::new(),
             credentials: BTreeMap::new(),
             serials: Vec::new(),
@@ -156,7 +159,8 @@ impl ReferenceModel {
     pub(super) fn path(&self, leaf: usize, given: usize, tenant: Option<usize>) -> Vec<usize> {
         let is_known = |ca| {
             self.authorities.iter().any(|one| one.ca == ca && tenant.is_none_or(|own| own == one.tenant))
-                || tenant.is_some_and(|own| self.intermediates.contains(&(own, ca)))
+                || (tenant.is_some_and(|own| self.intermediates.contains(&(own, ca)))
+                    && !self.incomplete.contains(&leaf))
         };
         let above = PKI.above(leaf).into_iter().enumerate();
         above.take_while(|(height, ca)| *height < given || is_known(*ca)).map(|(_, ca)| ca).collect()

@@ -579,8 +579,13 @@ impl ModelTestRun {
             .map_or(Ok(()), |proof| Err(format!("{proof:?} was cut")))
     }
 
-    /// Copies the intermediates that the cluster has made known to a whole tenant.
+    /// Copies the intermediates that the cluster has made known to a whole tenant, and the leaves that cannot use them.
     fn learn_intermediates(&mut self) {
+        let incomplete = plan::incomplete_certificates(&self.cluster.store, None).expect(READ_SUCCEEDS);
+        let is_incomplete = |leaf: &usize| {
+            incomplete.iter().any(|row| row.fingerprint == PKI.leaves[*leaf].parsed.fingerprint)
+        };
+        self.reference.incomplete = (0..PKI.leaves.len()).filter(is_incomplete).collect();
         self.reference.intermediates.clear();
         for tenant in 0..TENANTS {
             let known = revocation::query::crls::announced(&self.cluster.store, &tenant_name(tenant), None)
