@@ -135,8 +135,9 @@ async fn each_watcher_sees_each_revision_once_despite_slow_watchers_and_resumes_
         }
         let failover = &run["failover"];
         ensure!(failover["by_snapshot"] == 0 && failover["by_revision"].as_u64() > Some(0), "{run:#}");
-        // A watcher takes about 80 KiB. With few watchers, allocator overhead dominates.
-        let kib_max = if is_long() { 128.0 } else { 512.0 };
+        // A watcher takes about 160 KiB, including its idle connections to the other two replicas. With few watchers,
+        // allocator overhead dominates.
+        let kib_max = if is_long() { 224.0 } else { 512.0 };
         for moment in ["connected_kib", "steady_kib", "beside_slow_kib", "end_kib"] {
             ensure!(run["memory"][moment].as_f64() < Some(kib_max), "{run:#}");
         }
