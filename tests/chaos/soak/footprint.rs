@@ -14,6 +14,8 @@ use super::{MessageFeed, REPLICAS};
 
 const MIB: u64 = 1024 * 1024;
 const MEMORY_MAX: u64 = 768 * MIB;
+/// [`MEMORY_MAX`] as a setting. Without it, each replica would size its caches for the whole machine.
+pub(super) const MEMORY_LIMIT: &str = "768MiB";
 const DISK_ALLOWANCE: u64 = 1024 * MIB;
 const SAMPLE_INTERVAL: Duration = Duration::from_millis(200);
 /// Delivered messages count as live data for this long, because their space is reclaimed in the background.

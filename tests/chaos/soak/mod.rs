@@ -134,8 +134,10 @@ async fn nothing_is_lost_and_replicas_stay_small_while_they_are_replaced_under_l
     // The short run shares the machine with other tests, which must not cause elections.
     let slow_elections =
         [("REVOQ_CONTROL_TIMINGS_ELECTION_MIN", "1500ms"), ("REVOQ_CONTROL_TIMINGS_ELECTION_MAX", "3s")];
+    let mut replica_environment = if is_long() { Vec::new() } else { slow_elections.into() };
+    replica_environment.push(("REVOQ_CONTROL_LIMITS_MEMORY", footprint::MEMORY_LIMIT));
     let config = FleetConfig {
-        replica_environment: if is_long() { Vec::new() } else { slow_elections.into() },
+        replica_environment,
         replicas: REPLICAS,
         brokers: BROKERS,
         has_static_peers: true,
