@@ -28,6 +28,9 @@ pub(super) struct ReferenceSource {
     pub(super) newest: Option<usize>,
     pub(super) is_loaded: bool,
     pub(super) is_importing: bool,
+    /// Whether the pending import came from a backup. It may remove entries that a lost list had, because the source
+    /// denies everything until it is reloaded.
+    pub(super) has_restored_import: bool,
     pub(super) awaits_reload: bool,
     /// When the last full list becomes stale.
     pub(super) next_update: Option<Millis>,

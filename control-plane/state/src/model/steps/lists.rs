@@ -207,15 +207,17 @@ impl ModelTestRun {
                 self.trace.push(format!("{id:?} begins list {}", published.number));
                 source.newest = source.newest.max(Some(published.number));
                 source.is_importing = true;
+                source.has_restored_import = false;
             }
             CrlStep::Write { batch, .. } => {
+                let may_be_outdated = source.has_restored_import && source.awaits_reload;
                 let newest = &self.lists.issuers[&id].published[source.newest.unwrap_or_default() - 1].truth;
                 for (serial, reason) in
                     batch.entries.iter().map(|entry| (entry.serial.unsigned(), entry.reason))
                 {
                     self.trace
                         .push(format!("{id:?} writes {serial} as {reason:?}, changing {}", outcome.changed));
-                    if reason.is_none() && newest.contains_key(&serial) {
+                    if reason.is_none() && newest.contains_key(&serial) && !may_be_outdated {
                         return Err(format!(
                             "list {} removes {serial}, which the newest list has",
                             published.number
@@ -266,6 +268,7 @@ impl ModelTestRun {
             let stored = crls::expect_source(store, &tenant_name(id.tenant), &id.name())
                 .expect("sources are replayed");
             source.awaits_reload = source.newest.is_some() || source.created <= self.backup.1.step;
+            source.has_restored_import = stored.pending.is_some();
             source.entries.clear();
             let mut after = None;
             while let Some(entry) = crls::entries_after(store, stored.id, after).expect(READ_SUCCEEDS).first()
