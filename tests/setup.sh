@@ -63,7 +63,7 @@ conda_package() {
   micromamba create --quiet --yes --prefix "$PWD/target/$1" --override-channels --channel conda-forge "$2" >/dev/null
 }
 
-# conda_tool NAME VERSION: puts conda-forge's build of a tool in PATH. Without micromamba, the tool must be there already.
+# conda_tool NAME VERSION [COMMAND]: puts conda-forge's build of a tool in PATH. Without micromamba, the tool must be there already.
 conda_tool() {
   local directory=$PWD/target/$1-$2
   if [ ! -f "$directory/installed" ] && command -v micromamba >/dev/null; then
@@ -72,7 +72,7 @@ conda_tool() {
     touch "$directory/installed"
   fi
   PATH=$directory/bin:$PATH
-  command -v "$1" >/dev/null || die "$1 is missing: install version $2, or micromamba so that this script can"
+  command -v "${3:-$1}" >/dev/null || die "$1 is missing: install version $2, or micromamba so that this script can"
 }
 
 # Installs SeaweedFS, the S3 server of the tests, unless `weed` is in PATH. Fails if micromamba is missing.

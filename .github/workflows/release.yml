@@ -11,7 +11,7 @@ jobs:
     runs-on: ubuntu-24.04
     timeout-minutes: 180
     container:
-      image: rust:1.95-bookworm
+      image: rust:1.100-bookworm
       # buildah creates mounts.
       options: --init --privileged
       # The checkout belongs to the runner's user, and the container runs as root.

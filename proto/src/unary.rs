@@ -4,8 +4,6 @@
 //! method through this module, so that this code is compiled once rather than for each method. A call costs
 //! a few more small allocations, and no copy.
 
-use std::convert::Infallible;
-
 use bytes::{Buf as _, Bytes};
 use prost::{EncodeError, Message};
 use tonic::codec::{BufferSettings, Codec, DecodeBuf, Decoder, EncodeBuf, Encoder};
@@ -132,7 +130,7 @@ pub(crate) fn serve<B>(
     mut grpc: tonic::server::Grpc<ErasedCodec>,
     method: ErasedMethod,
     request: http::Request<B>,
-) -> BoxFuture<http::Response<tonic::body::Body>, Infallible>
+) -> BoxFuture<http::Response<tonic::body::Body>, !>
 where
     B: Body<Error: Into<StdError> + Send> + Send + 'static,
 {

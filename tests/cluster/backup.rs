@@ -240,7 +240,7 @@ async fn a_restored_cluster_rejects_revoked_devices() -> Result<()> {
     restore(&fleet, &made[0]).await?;
     let context = fleet.data(0).display().to_string();
     until("three replicas vote", RESTORE_TIMEOUT, || async {
-        let nodes = fleet.status(0).await.map(|status| status.nodes).unwrap_or_default();
+        let nodes = fleet.status(0).await.map_or_default(|status| status.nodes);
         Ok((nodes.iter().filter(|node| node.status == "follower").count() == 2).then_some(()))
     })
     .await?;

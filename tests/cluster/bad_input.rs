@@ -247,7 +247,7 @@ async fn invalid_tokens_and_passwords_are_rejected() -> Result<()> {
     };
     for text in ["short", "has space", "has/slash", "has+plus", "zähler-7", &"x".repeat(129)] {
         let refused = tokens.create(token("other", text)).await;
-        let message = refused.as_ref().err().map(|status| status.message().to_owned()).unwrap_or_default();
+        let message = refused.as_ref().err().map_or_default(|status| status.message().to_owned());
         expect_error(refused, Code::InvalidArgument, &["text", "6 to 128"])?;
         ensure!(!message.contains(text), "the error reveals the token: {message}");
     }

@@ -360,7 +360,7 @@ impl ClusterAccess {
     #[boxed]
     pub async fn wait_feature(&self, feature: &str) -> Result<()> {
         until(&format!("{feature} is enabled"), Duration::from_secs(60), || async {
-            let features = self.status(0).await.map(|status| status.features).unwrap_or_default();
+            let features = self.status(0).await.map_or_default(|status| status.features);
             Ok(features.iter().any(|name| name == feature).then_some(()))
         })
         .await

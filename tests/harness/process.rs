@@ -50,12 +50,9 @@ pub async fn run_with(command: &mut Command) -> Result<ProcessOutput> {
 /// The path of a Revoq binary, which `tests/run` builds along with the tests.
 pub fn binary(name: &str) -> Result<PathBuf> {
     let test = std::env::current_exe()?;
-    let directory = test.ancestors().nth(2).context("the test binary is not in target/<profile>/deps")?;
-    let binary = directory.join(name);
-    if !binary.is_file() {
-        bail!("{} is not built: run tests/run, or cargo build --workspace --bins", binary.display());
-    }
-    Ok(binary)
+    // Cargo does not promise how far below the programs it puts a test.
+    let found = test.ancestors().map(|directory| directory.join(name)).find(|path| path.is_file());
+    found.with_context(|| format!("{name} is not built: run tests/run, or cargo build --workspace --bins"))
 }
 
 /// The path of a file that `tests/run` installs under `target`.
@@ -79,7 +76,7 @@ pub fn paho_broker_tests(version: &str) -> Result<PathBuf> {
 
 /// Node.js, with the libraries of `tests/clients/package-lock.json`.
 pub fn node() -> Result<Command> {
-    let mut command = Command::new(installed("node/wheel/bin/node")?);
+    let mut command = Command::new(installed("node/node")?);
     command.env("NODE_PATH", concat!(env!("CARGO_MANIFEST_DIR"), "/../target/node/node_modules"));
     command.env("NODE_COMPILE_CACHE", concat!(env!("CARGO_MANIFEST_DIR"), "/../target/node/compile-cache"));
     Ok(command)

@@ -1,7 +1,6 @@
 //! The subscribers of the devices' messages and statuses.
 
 use std::collections::{HashMap, HashSet};
-use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -108,7 +107,7 @@ async fn open(connector: &Connector, connect: &Connect) -> Result<MqttClient> {
     }
 }
 
-async fn collect(mut client: MqttClient, state: &Mutex<BackendState>) -> Result<Infallible> {
+async fn collect(mut client: MqttClient, state: &Mutex<BackendState>) -> Result<!> {
     loop {
         let messages = client.receive().await?;
         let ids = messages.iter().filter_map(|message| message.payload.first_chunk().copied());

@@ -1,7 +1,6 @@
 //! The life of one device: connect, subscribe, report its status, publish, and retry.
 
 use std::collections::HashMap;
-use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -234,7 +233,7 @@ impl Device {
     }
 
     /// Publishes telemetry until the connection ends. The random phase keeps the fleet's rate constant.
-    async fn serve(&self, mut client: MqttClient) -> Result<Infallible> {
+    async fn serve(&self, mut client: MqttClient) -> Result<!> {
         let period_s = match self.behavior {
             Behavior::Fleet { period_s, .. } => period_s,
             Behavior::Storm => return Err(unexpected(client.read().await?)),

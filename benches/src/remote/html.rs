@@ -1,6 +1,6 @@
 //! The HTML report: one file without scripts or external resources.
 
-use maud::{DOCTYPE, Markup, PreEscaped, html};
+use maud::{DOCTYPE, Html, html};
 
 use super::results::{Interval, Second, WorkerResult};
 use super::summary::{LATENCY_COLUMNS, Summary};
@@ -21,7 +21,7 @@ th { white-space: nowrap }
 const PERCENTILES: [&str; 6] = ["0", "90", "99", "99.9", "99.99", "99.999"];
 const POINTS_PER_TICK: u32 = 40;
 
-pub(super) fn page(summary: &Summary<'_>) -> Markup {
+pub(super) fn page(summary: &Summary<'_>) -> Html {
     let messages = [Interval::Delivery, Interval::Acknowledgement, Interval::SendLag];
     let body = html! {
         @if summary.failures.is_empty() { p.passed { "Every message was delivered, without errors." } }
@@ -38,7 +38,7 @@ pub(super) fn page(summary: &Summary<'_>) -> Markup {
     document("Revoq load test", &body)
 }
 
-pub(crate) fn document(title: &str, body: &Markup) -> Markup {
+pub(crate) fn document(title: &str, body: &Html) -> Html {
     html! {
         (DOCTYPE)
         html lang="en" {
@@ -46,7 +46,7 @@ pub(crate) fn document(title: &str, body: &Markup) -> Markup {
                 meta charset="utf-8";
                 meta name="viewport" content="width=device-width, initial-scale=1";
                 title { (title) }
-                style { (PreEscaped(STYLE)) }
+                style { (Html::from_already_escaped_const(STYLE)) }
             }
             body {
                 h1 { (title) }
@@ -56,7 +56,7 @@ pub(crate) fn document(title: &str, body: &Markup) -> Markup {
     }
 }
 
-fn latency_table(summary: &Summary<'_>) -> Markup {
+fn latency_table(summary: &Summary<'_>) -> Html {
     html! {
         h2 { "Latency" }
         table {
@@ -73,7 +73,7 @@ fn latency_table(summary: &Summary<'_>) -> Markup {
     }
 }
 
-fn timeline_plots(summary: &Summary<'_>) -> Markup {
+fn timeline_plots(summary: &Summary<'_>) -> Html {
     let seconds = || summary.timeline.iter().map(|(index, second)| (*index as f64 + 1.0, second));
     let time = Axis::linear("time since the start of the warm-up (s)", seconds().map(|(end, _)| end));
     let series = |label, value: fn(&Second) -> Option<f64>| Series {
@@ -92,7 +92,7 @@ fn timeline_plots(summary: &Summary<'_>) -> Markup {
 }
 
 /// Plots only as far into the tail as the number of samples supports, and nothing without samples.
-fn percentile_plot(summary: &Summary<'_>, title: &str, intervals: &[Interval]) -> Markup {
+fn percentile_plot(summary: &Summary<'_>, title: &str, intervals: &[Interval]) -> Html {
     let histograms = || intervals.iter().filter_map(|interval| summary.histograms.get_key_value(interval));
     let Some(samples) = histograms().map(|(_, latencies)| latencies.count()).max() else { return html! {} };
     let last_tick = samples.clamp(10, 100_000).ilog10();
@@ -106,7 +106,7 @@ fn percentile_plot(summary: &Summary<'_>, title: &str, intervals: &[Interval]) -
     plot(title, &axis, "latency (ms)", &series.collect::<Vec<_>>())
 }
 
-fn worker_table(workers: &[WorkerResult]) -> Markup {
+fn worker_table(workers: &[WorkerResult]) -> Html {
     html! {
         h2 { "Workers" }
         table {

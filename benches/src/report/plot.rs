@@ -1,6 +1,6 @@
 //! Line plots as inline SVG.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 
 /// The edges of the plotting area within the view box.
 const LEFT: f64 = 80.0;
@@ -42,7 +42,7 @@ impl Axis {
 }
 
 /// Draws up to three series under a heading.
-pub(crate) fn plot(title: &str, x_axis: &Axis, y_title: &'static str, series: &[Series]) -> Markup {
+pub(crate) fn plot(title: &str, x_axis: &Axis, y_title: &'static str, series: &[Series]) -> Html {
     let y_axis = Axis::linear(y_title, series.iter().flat_map(|series| &series.points).map(|(_, y)| *y));
     let x = |value: f64| x_axis.position(value, LEFT, RIGHT);
     let y = |value: f64| y_axis.position(value, BOTTOM, TOP);

@@ -1,7 +1,6 @@
 //! A broker node that only talks to the message log.
 
 use std::collections::HashMap;
-use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -80,11 +79,7 @@ impl SimulatedNode {
 }
 
 /// Opens a stream, which resends the unanswered commands, and reads it until it ends.
-async fn read_stream(
-    replica: Channel,
-    incarnation: [u8; 16],
-    stream: &Mutex<LogStream>,
-) -> Result<Infallible> {
+async fn read_stream(replica: Channel, incarnation: [u8; 16], stream: &Mutex<LogStream>) -> Result<!> {
     let outbound = stream.lock().open(incarnation);
     let mut client = MessagesClient::new(replica).max_decoding_message_size(usize::MAX);
     let mut inbound = client.serve(outbound).await?.into_inner();

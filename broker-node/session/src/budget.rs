@@ -42,7 +42,7 @@ impl PublishBudget {
     pub(crate) fn charge(&self, now: MonotonicMillis, bytes: u64) {
         for ((spent, per_s), units) in self.spent.iter().zip(self.rates).zip([1, bytes]) {
             // The closure never declines the update.
-            let _ = spent.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |at_us| {
+            let _ = spent.try_update(Ordering::Relaxed, Ordering::Relaxed, |at_us| {
                 let mut limiter = RateLimiter { at_us };
                 limiter.charge(now, units, per_s);
                 Some(limiter.at_us)

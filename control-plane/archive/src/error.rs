@@ -71,5 +71,5 @@ pub enum Error {
 }
 
 fn of_epoch(epoch: Option<u64>) -> String {
-    epoch.map(|epoch| format!(" of epoch {epoch}")).unwrap_or_default()
+    epoch.map_or_default(|epoch| format!(" of epoch {epoch}"))
 }

@@ -253,7 +253,7 @@ impl Connection {
 
 pub(crate) fn describe_reason(reason: ReasonCode, detail: Option<&Text>) -> String {
     let detail = detail.filter(|text| text.as_str() != reason.name());
-    let detail = detail.map(|text| format!(", {text}")).unwrap_or_default();
+    let detail = detail.map_or_default(|text| format!(", {text}"));
     format!("{reason} (0x{:02X}){detail}", reason.code())
 }
 

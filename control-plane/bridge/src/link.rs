@@ -170,7 +170,7 @@ impl<'a> Link<'a> {
             Side::Peer => self.inbound.is_ready().then_some(&self.peer),
             Side::Local => self.inbound.tunnel.as_ref(),
         };
-        connection.map(Connection::output).unwrap_or_default()
+        connection.map_or_default(Connection::output)
     }
 
     /// Removes the first bytes of the output.

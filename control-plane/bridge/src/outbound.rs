@@ -251,7 +251,7 @@ impl Outbound {
     }
 
     fn push(&mut self, now: u64, cursor: Cursor, mapped: Mapped, progress: &ProgressTracker) {
-        let summary = mapped.as_ref().map(|(publish, _)| MessageSummary::of(publish)).unwrap_or_default();
+        let summary = mapped.as_ref().map_or_default(|(publish, _)| MessageSummary::of(publish));
         let origin = Origin { cursor, summary };
         let search = &progress.search;
         let mapped = mapped.and_then(|(mut publish, on_denial)| {

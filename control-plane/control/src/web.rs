@@ -1,6 +1,5 @@
 //! Driver: serves the console and the REST API, with TLS if a certificate is configured.
 
-use std::convert::Infallible;
 use std::future::ready;
 use std::io;
 use std::net::{IpAddr, SocketAddr};
@@ -160,7 +159,7 @@ where
             let router = router.clone();
             let service =
                 service_fn(move |request| respond(router.clone(), Arc::clone(&connection), peer, request));
-            ready(Ok::<_, Infallible>(service))
+            ready(Ok::<_, !>(service))
         });
         let serving = axum::serve(listener, connect).with_graceful_shutdown(shutdown.cancelled_owned());
         if let Err(error) = serving.await {
@@ -175,7 +174,7 @@ async fn respond(
     connection: Arc<PooledConnection>,
     peer: SocketAddr,
     mut request: Request,
-) -> Result<Response, Infallible> {
+) -> Result<Response, !> {
     let admitting = Arc::clone(&connection);
     request.extensions_mut().insert(ConnectionAdmission(Arc::new(move |caller| admitting.admit(caller))));
     request.extensions_mut().insert(ConnectInfo(peer));

@@ -99,7 +99,7 @@ impl StreamResumption {
     /// Starts a stream, and returns the bytes with which its first frame must begin.
     pub fn begin_stream(&mut self) -> Vec<u8> {
         self.is_resumed = None;
-        self.point.map(|point| NodeToLeader::Resume(point).to_frame()).unwrap_or_default()
+        self.point.map_or_default(|point| NodeToLeader::Resume(point).to_frame())
     }
 
     /// Must see each item from the leader before the node handles it. Returns `true` if a full announcement

@@ -56,7 +56,7 @@ impl SharedSlots {
 
     /// Takes one slot. If it must wait for that, it first calls `on_wait`.
     pub async fn take(&self, holder: Option<&TenantName>, on_wait: impl FnOnce()) -> Slot {
-        let turn = holder.map(|tenant| self.0.turns.of(tenant)).unwrap_or_default();
+        let turn = holder.map_or_default(|tenant| self.0.turns.of(tenant));
         if let Some(slot) = turn.try_lock().ok().and_then(|_first| self.try_take(holder, 1)) {
             return slot;
         }

@@ -1,7 +1,5 @@
 //! Row encoding: CBOR with numbered fields, so that later releases can add fields.
 
-use std::convert::Infallible;
-
 use bytes::Bytes;
 use minicbor::decode::Error;
 use minicbor::{Decode, Encode};
@@ -30,10 +28,10 @@ pub fn encode_into<T: Encode<()>>(value: &T, out: &mut Vec<u8>) {
 struct InlineWriter<'a>(&'a mut Vec<u8>);
 
 impl minicbor::encode::Write for InlineWriter<'_> {
-    type Error = Infallible;
+    type Error = !;
 
     #[inline]
-    fn write_all(&mut self, bytes: &[u8]) -> Result<(), Infallible> {
+    fn write_all(&mut self, bytes: &[u8]) -> Result<(), !> {
         self.0.extend_from_slice(bytes);
         Ok(())
     }

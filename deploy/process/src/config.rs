@@ -157,7 +157,7 @@ impl<C> Loader<C> {
             return format!("did you mean {nearest}?");
         }
         let known = self.keys().map(|key| key.name).collect::<Vec<_>>().join(", ");
-        let tables = self.table_array.map(|name| format!(", and [[{name}]] tables")).unwrap_or_default();
+        let tables = self.table_array.map_or_default(|name| format!(", and [[{name}]] tables"));
         format!("valid keys are {known}{tables}")
     }
 

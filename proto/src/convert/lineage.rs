@@ -44,7 +44,7 @@ impl From<&LineageChange> for v1::LineageChange {
             LineageChange::Definition(tenant, id, lineage) => Wire::Definition(wire::Definition {
                 tenant: tenant.to_string(),
                 lineage: id.0,
-                issuer: lineage.as_ref().map(|of| of.issuer.to_string()).unwrap_or_default(),
+                issuer: lineage.as_ref().map_or_default(|of| of.issuer.to_string()),
                 authorities: lineage.iter().flat_map(|of| &of.authorities).map(ToString::to_string).collect(),
                 paths: lineage.iter().flat_map(|of| &of.paths).map(to_path).collect(),
             }),

@@ -30,7 +30,7 @@ impl From<&Device> for v1::Device {
             state: v1::State::from(device.status.state).into(),
             created_ms: device.created.0,
             certificates: device.certificates,
-            made_by: device.made_by.as_ref().map(ToString::to_string).unwrap_or_default(),
+            made_by: device.made_by.as_ref().map_or_default(ToString::to_string),
         }
     }
 }
@@ -64,7 +64,7 @@ impl From<&Certificate> for v1::Certificate {
             id: certificate.id.to_string(),
             tenant: certificate.tenant.to_string(),
             device: certificate.device.to_string(),
-            authority: certificate.authority.as_ref().map(ToString::to_string).unwrap_or_default(),
+            authority: certificate.authority.as_ref().map_or_default(ToString::to_string),
             fingerprint: to_bytes(&certificate.fingerprint.0),
             serial: to_bytes(certificate.serial.as_bytes()),
             issuer: to_bytes(&certificate.issuer),
@@ -228,7 +228,7 @@ impl From<&Administrator> for v1::Administrator {
             role: administrator.role.code().into(),
             fingerprint: to_bytes(&administrator.fingerprint.0),
             not_after_ms: administrator.not_after.0,
-            tenant: administrator.tenant.as_ref().map(ToString::to_string).unwrap_or_default(),
+            tenant: administrator.tenant.as_ref().map_or_default(ToString::to_string),
             by_token: administrator.shows == Some(Shown::Token),
         }
     }

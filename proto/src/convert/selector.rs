@@ -123,7 +123,7 @@ impl From<&Selector> for v1::Selector {
             Selector::Token(id) => Wire::TokenId(id.to_string()),
             Selector::IssuedBefore { tenant, authority, time } => Wire::IssuedBefore(v1::IssuedBefore {
                 tenant: tenant.to_string(),
-                authority: authority.as_ref().map(ToString::to_string).unwrap_or_default(),
+                authority: authority.as_ref().map_or_default(ToString::to_string),
                 time_ms: time.0,
             }),
         };

@@ -133,7 +133,7 @@ impl Reader<'_> {
         // Each program would buffer its output, because a pipe is not a terminal.
         let script = format!("PATH=${{0%/*}}:${{1%/*}}:$PATH PYTHONUNBUFFERED=1 exec stdbuf -oL {program}");
         let mut shell = command("bash", self.directory)?;
-        shell.args(["-c", &script]).arg(python("2.1.0")?).arg(installed("node/wheel/bin/node")?);
+        shell.args(["-c", &script]).arg(python("2.1.0")?).arg(installed("node/node")?);
         let mut program = OutputFollower::start(&mut shell)?;
         program.wait_for_line("connected", OUTPUT_TIMEOUT).await?;
         self.send(payload).await?;

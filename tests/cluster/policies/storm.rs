@@ -1,6 +1,5 @@
 //! Continuous policy changes do not starve suspensions.
 
-use std::convert::Infallible;
 use std::fmt::Write as _;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -54,7 +53,7 @@ async fn change_policies(
     access: &ClusterAccess,
     writer: &mut MqttTestClient,
     changes: &AtomicU64,
-) -> Result<Infallible> {
+) -> Result<!> {
     loop {
         let change = changes.fetch_add(1, Ordering::Relaxed);
         let mut text = String::new();

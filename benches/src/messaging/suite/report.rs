@@ -81,7 +81,7 @@ impl WorkloadCost {
     /// Fails if the server broke a guarantee of QoS 1, which allows duplicates.
     pub(super) fn check(&self) -> Result<()> {
         let DeliveryCounts { lost, reordered, unacknowledged, .. } =
-            self.delivered.as_ref().map(|delivered| delivered.counts).unwrap_or_default();
+            self.delivered.as_ref().map_or_default(|delivered| delivered.counts);
         ensure!(
             lost + reordered + unacknowledged == 0,
             "{lost} messages were lost, {reordered} reordered and {unacknowledged} not acknowledged"

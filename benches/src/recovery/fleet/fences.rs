@@ -1,6 +1,5 @@
 //! Times fences, by suspending and reactivating spare devices.
 
-use std::convert::Infallible;
 use std::ops::Range;
 use std::time::Duration;
 
@@ -27,7 +26,7 @@ impl FenceProbe {
     }
 
     /// Starts one change per interval. A slow one does not delay the next, so that a stall has its full weight.
-    pub(super) async fn run(&mut self, every: Duration) -> Infallible {
+    pub(super) async fn run(&mut self, every: Duration) -> ! {
         let mut ticks = tokio::time::interval(every);
         loop {
             ticks.tick().await;

@@ -1,6 +1,5 @@
 //! Observes the processes of a run: CPU time, leases and shed connections.
 
-use std::convert::Infallible;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::time::Duration;
@@ -29,7 +28,7 @@ pub(super) struct CpuMeter {
 
 impl CpuMeter {
     pub(super) fn start(clients: &[u32], cluster: Option<&ReleaseCluster>) -> Result<CpuMeter> {
-        let servers = cluster.map(ReleaseCluster::processes).unwrap_or_default();
+        let servers = cluster.map_or_default(ReleaseCluster::processes);
         Ok(CpuMeter { meter: UsageMeter::start(&[clients, &servers].concat())?, clients: clients.len() })
     }
 
@@ -68,11 +67,11 @@ impl BrokerMonitor {
     pub(super) fn new(cluster: Option<&ReleaseCluster>) -> Result<BrokerMonitor> {
         let nodes =
             cluster.into_iter().flat_map(ReleaseCluster::node_metrics).map(NodeMetrics::new).collect();
-        let logs = cluster.map(ReleaseCluster::node_logs).unwrap_or_default();
+        let logs = cluster.map_or_default(ReleaseCluster::node_logs);
         Ok(BrokerMonitor { nodes, recorded_warnings: count_lapsed_leases(&logs)?, logs })
     }
 
-    pub(super) async fn run(&mut self) -> Infallible {
+    pub(super) async fn run(&mut self) -> ! {
         loop {
             join_all(self.nodes.iter_mut().map(NodeMetrics::scrape)).await;
             tokio::time::sleep(SCRAPE_INTERVAL).await;

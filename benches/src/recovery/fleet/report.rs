@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use anyhow::Result;
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use super::arguments::{Event, FleetArguments};
 use super::results::{Release, RunResults, decimals};
@@ -93,7 +93,7 @@ fn spread(values: &[Option<f64>]) -> Option<MedianAndRange> {
     MedianAndRange::of_any(values.iter().flatten().copied())
 }
 
-pub(super) fn page(arguments: &FleetArguments, machine: &MachineInfo, runs: &[RunResults]) -> Result<Markup> {
+pub(super) fn page(arguments: &FleetArguments, machine: &MachineInfo, runs: &[RunResults]) -> Result<Html> {
     let parameters = serde_json::to_string_pretty(arguments)?;
     let body = html! {
         p { (machine.to_string()) }
@@ -109,7 +109,7 @@ pub(super) fn page(arguments: &FleetArguments, machine: &MachineInfo, runs: &[Ru
     Ok(document("Revoq fleet benchmark", &body))
 }
 
-fn online_plot(runs: &[RunResults], round: usize, index: usize, event: Event) -> Markup {
+fn online_plot(runs: &[RunResults], round: usize, index: usize, event: Event) -> Html {
     let series = [Release::Current, Release::Beside].into_iter().filter_map(|release| {
         let run = runs.iter().find(|run| run.round == round && run.release == release)?;
         Some(Series { label: release.name(), points: run.events.get(index)?.timeline.0.clone() })

@@ -231,12 +231,12 @@ impl<'a> FleetRun<'a> {
             if let (Event::Restart, Some(cluster)) = (event, &self.cluster) {
                 cluster.until_nodes_are_ready().await?;
             }
-            anyhow::Ok(self.fences.run(Duration::from_millis(arguments.fence_every_ms.into())).await)
+            self.fences.run(Duration::from_millis(arguments.fence_every_ms.into())).await
         };
         tokio::select! {
             is_complete = devices => is_complete,
-            failed = fences => failed.map(|never| match never {}),
-            never = self.monitor.run() => match never {},
+            failed = fences => failed,
+            never = self.monitor.run() => never,
         }
     }
 
@@ -368,6 +368,6 @@ fn print_progress(elapsed_s: f64, report: &DeviceReport, meter: &CpuMeter) {
         report.online,
         report.activity.dropped.total(),
         failed.total(),
-        commonest.map(|(cause, count)| format!(" ({count}: {cause})")).unwrap_or_default(),
+        commonest.map_or_default(|(cause, count)| format!(" ({count}: {cause})")),
     ));
 }

@@ -52,7 +52,7 @@ impl MqttServer {
     fn shed(&self) {
         let now = clock::now().boot;
         let claim = |last: u64| (now >= last + SHED_INTERVAL_MS).then_some(now);
-        if self.shed_at.fetch_update(Ordering::Relaxed, Ordering::Relaxed, claim).is_err() {
+        if self.shed_at.try_update(Ordering::Relaxed, Ordering::Relaxed, claim).is_err() {
             return;
         }
         let backlog = &self.session_config.backlog;

@@ -105,7 +105,7 @@ pub(super) fn username<'a>(
     presented: &Principal,
     request: &'a ConnectRequest,
 ) -> &'a str {
-    let whole = request.username.as_ref().map(Text::as_str).unwrap_or_default();
+    let whole = request.username.as_ref().map_or_default(Text::as_str);
     let is_ignored = |name: &&str| {
         let tenant = tenant(presented, &peer_info.listener.qualify(name));
         server.access.view.load().is_on(&table::IGNORE_USERNAME_QUERY, &tenant)

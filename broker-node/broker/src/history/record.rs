@@ -143,7 +143,7 @@ impl ClientRecord {
         self.events.push(StoredEvent {
             kind,
             texts,
-            cause: event.cause.map(Cause::encode_to_vec).unwrap_or_default().into(),
+            cause: event.cause.map_or_default(Cause::encode_to_vec).into(),
             client_id,
             address,
             count,

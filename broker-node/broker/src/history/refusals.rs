@@ -76,7 +76,7 @@ impl RefusedClient {
 
     /// Returns `tenant/device` for logs, or an empty string if the device is unknown.
     pub(crate) fn device_path(&self) -> String {
-        self.device.as_ref().map(QualifiedDevice::to_string).unwrap_or_default()
+        self.device.as_ref().map_or_default(QualifiedDevice::to_string)
     }
 }
 

@@ -65,7 +65,7 @@ async fn read_pages(replicas: ControlChannel, pages: Vec<v1::PageRequest>) -> Ve
         unless_stalled(channel, |channel| async move { client(channel).pages(request).await })
     };
     let reply = replicas.call(READ_RETRY_POLICY, call).await;
-    reply.inspect_err(log_failure).map(|reply| reply.into_inner().pages).unwrap_or_default()
+    reply.inspect_err(log_failure).map_or_default(|reply| reply.into_inner().pages)
 }
 
 async fn read_small(replicas: ControlChannel, reads: Vec<v1::SmallRead>) -> Vec<v1::SmallReply> {
@@ -74,7 +74,7 @@ async fn read_small(replicas: ControlChannel, reads: Vec<v1::SmallRead>) -> Vec<
         unless_stalled(channel, |channel| async move { MessageReadsClient::new(channel).read(request).await })
     };
     let reply = replicas.call(ONE_ROUND, call).await;
-    reply.inspect_err(log_failure).map(|reply| reply.into_inner().replies).unwrap_or_default()
+    reply.inspect_err(log_failure).map_or_default(|reply| reply.into_inner().replies)
 }
 
 fn log_failure(status: &tonic::Status) {

@@ -440,7 +440,7 @@ impl SessionClaim {
     /// Encodes a command for which the client waits. The first few count as part of its connect.
     pub(super) fn encode(&self, command: &LogCommand<'_>) -> EncodedCommand {
         let count = |sent| (sent < CONNECT_COMMANDS).then(|| sent + 1);
-        if self.commands_sent.fetch_update(Ordering::Relaxed, Ordering::Relaxed, count).is_err() {
+        if self.commands_sent.try_update(Ordering::Relaxed, Ordering::Relaxed, count).is_err() {
             return EncodedCommand::new(command).following(self.claim);
         }
         let encoded = self.log_client.gathered(command);

@@ -270,7 +270,7 @@ impl<'a> LogStreamReader<'a> {
         status
     }
 
-    async fn try_read_stream(&mut self, replica: Channel) -> Result<std::convert::Infallible, Status> {
+    async fn try_read_stream(&mut self, replica: Channel) -> Result<!, Status> {
         let mut client = client(self.received.channel(replica));
         let outgoing = OutgoingLogFrames::begin(self.log_client.clone(), self.resumption.begin_stream());
         let incarnation = Arc::clone(&outgoing.incarnation);

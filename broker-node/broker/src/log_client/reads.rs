@@ -116,7 +116,7 @@ impl SessionClaim {
             tenant: self.tenant().to_owned(),
             filter: filters.next().unwrap_or_default(),
             further_filters: filters.collect(),
-            after: read.after.as_ref().map(|topic| topic.as_str().to_owned()).unwrap_or_default(),
+            after: read.after.as_ref().map_or_default(|topic| topic.as_str().to_owned()),
             at_least: 0,
             is_current: read.at.is_none(),
             at: read.at.unwrap_or_default().0,

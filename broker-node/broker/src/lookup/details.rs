@@ -109,7 +109,7 @@ impl CredentialLookupClient {
         let dated = |found| {
             let Found::Details(response) = found else { return None };
             let read_at = |device| self.label_changes.read_at(&principal.tenant, device, response.revision);
-            let revision = principal.device.as_ref().map(read_at).unwrap_or_default();
+            let revision = principal.device.as_ref().map_or_default(read_at);
             Some(ClientDetails { revision, ..decode(response)? })
         };
         self.read(&principal.tenant, Query::Details(request), dated).await

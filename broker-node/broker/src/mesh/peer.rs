@@ -66,7 +66,7 @@ impl MeshPeer {
     pub(super) fn begin_stream(&self) -> u64 {
         let mut receiving = self.receiving.lock();
         receiving.stream += 1;
-        let heard = receiving.process.map(|(process, _)| process.to_vec().into()).unwrap_or_default();
+        let heard = receiving.process.map_or_default(|(process, _)| process.to_vec().into());
         let hello = Hello { version: VERSION, incarnation: self.own.to_vec().into(), heard };
         self.sending.lock().begin(receiving.stream, hello, receiving.received());
         receiving.stream

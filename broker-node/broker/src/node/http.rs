@@ -59,7 +59,7 @@ async fn ready(State(node): State<Arc<NodeComponents>>, RawQuery(query): RawQuer
     if query.as_deref() == Some("ignore=shutdown") && node.access.is_leaving() {
         return (StatusCode::OK, "shutting down\n".to_owned());
     }
-    let outage = node.log_client.outage().map(|outage| outage + "\n").unwrap_or_default();
+    let outage = node.log_client.outage().map_or_default(|outage| outage + "\n");
     match node.not_ready_reason() {
         None => (StatusCode::OK, format!("ready\n{outage}")),
         Some(why) => (StatusCode::SERVICE_UNAVAILABLE, format!("not ready: {why}\n{outage}")),

@@ -168,7 +168,7 @@ impl TapHandle {
 
 /// Deducts `cost` from a budget. Returns `false`, and deducts nothing, if too little is left.
 fn spend(left: &AtomicUsize, cost: usize) -> bool {
-    left.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |left| left.checked_sub(cost)).is_ok()
+    left.try_update(Ordering::Relaxed, Ordering::Relaxed, |left| left.checked_sub(cost)).is_ok()
 }
 
 impl Drop for TapHandle {

@@ -28,7 +28,7 @@ impl TrafficHistory {
     /// Returns the samples of a tenant, or of the whole node, newest first.
     pub(crate) fn samples(&self, tenant: Option<&str>) -> Vec<TrafficSample> {
         let all = self.0.lock();
-        all.get(&tenant.map(str::to_owned)).map(|series| series.samples.clone().into()).unwrap_or_default()
+        all.get(&tenant.map(str::to_owned)).map_or_default(|series| series.samples.clone().into())
     }
 
     fn record(&self, tenant: Option<String>, counters: Counters) {

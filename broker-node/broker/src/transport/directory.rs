@@ -35,10 +35,10 @@ impl ListenerDirectory {
             issued_by_cluster,
             requests_certificate: listener.request_certificate.unwrap_or(true),
             proxy_protocol: listener.proxy_protocol.unwrap_or(config.proxy_protocol),
-            topic_token: listener.topic_token.as_ref().map(ToString::to_string).unwrap_or_default(),
+            topic_token: listener.topic_token.as_ref().map_or_default(ToString::to_string),
             rejects_token: listener.require_certificate || listener.login == LoginMode::Ignored,
             rejects_certificate: listener.login == LoginMode::Required,
-            tenant: listener.tenant.as_ref().map(ToString::to_string).unwrap_or_default(),
+            tenant: listener.tenant.as_ref().map_or_default(ToString::to_string),
         });
         ListenerDirectory {
             listeners: listeners.collect(),

@@ -379,7 +379,7 @@ impl<'a> HandshakeAttempt<'a> {
     fn record_detailed(&self, cause: HandshakeFailureCause, detail: Option<&str>, error: &dyn Display) {
         self.handshake.metrics.handshake_failures(cause.name).inc();
         self.connection_permit.limiter().shedder.record_verdict(network(self.address.ip()), true);
-        let rejection = Some(self.rejection).filter(|_| cause.identifies_client());
+        let rejection = cause.identifies_client().then_some(self.rejection);
         record_failure(&self.handshake.refusals, self.address, rejection, cause, detail, error);
     }
 }
@@ -400,7 +400,7 @@ pub(super) fn record_failure(
     };
     let now = clock::now();
     let why = detail.into_iter().fold(Explanation::new(cause, name), Explanation::detailed);
-    let (device, certificate) = rejection.map(|of| (of.device(), of.certificate())).unwrap_or_default();
+    let (device, certificate) = rejection.map_or_default(|of| (of.device(), of.certificate()));
     let refusal = RefusedClient {
         time: now.millis(),
         address,

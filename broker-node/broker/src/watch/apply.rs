@@ -134,7 +134,7 @@ impl WatchContext {
 
     /// Returns the broker nodes that this node has no link to. The list is for display, so it is truncated.
     pub(super) fn no_link_to(&self) -> Vec<u64> {
-        let mut missing = self.gateway.as_ref().map(|gateway| gateway.unlinked_peers()).unwrap_or_default();
+        let mut missing = self.gateway.as_ref().map_or_default(|gateway| gateway.unlinked_peers());
         missing.truncate(NO_LINK_TO_MAX);
         missing
     }

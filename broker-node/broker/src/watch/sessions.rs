@@ -293,19 +293,19 @@ pub(super) fn describe(context: &WatchContext, entry: &ConnectionEntry) -> v1::S
 
 /// Returns a session that has only the client's identity and credentials.
 pub(super) fn describe_principal(principal: &Principal) -> v1::Session {
-    let bytes = |of: Option<Fingerprint>| of.map(|of| of.0.to_vec()).unwrap_or_default().into();
+    let bytes = |of: Option<Fingerprint>| of.map_or_default(|of| of.0.to_vec()).into();
     let secret = |kind: SecretKind| {
         let secret = principal.secret.as_ref().filter(|secret| secret.kind == kind);
         secret.map(|secret| secret.fingerprint)
     };
     v1::Session {
         tenant: principal.tenant.to_string(),
-        device: principal.device.as_ref().map(ToString::to_string).unwrap_or_default(),
+        device: principal.device.as_ref().map_or_default(ToString::to_string),
         fingerprint: bytes(principal.certificate()),
         password: bytes(secret(SecretKind::Password)),
         token: bytes(secret(SecretKind::Token)),
-        jwt_issuer: principal.jwt().map(|jwt| jwt.issuer.to_string()).unwrap_or_default(),
-        jwt_id: principal.jwt().map(|jwt| jwt.id.clone()).unwrap_or_default(),
+        jwt_issuer: principal.jwt().map_or_default(|jwt| jwt.issuer.to_string()),
+        jwt_id: principal.jwt().map_or_default(|jwt| jwt.id.clone()),
         authority: authority_of(principal).to_owned(),
         ..Default::default()
     }

@@ -55,7 +55,7 @@ impl OutboundState {
 
     /// Takes the identifiers whose PUBREL has not been reported to the log yet.
     pub(crate) fn take_released(&mut self) -> Vec<PacketId> {
-        self.log.as_mut().map(|log| std::mem::take(&mut log.released)).unwrap_or_default()
+        self.log.as_mut().map_or_default(|log| std::mem::take(&mut log.released))
     }
 
     /// Whether a log stores messages for this client.
@@ -65,7 +65,7 @@ impl OutboundState {
     }
 
     pub(crate) fn take_progress(&mut self) -> DeliveryProgress {
-        self.log.as_mut().map(|log| std::mem::take(&mut log.progress)).unwrap_or_default()
+        self.log.as_mut().map_or_default(|log| std::mem::take(&mut log.progress))
     }
 
     pub(crate) fn unacknowledged(&self) -> Vec<(PacketId, &Delivery)> {
@@ -140,7 +140,7 @@ impl OutboundState {
 
     /// Takes the identifiers whose PUBREC has not been reported to the log yet.
     pub(crate) fn take_received(&mut self) -> Vec<PacketId> {
-        self.log.as_mut().map(|log| std::mem::take(&mut log.received)).unwrap_or_default()
+        self.log.as_mut().map_or_default(|log| std::mem::take(&mut log.received))
     }
 
     /// Returns the stream on which a packet was sent.
@@ -168,7 +168,7 @@ impl OutboundState {
         if is_over && is_reported {
             let progress = &mut self.log().progress;
             progress.finished.extend(position);
-            progress.completed.extend(Some(packet_id).filter(|_| awaited != PacketIdWaitState::PubAck));
+            progress.completed.extend((awaited != PacketIdWaitState::PubAck).then_some(packet_id));
         }
         is_over
     }

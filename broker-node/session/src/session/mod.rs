@@ -536,7 +536,7 @@ impl Session {
 
     /// Returns the packets that were copied since the last call.
     pub fn take_captured(&mut self) -> CapturedPackets {
-        self.core.outbound.captured.as_deref_mut().map(std::mem::take).unwrap_or_default()
+        self.core.outbound.captured.as_deref_mut().map_or_default(std::mem::take)
     }
 
     /// Runs `step` with `stream` as the current stream. Does nothing if the stream is closed.

@@ -56,7 +56,7 @@ impl UnidentifiedClient {
             Packet::Publish(publish) => publish.topic.as_str().to_owned(),
             Packet::Subscribe(subscribe) => {
                 let first = subscribe.subscriptions.first();
-                first.map(|subscription| subscription.filter.as_str().to_owned()).unwrap_or_default()
+                first.map_or_default(|subscription| subscription.filter.as_str().to_owned())
             }
             packet => return Err(CloseCause::Failed(Error::Unexpected(packet.packet_type()))),
         };

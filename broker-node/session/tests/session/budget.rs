@@ -51,7 +51,7 @@ struct CountedTurns(Arc<AtomicU32>);
 
 impl PublishTurns for CountedTurns {
     fn take(&mut self, _: MonotonicMillis) -> bool {
-        self.0.fetch_update(Ordering::SeqCst, Ordering::SeqCst, |left| left.checked_sub(1)).is_ok()
+        self.0.try_update(Ordering::SeqCst, Ordering::SeqCst, |left| left.checked_sub(1)).is_ok()
     }
 
     fn is_waiting(&self) -> bool {

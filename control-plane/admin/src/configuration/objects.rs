@@ -118,7 +118,7 @@ impl TenantReader<'_> {
                 .map_err(|error| table.report(format!("give `device`: {error}")))
                 .ok(),
         };
-        let device = device.map(|device| device.to_string()).unwrap_or_default();
+        let device = device.map_or_default(|device| device.to_string());
         let declared = v1::DeviceDeclaration { is_backend: true, labels: labels::<LabelValue>(table) };
         let (first, line) =
             self.devices.entry(device.clone()).or_insert_with(|| (declared.clone(), table.line));
@@ -161,10 +161,7 @@ impl TenantReader<'_> {
         });
         let rule = v1::FirstUse {
             needs_approval: needs_approval == Some(true),
-            device: table
-                .read("device_name", Value::parsed::<Template>)
-                .map(|it| it.to_string())
-                .unwrap_or_default(),
+            device: table.read("device_name", Value::parsed::<Template>).map_or_default(|it| it.to_string()),
             labels: labels::<Template>(table),
             existing_devices: table.read("existing_devices", Value::boolean).unwrap_or_default(),
             direct_only: table.read("direct_only", Value::boolean).unwrap_or_default(),

@@ -124,7 +124,7 @@ pub(crate) fn subject(declaration: &v1::Declaration) -> String {
 /// Returns the lines that differ. `referenced` has the keys whose values the file does not show.
 pub(crate) fn diff(result: &v1::DeclarationResult, referenced: &BTreeSet<String>) -> Vec<String> {
     let [before, after] = [&result.before, &result.after]
-        .map(|side| side.clone().and_then(|side| side.object).map(Fields::of).unwrap_or_default());
+        .map(|side| side.clone().and_then(|side| side.object).map_or_default(Fields::of));
     if result.after.is_none() {
         return before.get("value").map(|old| format!("- value = {}", summary(old))).into_iter().collect();
     }

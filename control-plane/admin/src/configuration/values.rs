@@ -89,12 +89,12 @@ impl<'a> Table<'a> {
 
     /// Reads an optional list. A single item needs no brackets.
     pub(super) fn list<T>(&mut self, key: &'static str, read: impl FnMut(Value<'a>) -> Option<T>) -> Vec<T> {
-        self.get(key).map(Value::items).unwrap_or_default().into_iter().filter_map(read).collect()
+        self.get(key).map_or_default(Value::items).into_iter().filter_map(read).collect()
     }
 
     /// Returns the values of an optional table whose keys are names.
     pub(super) fn named(&mut self, key: &'static str) -> Vec<Value<'a>> {
-        self.read(key, Value::table).map(|table| table.values).unwrap_or_default()
+        self.read(key, Value::table).map_or_default(|table| table.values)
     }
 
     pub(super) fn report(&self, problem: String) {

@@ -62,7 +62,7 @@ pub(super) fn read(
     let Some(acl) = acl else { return BTreeMap::new() };
     let has_certificates = !listeners.trust.is_empty();
     let file = listeners.password_file.as_ref();
-    let mut users = file.map(|file| with_passwords(files, file, acl, findings)).unwrap_or_default();
+    let mut users = file.map_or_default(|file| with_passwords(files, file, acl, findings));
     let known: BTreeSet<_> = users.values().map(|user| user.name.clone()).collect();
     for (name, (place, _)) in acl.users.iter().filter(|(name, _)| !known.contains(*name)) {
         let device =

@@ -124,7 +124,7 @@ impl PasswordList {
             None => (first, ColumnLayout::without_header(&rows, options.columns)),
         };
         let columns = columns.map_err(|problem| PasswordListErrors::one(line, problem))?;
-        let skipped = header.as_ref().map(|header| remove_header(&mut rows, header.line)).unwrap_or_default();
+        let skipped = header.as_ref().map_or_default(|header| remove_header(&mut rows, header.line));
         if rows.is_empty() {
             return Err(PasswordListErrors::one(1, NO_USERNAMES));
         }

@@ -74,7 +74,7 @@ impl Tabular for CrlSource {
         let interval = self.url.as_ref().or(self.delta_url.as_ref()).map(|_| time_span(self.interval_ms));
         fields!(self: name, tenant, issuer, "status" => status, [error], failing_since, [url], [delta_url],
             "interval" => interval.unwrap_or_default(),
-            "lockout_after" => self.lockout_after_ms.map(time_span).unwrap_or_default(),
+            "lockout_after" => self.lockout_after_ms.map_or_default(time_span),
             [number], [delta_number], entries, this_update, next_update, imported, [revision])
     }
 }

@@ -71,7 +71,7 @@ pub struct TypedCause {
 
 impl From<Option<v1::Cause>> for TypedCause {
     fn from(wire: Option<v1::Cause>) -> TypedCause {
-        wire.map(|v1::Cause { code, fields }| TypedCause { code: Some(code), fields }).unwrap_or_default()
+        wire.map_or_default(|v1::Cause { code, fields }| TypedCause { code: Some(code), fields })
     }
 }
 

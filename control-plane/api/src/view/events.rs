@@ -63,7 +63,7 @@ impl From<v1::Event> for CredentialEvent {
 }
 
 fn subject(der: &[u8]) -> String {
-    revoq_credentials::x509::parse(der).map(|parsed| parsed.subject_text).unwrap_or_default()
+    revoq_credentials::x509::parse(der).map_or_default(|parsed| parsed.subject_text)
 }
 
 fn held(hold: &v1::IssuerHold) -> String {
@@ -78,7 +78,7 @@ fn lineage(wire: v1::LineageChange) -> (ChangeKind, String, String) {
     let (subject, value) = match wire.change {
         Some(Change::Definition(of)) => (format!("{}/{:x}", of.tenant, of.lineage), of.issuer),
         Some(Change::Certificate(of)) => {
-            (hex(&of.fingerprint), of.lineage.map(|id| format!("{id:x}")).unwrap_or_default())
+            (hex(&of.fingerprint), of.lineage.map_or_default(|id| format!("{id:x}")))
         }
         Some(Change::Exemption(of)) if of.state == 0 => (of.subject, "applies to successors".to_owned()),
         Some(Change::Exemption(of)) => (of.subject, format!("successors {}", state(of.state))),

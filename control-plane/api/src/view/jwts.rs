@@ -91,7 +91,7 @@ impl Tabular for JwtIssuer {
         fields!(self: name, tenant, state, "status" => status, [error], issuer, audience_claim,
             "audiences" => self.audiences.join(", "), "algorithms" => self.algorithms.join(", "),
             device_claim, device_format, create_devices, [jwks_url], has_authorization,
-            "interval" => self.interval_ms.map(time_span).unwrap_or_default(), "keys" => self.keys.len(),
+            "interval" => self.interval_ms.map_or_default(time_span), "keys" => self.keys.len(),
             "removed_keys" => self.removed_keys.len(), keys_changed, revision)
     }
 }

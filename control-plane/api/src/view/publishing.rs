@@ -90,7 +90,7 @@ impl From<v1::MessageReply> for MessageReply {
         let properties = properties.unwrap_or_default();
         let (payload, payload_base64) = text_or_base64(&payload, truncated);
         let (correlation_data, correlation_data_base64) =
-            properties.correlation_data.map(|data| text_or_base64(&data, false)).unwrap_or_default();
+            properties.correlation_data.map_or_default(|data| text_or_base64(&data, false));
         let user_properties = properties.user_properties.into_iter();
         MessageReply {
             topic,

@@ -51,7 +51,7 @@ impl TraceEvent {
     #[must_use]
     pub fn line(&self) -> String {
         let TraceEvent { node_name, address, kind, text, .. } = self;
-        let time = self.time.0.as_ref().map(ToString::to_string).unwrap_or_default();
+        let time = self.time.0.as_ref().map_or_default(ToString::to_string);
         let client = [&self.device, &self.client_id].map(|name| name.as_deref().unwrap_or("-")).join("  ");
         let payload = match &self.payload_base64 {
             Some(Base64(bytes)) => first_bytes(bytes, bytes.len() as u64),

@@ -32,7 +32,7 @@ proptest! {
         let end = ranges.iter().map(|(after, count)| after + count).max().filter(|end| *end >= base);
         let is_missing = |n: &u64| !ranges.iter().any(|(after, count)| after < n && *n <= after + count);
         match ((base + 1..=end.unwrap_or(0)).find(is_missing), test.restore(None)) {
-            (None, Ok(restored)) => assert_eq!(restored, end.map(|end| log.expected(base, end)).unwrap_or_default()),
+            (None, Ok(restored)) => assert_eq!(restored, end.map_or_default(|end| log.expected(base, end))),
             (Some(gap), Err(Error::Missing { first, .. })) => assert_eq!(first, gap),
             other => panic!("{other:?}"),
         }

@@ -4,7 +4,6 @@
 //! gate, while the leader looks for a quorum with pre-votes that no replica grants, which hold no election timer.
 //! openraft's `quorum_loss_probe_interval` is silent for a fixed time instead, even if the quorum has returned.
 use std::collections::BTreeSet;
-use std::convert::Infallible;
 use std::future::pending;
 use std::sync::Arc;
 use std::time::Duration;
@@ -52,16 +51,16 @@ impl QuorumCheck {
         loop {
             let now = role.borrow_and_update().clone();
             tokio::select! {
-                never = self.lead(&now), if now.state == ServerState::Leader => match never {},
+                never = self.lead(&now), if now.state == ServerState::Leader => never,
                 changed = role.changed() => if changed.is_err() { return },
             }
             self.gate.send_replace(true);
         }
     }
 
-    async fn lead(&self, role: &RaftServerMetrics<TypeConfig>) -> Infallible {
+    async fn lead(&self, role: &RaftServerMetrics<TypeConfig>) -> ! {
         if is_quorum(role, &BTreeSet::from([role.id])) {
-            return pending().await;
+            pending::<!>().await;
         }
         loop {
             sleep(self.response_timeout).await;

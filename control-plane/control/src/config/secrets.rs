@@ -22,7 +22,7 @@ impl Config {
     }
 
     pub(crate) fn secret_digests(&self) -> v1::SecretDigests {
-        let digests = |sharers| self.secrets(sharers).map(|secrets| secrets.digests()).unwrap_or_default();
+        let digests = |sharers| self.secrets(sharers).map_or_default(|secrets| secrets.digests());
         v1::SecretDigests { replicas: digests(Sharers::Replicas), brokers: digests(Sharers::Brokers) }
     }
 

@@ -94,7 +94,7 @@ impl DiscoveryService {
     /// Returns the cluster name, which is empty if there is no cluster yet.
     fn cluster(&self) -> Result<String, Error> {
         let MembershipState::Member { data, .. } = &self.membership else { return Ok(String::new()) };
-        Ok(data.member()?.map(|member| member.cluster).unwrap_or_default())
+        Ok(data.member()?.map_or_default(|member| member.cluster))
     }
 
     /// Queries the address that is listed for the applicant's name, and checks that the replica there has

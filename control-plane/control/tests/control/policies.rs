@@ -97,7 +97,7 @@ async fn brokers_look_up_client_attributes() -> Result<()> {
         (vec![7; 32].into(), [""; 4]),
     ] {
         let found = node.look_up_details(v1::LookUpDetailsRequest { fingerprint }).await?.into_inner();
-        let site = found.labels.first().map(|label| label.value.clone()).unwrap_or_default();
+        let site = found.labels.first().map_or_default(|label| label.value.clone());
         let found_values = [&site, &found.username, &found.common_name, &found.uri];
         ensure!(found_values == expected && found.revision > 0, "{expected:?}: {found:?}");
     }
@@ -135,7 +135,7 @@ async fn policies_are_evaluated_against_client_attributes() -> Result<()> {
     ] {
         let request = v1::TestPolicyRequest { qos, ..test_request("pump", action, topic) };
         let answer = policies.test(request).await?.into_inner();
-        let found = answer.by.as_ref().map(|by| format!("{}: {}", by.policy, by.text)).unwrap_or_default();
+        let found = answer.by.as_ref().map_or_default(|by| format!("{}: {}", by.policy, by.text));
         let agrees = answer.allowed == allowed && found.starts_with(by) && found.is_empty() == by.is_empty();
         ensure!(agrees && !answer.is_open, "{action:?} {topic}: {answer:?}");
     }

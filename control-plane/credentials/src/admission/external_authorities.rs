@@ -176,7 +176,7 @@ impl ExternalAuthorities {
 /// The cause for a chain that ends with `top`, whose issuer is neither trusted nor sent.
 fn unknown_issuer(top: &PathCertificate, is_leaf: bool) -> NotTaken {
     const TRUST: &str = "`revoqctl authority trust NAME --certificate FILE --registration MODE`";
-    let issuer = x509::quoted(&x509::parse(top.der()).map(|top| top.issuer_text).unwrap_or_default());
+    let issuer = x509::quoted(&x509::parse(top.der()).map_or_default(|top| top.issuer_text));
     NotTaken::Unlinked(match top.outline().is_self_issued() {
         true if is_leaf => return NotTaken::NotRegistered,
         true => format!("its root {issuer} is not trusted. To trust it, run {TRUST}"),
@@ -188,7 +188,7 @@ fn unknown_issuer(top: &PathCertificate, is_leaf: bool) -> NotTaken {
 }
 
 fn subject(certificate: &PathCertificate) -> String {
-    x509::quoted(&x509::parse(certificate.der()).map(|parsed| parsed.subject_text).unwrap_or_default())
+    x509::quoted(&x509::parse(certificate.der()).map_or_default(|parsed| parsed.subject_text))
 }
 
 /// The checks that do not depend on the issuer.

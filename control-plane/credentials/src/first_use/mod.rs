@@ -109,7 +109,7 @@ impl FirstUse {
             text.push_str(&format!(", device {device}"));
             text.extend(labels.iter().map(|(key, template)| format!(", label {key}={template}")));
         }
-        let options = rule.map(FirstUse::options).unwrap_or_default();
+        let options = rule.map_or_default(FirstUse::options);
         text.extend(options.existing_devices.then_some(", existing devices"));
         text.extend(options.direct_only.then_some(", direct only"));
         text

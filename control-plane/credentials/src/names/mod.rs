@@ -169,52 +169,92 @@ macro_rules! name {
 
 name!(
     /// The name of a tenant. The tenant `default` always exists.
-    TenantName, "tenant", 1..=64, lower_or_digit, lower_name,
+    TenantName,
+    "tenant",
+    1..=64,
+    lower_or_digit,
+    lower_name,
     "1 to 64 characters from a-z 0-9 . _ -, starting with a letter or digit"
 );
 name!(
     /// The name of a certificate authority within its tenant.
-    AuthorityName, "authority", 1..=64, lower_or_digit, lower_name,
+    AuthorityName,
+    "authority",
+    1..=64,
+    lower_or_digit,
+    lower_name,
     "1 to 64 characters from a-z 0-9 . _ -, starting with a letter or digit"
 );
 name!(
     /// The name of a source of revocation lists within its tenant.
-    CrlSourceName, "revocation list", 1..=64, lower_or_digit, lower_name,
+    CrlSourceName,
+    "revocation list",
+    1..=64,
+    lower_or_digit,
+    lower_name,
     "1 to 64 characters from a-z 0-9 . _ -, starting with a letter or digit"
 );
 name!(
     /// The name of a webhook within its tenant.
-    WebhookName, "webhook", 1..=64, lower_or_digit, lower_name,
+    WebhookName,
+    "webhook",
+    1..=64,
+    lower_or_digit,
+    lower_name,
     "1 to 64 characters from a-z 0-9 . _ -, starting with a letter or digit"
 );
 name!(
     /// The name of a bridge within its tenant.
-    BridgeName, "bridge", 1..=64, lower_or_digit, lower_name,
+    BridgeName,
+    "bridge",
+    1..=64,
+    lower_or_digit,
+    lower_name,
     "1 to 64 characters from a-z 0-9 . _ -, starting with a letter or digit"
 );
 name!(
     /// The name of a JWT issuer within its tenant.
-    JwtIssuerName, "JWT issuer", 1..=64, lower_or_digit, lower_name,
+    JwtIssuerName,
+    "JWT issuer",
+    1..=64,
+    lower_or_digit,
+    lower_name,
     "1 to 64 characters from a-z 0-9 . _ -, starting with a letter or digit"
 );
 name!(
     /// The name of a policy within its tenant.
-    PolicyName, "policy", 1..=64, lower_or_digit, lower_name,
+    PolicyName,
+    "policy",
+    1..=64,
+    lower_or_digit,
+    lower_name,
     "1 to 64 characters from a-z 0-9 . _ -, starting with a letter or digit"
 );
 name!(
     /// The name of a person or API client that administers the cluster.
-    AdministratorName, "administrator", 1..=64, alphanumeric, mixed_name,
+    AdministratorName,
+    "administrator",
+    1..=64,
+    alphanumeric,
+    mixed_name,
     "1 to 64 characters from A-Z a-z 0-9 . _ : @ -, starting with a letter or digit"
 );
 name!(
     /// The name of a broker node or replica.
-    NodeName, "node", 1..=64, alphanumeric, mixed_name,
+    NodeName,
+    "node",
+    1..=64,
+    alphanumeric,
+    mixed_name,
     "1 to 64 characters from A-Z a-z 0-9 . _ : @ -, starting with a letter or digit"
 );
 name!(
     /// The key of a device's label.
-    LabelKey, "label key", 1..=63, label_key, label_key,
+    LabelKey,
+    "label key",
+    1..=63,
+    label_key,
+    label_key,
     "1 to 63 characters from A-Z a-z 0-9 . _ / -"
 );
 

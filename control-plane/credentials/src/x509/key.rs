@@ -62,7 +62,7 @@ impl PublicKeyType {
             Ok(PublicKey::RSA(rsa)) => (algorithm, Some(bit_length(rsa.modulus))),
             Ok(PublicKey::EC(_)) => {
                 let curve = parameters.and_then(|parameters| parameters.as_oid().ok());
-                (curve.map(|oid| dotted(&oid)).unwrap_or_default(), None)
+                (curve.map_or_default(|oid| dotted(&oid)), None)
             }
             _ => (algorithm, None),
         };

@@ -77,7 +77,7 @@ impl CrlPartition {
         let is_ca = certificate.is_ca();
         let [points, key] = [CRL_DISTRIBUTION_POINTS, AUTHORITY_KEY_IDENTIFIER].map(|oid| {
             let found = certificate.extensions().iter().find(|extension| extension.oid.as_bytes() == oid);
-            found.map(|extension| extension.value).unwrap_or_default()
+            found.map_or_default(|extension| extension.value)
         });
         let fields = elements(points).flat_map(|(_, all)| elements(all)).flat_map(|(_, one)| elements(one));
         let all: Vec<_> = fields.filter(|(tag, _)| *tag == 0).flat_map(|(_, name)| names(name)).collect();

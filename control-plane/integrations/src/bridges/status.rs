@@ -80,7 +80,7 @@ pub fn subscription_id(bridge: &Bridge) -> WebhookId {
 /// Differs between clusters, but not for a bridge that is created again, which must recognize the retained messages
 /// that it has left at the peer.
 pub fn loop_mark(credentials: &dyn Reader, bridge: &Bridge) -> Result<u32, ReadError> {
-    let cluster = query::cluster(credentials)?.map(|cluster| cluster.authority_der).unwrap_or_default();
+    let cluster = query::cluster(credentials)?.map_or_default(|cluster| cluster.authority_der);
     let name = format!("{} {} {}", bridge.tenant, bridge.name, bridge.config.address);
     Ok((digest(name.bytes().chain(cluster)) >> 32) as u32)
 }

@@ -76,7 +76,7 @@ pub(super) fn person(
     let name = documents.into_iter().find_map(|claims| find(claims, &provider.name_claim));
     let name = audit_name(&subject, name.and_then(Value::as_str), documents)?;
     let groups = documents.into_iter().find_map(|claims| find_verified(claims, &provider.groups_claim));
-    let groups = groups.map(list).unwrap_or_default();
+    let groups = groups.map_or_default(list);
     Ok((SsoPerson { subject, name }, groups.iter().filter_map(Value::as_str).map(str::to_owned).collect()))
 }
 

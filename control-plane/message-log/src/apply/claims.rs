@@ -212,7 +212,7 @@ fn begin_takeover(
     let has_will = will.is_some();
     let author = Some(wills::author(session_key, &session.fingerprints)?);
     let due = transaction.time.saturating_add(DISCONNECT_GRACE_MS);
-    let (message, delay_s) = will.map(|will| (will.message, will.delay_s)).unwrap_or_default();
+    let (message, delay_s) = will.map_or_default(|will| (will.message, will.delay_s));
     let received = || query::in_flight(transaction, tenant, session.number).map(|state| state.received);
     let received = has_ended.then(received).transpose()?;
     let row = WillRow { message, delay_s, due: Some(due), author, received };

@@ -312,7 +312,7 @@ pub fn drops(reader: &dyn Reader, tenant: &str, session: Position) -> Result<Dro
         for (key, (evicted, rejected)) in
             [(queue, subscription.drops_before.unwrap_or_default()), (fetched, (0, 0))]
         {
-            let drops = row::<QueueRow>(reader, &key)?.map(|row| row.drops()).unwrap_or_default();
+            let drops = row::<QueueRow>(reader, &key)?.map_or_default(|row| row.drops());
             sum.evicted += drops.evicted.saturating_sub(evicted);
             sum.rejected += drops.rejected.saturating_sub(rejected);
         }

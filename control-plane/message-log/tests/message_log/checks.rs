@@ -121,7 +121,7 @@ pub(crate) fn check(store: &MemoryStore) {
         tenant.check_groups();
         tenant.check_sessions(&mut indexed);
     }
-    let indexes = [b'H', b'K', b'D'].into_iter().flat_map(|table| {
+    let indexes = b"HKD".iter().copied().flat_map(|table| {
         let rows = tables.get(&("", table)).into_iter().flatten();
         rows.map(move |(key, _)| (table, key.to_vec()))
     });
@@ -180,7 +180,7 @@ impl TenantChecker<'_> {
             named.extend(places);
         }
         assert_eq!(queues, named, "each queue entry has its message");
-        let filters = [b'F', b'B'].into_iter().flat_map(|table| self.rows::<QueueRow>(table));
+        let filters = b"FB".iter().copied().flat_map(|table| self.rows::<QueueRow>(table));
         let fetched = self.rows::<SubscriptionRow>(b'U').filter_map(|(_, row)| row.fetched);
         let filters = filters.map(|(_, row)| row.number).chain(fetched);
         let filters: BTreeSet<_> = filters.chain(self.table(b'G').map(|(key, _)| number(key))).collect();
@@ -191,7 +191,7 @@ impl TenantChecker<'_> {
     fn check_queue_counters(&self) {
         let cost = |row: &MessageRow<'_>| row.message.len() as u64 + MESSAGE_OVERHEAD;
         let costs: BTreeMap<_, _> = self.rows(b'M').map(|(key, row)| (number(key), cost(&row))).collect();
-        for (_, row) in [b'F', b'B', b'T'].into_iter().flat_map(|table| self.rows::<QueueRow>(table)) {
+        for (_, row) in b"FBT".iter().copied().flat_map(|table| self.rows::<QueueRow>(table)) {
             let Some(counters) = row.counters else { continue };
             let mut offset = counters.bytes_before;
             for (key, entry) in self.table(b'Q').filter(|(key, _)| number(key) == row.number) {
@@ -279,7 +279,7 @@ impl TenantChecker<'_> {
         let cluster = TenantChecker { name: "", tables: self.tables };
         let webhooks = cluster.rows::<revoq_message_log::webhook::WebhookSubscription>(b'W');
         numbers.extend(webhooks.filter(|(_, row)| row.id.tenant == self.name).map(|(_, row)| row.queue));
-        for table in [b'P', b'I', b'U', b'T'] {
+        for table in *b"PIUT" {
             let of_session = |(key, _): (&[u8], &[u8])| numbers.contains(&number(key));
             assert!(
                 self.table(table).all(of_session),

@@ -206,10 +206,10 @@ impl AdminOperations {
         let device: Option<DeviceName> =
             request.device.as_deref().map(|name| parse("device", name)).transpose()?;
         let read_at = stored.as_ref().map(|stored| stored.revision);
-        let mut config = Box::new(stored.map(|stored| stored.config).unwrap_or_default());
+        let mut config = Box::new(stored.map_or_default(|stored| stored.config));
         let before = directions(&config);
         let old_client_id = config.client_id.clone();
-        let old_shapes = read_at.map(|_| bridge_shapes(&config.rules)).unwrap_or_default();
+        let old_shapes = read_at.map_or_default(|_| bridge_shapes(&config.rules));
         configure(&mut config, request, options, self.key_encryption_key.as_ref())?;
         // A repeated creation needs no shapes. An update frees shapes only after it has added the new ones.
         if read_at.is_some() || target.read(&self.state.stale_read()?).is_err() {
@@ -332,7 +332,7 @@ fn credential_warnings(config: &BridgeConfig, now: Millis) -> Vec<String> {
 
 fn to_wire(Bridge { tenant, name, config, device, .. }: Bridge, status: BridgeStatus) -> v1::Bridge {
     let BridgeStatus { state, reason, subscription, backlog, .. } = status;
-    let progress = subscription.map(|subscription| subscription.progress).unwrap_or_default();
+    let progress = subscription.map_or_default(|subscription| subscription.progress);
     let (last_error_ms, last_error) = progress.last_error.unwrap_or_default();
     let link = progress.bridge.unwrap_or_default();
     v1::Bridge {
@@ -341,7 +341,7 @@ fn to_wire(Bridge { tenant, name, config, device, .. }: Bridge, status: BridgeSt
         url: config.address.to_string(),
         certificate_expires_ms: certificate_expiry(&config).map_or(0, |expiry| expiry.0),
         rules: config.rules.into_iter().map(Into::into).collect(),
-        device: device.map(|device| device.name.to_string()).unwrap_or_default(),
+        device: device.map_or_default(|device| device.name.to_string()),
         protocol: config.protocol.to_string(),
         client_id: config.client_id,
         username: config.username.unwrap_or_default(),

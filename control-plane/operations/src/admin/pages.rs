@@ -129,7 +129,7 @@ pub(super) fn shorten<T: PageItem>(items: &mut [T], shorten: impl Fn(&mut T)) {
 
 /// Encodes the token of the next page. Empty on the last page.
 pub(super) fn next_page_token(next: Option<PageToken>) -> String {
-    next.map(|token| token.to_string()).unwrap_or_default()
+    next.map_or_default(|token| token.to_string())
 }
 
 /// Parses a state filter. 0 matches every state.

@@ -199,7 +199,7 @@ impl AdminOperations {
         if let Some(url) = &url {
             warnings.extend(self.check_destination(target, url).await?);
         }
-        let text = secret.as_ref().filter(|_| rotate_secret).map(WebhookSecret::text).unwrap_or_default();
+        let text = secret.as_ref().filter(|_| rotate_secret).map_or_default(WebhookSecret::text);
         let mut options = WebhookOptions { url, batch_size, ..WebhookOptions::default() };
         options.sealed_authorization = match authorization.as_deref() {
             None => None,
@@ -292,7 +292,7 @@ pub(super) fn check_filter(text: &str) -> Result<(), Error> {
 
 fn to_wire(webhook: Webhook, status: WebhookStatus) -> v1::Webhook {
     let WebhookStatus { state, reason, subscription, backlog, .. } = status;
-    let progress = subscription.map(|subscription| subscription.progress).unwrap_or_default();
+    let progress = subscription.map_or_default(|subscription| subscription.progress);
     let (last_error_ms, last_error) = progress.last_error.unwrap_or_default();
     v1::Webhook {
         tenant: webhook.tenant.to_string(),

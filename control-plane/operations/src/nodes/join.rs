@@ -180,7 +180,7 @@ impl NodeOperations {
         kind: NodeKind,
         mut response: v1::JoinResponse,
     ) -> Result<v1::JoinResponse, Error> {
-        response.cluster = query::cluster(reader)?.map(|cluster| cluster.name).unwrap_or_default();
+        response.cluster = query::cluster(reader)?.map_or_default(|cluster| cluster.name);
         if kind == NodeKind::Replica {
             let keyring = self.operations.key_encryption_key.export(query::sealing_keys(reader)?)?;
             response.key_encryption_key = keyring.to_vec().into();

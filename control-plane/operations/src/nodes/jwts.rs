@@ -148,7 +148,7 @@ fn rejected(rejection: &JwtRejection) -> v1::JwtLoginResponse {
     v1::JwtLoginResponse {
         typed_cause: Some(cause),
         accepted: None,
-        device: device.map(ToString::to_string).unwrap_or_default(),
+        device: device.map_or_default(ToString::to_string),
         refusal: rejection.to_string(),
         missing: missing.into(),
     }

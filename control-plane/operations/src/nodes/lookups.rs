@@ -123,7 +123,7 @@ impl LookupSnapshot<'_> {
         let details = ClientAttributes::of_credential(self.reader, &fingerprint)?;
         Ok(v1::LookUpDetailsResponse {
             labels: values::to_labels(&details.labels),
-            username: details.username.map(|username| username.to_string()).unwrap_or_default(),
+            username: details.username.map_or_default(|username| username.to_string()),
             common_name: details.common_name.unwrap_or_default(),
             uri: details.uri.unwrap_or_default(),
             revision: self.revision,

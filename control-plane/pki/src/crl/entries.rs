@@ -34,7 +34,7 @@ impl UnverifiedCrl<'_> {
             if fields.time()?.is_none_or(|time| time.contents.len() < TIME_BYTES_MIN) {
                 return Err(CrlError::Malformed("revocationDate"));
             }
-            let reason = reason(fields.optional(SEQUENCE)?.map(|all| all.contents).unwrap_or_default())?;
+            let reason = reason(fields.optional(SEQUENCE)?.map_or_default(|all| all.contents))?;
             fields.end()?;
             match serial {
                 Some(serial) => entries.listed.push(CrlEntry { serial, reason }),

@@ -67,7 +67,7 @@ impl<'a> UnverifiedCrl<'a> {
         let this_update = fields.time()?.and_then(millis).ok_or(CrlError::Malformed("thisUpdate"))?;
         let next_update = fields.time()?.map(|time| millis(time).ok_or(CrlError::Malformed("nextUpdate")));
         let next_update = next_update.transpose()?;
-        let entries = fields.optional(SEQUENCE)?.map(|entries| entries.contents).unwrap_or_default();
+        let entries = fields.optional(SEQUENCE)?.map_or_default(|entries| entries.contents);
         let extensions = fields.optional(EXPLICIT_0)?.map(|all| CrlExtensions::read(all.contents));
         let signed = signed.der;
         let extensions = extensions.transpose()?.unwrap_or_default();

@@ -194,7 +194,7 @@ impl Archiver {
         let schedule = guard.as_ref();
         let chain = schedule.and_then(Schedule::restorable);
         let status = v1::ArchiveStatus {
-            location: settings.map(|settings| settings.archive.location().to_string()).unwrap_or_default(),
+            location: settings.map_or_default(|settings| settings.archive.location().to_string()),
             revision: chain.map_or(0, |chain| chain.last().last),
             lag_ms: schedule.map_or(0, |schedule| millis(schedule.lag(Instant::now()))),
             base_time_ms: chain.map_or(0, |chain| chain.base_time.0),

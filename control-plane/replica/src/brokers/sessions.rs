@@ -132,7 +132,7 @@ impl BrokerNodes {
         if !self.state.is_in_use(Feature::Format7) {
             return self.refused_clients_as_text(tenant, limit).await;
         }
-        let query = inquiry::Refusals { tenant: tenant.map(ToString::to_string).unwrap_or_default(), limit };
+        let query = inquiry::Refusals { tenant: tenant.map_or_default(ToString::to_string), limit };
         let BrokerResponses { items, missing } = self.inquire(inquiry::Query::Refusals(query)).await;
         let refusals =
             items.into_iter().flat_map(|current::InquiryReply { node, node_name, refusals, .. }| {

@@ -110,7 +110,7 @@ impl VoterDisks {
 
     /// Returns the level that decides which commands are proposed, unless a tenant has used its share.
     pub fn level(&self) -> DiskLevel {
-        self.deciding.lock().as_ref().map(DiskLevel::of).unwrap_or_default()
+        self.deciding.lock().as_ref().map_or_default(DiskLevel::of)
     }
 
     /// Returns the disk of each voter that responded.
@@ -236,7 +236,7 @@ mod tests {
             (&[], 0, Healthy),
         ] {
             let disks = (0..).zip(free_mib.iter().map(disk)).collect();
-            let level = deciding_disk(&disks, voters).as_ref().map(DiskLevel::of).unwrap_or_default();
+            let level = deciding_disk(&disks, voters).as_ref().map_or_default(DiskLevel::of);
             assert_eq!(level, expected, "{free_mib:?} of {voters}");
         }
     }

@@ -53,7 +53,7 @@ impl NodeRenewalService {
             ));
         }
         let chain = authority.renew_node(NodeKind::Broker, leaf, now)?;
-        let not_after = Validity::of(&chain[0]).map(|validity| validity.not_after).unwrap_or_default();
+        let not_after = Validity::of(&chain[0]).map_or_default(|validity| validity.not_after);
         let renewed = Fingerprint::of(&chain[0]);
         self.propose(actor, AuthorityStep::RenewBroker { node, current, renewed, not_after }).await?;
         // This replica must know the certificate before the node presents it.

@@ -120,7 +120,7 @@ impl ExpiryMonitor {
             if let Some(validity) = own.as_ref().and_then(|own| Validity::of(own.issuing())) {
                 authorities.add(validity, now, || CLUSTER_AUTHORITY.to_owned());
             }
-            let cluster_authority = own.map(|own| authority::summary(&own, now)).unwrap_or_default();
+            let cluster_authority = own.map_or_default(|own| authority::summary(&own, now));
             let mut servers = ExpirySummary::default();
             let mut nodes = ExpirySummary::default();
             for node in query::nodes(&reader)? {

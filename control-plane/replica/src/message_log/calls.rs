@@ -3,7 +3,6 @@
 //! Both groups share one address and one service. Calls to the message log use a dedicated host name, so they
 //! can be moved to the message log's threads before they are decoded.
 
-use std::convert::Infallible;
 use std::future::ready;
 use std::pin::Pin;
 use std::sync::Arc;
@@ -23,7 +22,7 @@ use super::MessageLogHost;
 /// The host name in calls to the message log. No real host can have this name (RFC 6761).
 pub const HOST: &str = "messages.invalid";
 
-type CallResult = Result<Response<Body>, Infallible>;
+type CallResult = Result<Response<Body>, !>;
 
 /// The `Raft` service of both groups.
 #[derive(Clone)]
@@ -44,10 +43,10 @@ impl NamedService for RaftRouter {
 
 impl Service<Request<Body>> for RaftRouter {
     type Response = Response<Body>;
-    type Error = Infallible;
+    type Error = !;
     type Future = Pin<Box<dyn Future<Output = CallResult> + Send>>;
 
-    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), Infallible>> {
+    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), !>> {
         Poll::Ready(Ok(()))
     }
 

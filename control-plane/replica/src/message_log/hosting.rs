@@ -156,7 +156,7 @@ async fn bootstrap(
     while founder.0 == group.status().node && !group.is_initialized() {
         // An empty store does not prove that there is no log: this replica may have lost its store, or missed
         // a recovery.
-        let replicas = cluster.survey().await?.messages.map(|log| log.replicas).unwrap_or_default();
+        let replicas = cluster.survey().await?.messages.map_or_default(|log| log.replicas);
         if replicas.iter().any(SurveyedReplica::has_copy) {
             break;
         }

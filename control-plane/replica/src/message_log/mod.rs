@@ -170,7 +170,7 @@ impl MessageLogHost {
 
     /// The messages of one tenant or of all that quotas dropped in each recent traffic interval, newest first.
     pub fn recent_drops(&self, now_ms: u64, tenant: Option<&str>) -> Vec<u64> {
-        self.hosted().map(|hosted| hosted.machine.drops.lock().samples(now_ms, tenant)).unwrap_or_default()
+        self.hosted().map_or_default(|hosted| hosted.machine.drops.lock().samples(now_ms, tenant))
     }
 
     /// The group, whether or not it may serve.

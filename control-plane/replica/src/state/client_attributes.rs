@@ -58,7 +58,7 @@ impl ClientAttributes {
             .and_then(|certificate| x509::parse(&certificate.der).ok())
             .map_or((None, None), |parsed| (parsed.common_name, parsed.uris.into_iter().next()));
         Ok(ClientAttributes {
-            labels: device.map(|device| device.labels).unwrap_or_default(),
+            labels: device.map_or_default(|device| device.labels),
             username: password.map(|password| password.username.clone()),
             common_name,
             uri,

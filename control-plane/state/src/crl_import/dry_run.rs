@@ -38,7 +38,7 @@ impl CrlImport {
         };
         let source = crls::expect_source(&state, &self.tenant, &self.source)?;
         let held_before =
-            crls::source(reader, &self.tenant, &self.source)?.map(|old| old.held_issuers).unwrap_or_default();
+            crls::source(reader, &self.tenant, &self.source)?.map_or_default(|old| old.held_issuers);
         let held = source.held_issuers.iter().filter(|serial| held_before.binary_search(serial).is_err());
         let cut = held.flat_map(|&serial| {
             source.revoked_serials(CrlEntry { serial, reason: Some(RevocationReason::Superseded) })

@@ -40,8 +40,8 @@ pub(crate) fn apply(
             transaction.audit(subject(tenant, other)).detail(format!("for {attachment}"));
         }
     }
-    let detail = attachment.map(|attachment| format!("for {attachment}")).unwrap_or_default();
-    let before = before.as_ref().map(on_one_line).unwrap_or_default();
+    let detail = attachment.map_or_default(|attachment| format!("for {attachment}"));
+    let before = before.as_ref().map_or_default(on_one_line);
     transaction.audit(subject(tenant, &policy.name)).before(before).after(on_one_line(policy)).detail(detail);
     Ok(OperationResult::one_if(changed))
 }
@@ -136,7 +136,7 @@ pub(crate) fn set_topic_map(
     };
     transaction
         .audit(format!("topic map {tenant}/{}", map.theirs()))
-        .before(before.map(TopicMap::ours).unwrap_or_default())
+        .before(before.map_or_default(TopicMap::ours))
         .after(if set { map.ours() } else { String::new() });
     Ok(OperationResult::one_if(changed))
 }

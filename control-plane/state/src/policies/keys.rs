@@ -46,7 +46,7 @@ pub(crate) fn attached(tenant: &TenantName, attachment: &Attachment) -> Vec<u8> 
     match attachment {
         Attachment::Device(device) => key.text("d").text(device),
         Attachment::Label(label, value) => {
-            let value = value.as_ref().map(|value| format!("={value}")).unwrap_or_default();
+            let value = value.as_ref().map_or_default(|value| format!("={value}"));
             key.text("l").text(label).text(value)
         }
         Attachment::Tenant => key.text("t"),

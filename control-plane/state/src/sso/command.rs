@@ -54,6 +54,6 @@ pub(super) fn session_subject(session: &SsoSession) -> String {
 
 /// The tenant comes first, so that no name can imitate it.
 fn subject(tenant: Option<&TenantName>, kind: &str, name: &str) -> String {
-    let scope = tenant.map(|tenant| format!(" in tenant {tenant}")).unwrap_or_default();
+    let scope = tenant.map_or_default(|tenant| format!(" in tenant {tenant}"));
     format!("sso{scope} for {kind} {name}")
 }

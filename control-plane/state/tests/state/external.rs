@@ -215,7 +215,7 @@ fn templates_expand_certificate_fields() {
         let labels = [(name("site"), template(site))].into();
         let rule = FirstUse::new(false, template(device), labels).expect("a rule");
         let described = rule.describe(&newcomer.leaf).map_err(|error| error.to_string())?;
-        let site = described.1.get(&name::<LabelKey>("site")).map(ToString::to_string).unwrap_or_default();
+        let site = described.1.get(&name::<LabelKey>("site")).map_or_default(ToString::to_string);
         Ok::<_, String>(format!("{}|{site}", described.0))
     };
     for (device, site, expected) in [

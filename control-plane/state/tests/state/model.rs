@@ -132,7 +132,7 @@ impl CredentialModel {
                 self.authorities.insert(key, Status::ACTIVE);
             }
             Operation::CreateDevice { tenant, name, labels } => {
-                let site = labels.values().next().map(ToString::to_string).unwrap_or_default();
+                let site = labels.values().next().map_or_default(ToString::to_string);
                 self.devices.insert(key(tenant, name), (Status::ACTIVE, site));
             }
             Operation::AddCertificate { certificate } => {

@@ -2,7 +2,7 @@
 
 use axum::http::HeaderMap;
 use axum::response::Redirect;
-use maud::{Markup, html};
+use maud::{Html, html};
 use revoq_api::AdminAction;
 use revoq_api::view::{Administrator, AdministratorCredential, Timestamp};
 use revoq_proto::v1;
@@ -42,7 +42,7 @@ pub(super) async fn page(browser: ConsoleSession) -> HtmlResult {
     browser.page(MenuItem::ApiTokens, "API tokens and administrators", content)
 }
 
-fn creation_form(browser: &ConsoleSession) -> Markup {
+fn creation_form(browser: &ConsoleSession) -> Html {
     html! {
         section {
             h2 { "Create an API token" }
@@ -66,7 +66,7 @@ fn creation_form(browser: &ConsoleSession) -> Markup {
     }
 }
 
-fn table(name: &str, all: &[Administrator], removable: bool) -> Markup {
+fn table(name: &str, all: &[Administrator], removable: bool) -> Html {
     let rows = all.iter().map(|one| {
         let remove = html! { @if removable { (removal(one)) } };
         let tenant = one.tenant.as_deref().unwrap_or("all");
@@ -82,7 +82,7 @@ fn table(name: &str, all: &[Administrator], removable: bool) -> Markup {
 }
 
 /// Renders a remove button with a confirmation dialog, because removal locks the API client out.
-fn removal(Administrator { name, tenant, .. }: &Administrator) -> Markup {
+fn removal(Administrator { name, tenant, .. }: &Administrator) -> Html {
     let path = format!("/access/{}/remove", link::escaped(name));
     let (id, action) = match tenant {
         Some(tenant) => (format!("remove-{tenant}/{name}"), link::with(&path, &[("tenant", tenant)])),

@@ -1,6 +1,6 @@
 //! The audit log page, newest entries first.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use revoq_api::view::AuditEntry;
 use revoq_api::{AuditVerification, Total};
 use serde::Deserialize;
@@ -53,7 +53,7 @@ pub(super) async fn page(
     browser.page(MenuItem::Audit, "Audit", content)
 }
 
-pub(super) fn entries(browser: &ConsoleSession, entries: impl Iterator<Item = AuditEntry>) -> Markup {
+pub(super) fn entries(browser: &ConsoleSession, entries: impl Iterator<Item = AuditEntry>) -> Html {
     let rows = entries.map(|entry| {
         let action = html! {
             (entry.action) @if entry.is_refused() { " " (badge::word(Tone::Bad, "refused")) }
@@ -72,7 +72,7 @@ pub(super) fn entries(browser: &ConsoleSession, entries: impl Iterator<Item = Au
 }
 
 /// Renders a subject, with a link if it names a device.
-pub(super) fn subject(subject: &str) -> Markup {
+pub(super) fn subject(subject: &str) -> Html {
     let named =
         subject.split_once("device ").and_then(|(before, name)| Some((before, name.split_once('/')?)));
     html! {

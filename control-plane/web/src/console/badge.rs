@@ -2,7 +2,7 @@
 
 use std::fmt::Display;
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use revoq_api::view::{NodeState, Reported};
 use revoq_credentials::State;
 use revoq_proto::v1::FenceState;
@@ -21,7 +21,7 @@ pub(super) trait Badge: Display {
     fn tone(&self) -> Tone;
 }
 
-pub(super) fn state(state: &impl Badge) -> Markup {
+pub(super) fn state(state: &impl Badge) -> Html {
     word(state.tone(), &state.to_string())
 }
 
@@ -30,7 +30,7 @@ pub(super) fn credential(
     own: &Reported<State>,
     effective: Option<&Reported<State>>,
     denied_by: Option<&str>,
-) -> Markup {
+) -> Html {
     let shown = effective.unwrap_or(own);
     html! {
         (state(shown))
@@ -40,11 +40,11 @@ pub(super) fn credential(
 }
 
 /// Replaces the stored state: such a device is active, and its certificate is suspended.
-pub(super) fn awaiting_approval() -> Markup {
+pub(super) fn awaiting_approval() -> Html {
     word(Tone::Open, "awaiting approval")
 }
 
-pub(super) fn word(tone: Tone, word: &str) -> Markup {
+pub(super) fn word(tone: Tone, word: &str) -> Html {
     let class = match tone {
         Tone::Good => "good",
         Tone::Open => "open",

@@ -4,7 +4,7 @@ use std::fmt;
 
 use axum::http::{HeaderMap, StatusCode};
 use axum::response::{IntoResponse as _, Redirect, Response};
-use maud::{Markup, html};
+use maud::{Html, html};
 use revoq_api::view::{Reported, TransitionResult};
 use revoq_api::{AdminAction, has_role};
 use revoq_credentials::settings::table::REVOCATION_THRESHOLD;
@@ -93,7 +93,7 @@ impl TransitionTargetKind {
         state: &Reported<State>,
         tenant: &str,
         name: &str,
-    ) -> Markup {
+    ) -> Html {
         let transition = match state {
             Reported::Known(State::Active | State::Inactive) => CredentialTransitionKind::Suspend,
             Reported::Known(State::Suspended) => CredentialTransitionKind::Reactivate,
@@ -242,7 +242,7 @@ pub(super) async fn page(
     browser.page(place, &title, content)
 }
 
-fn effect(browser: &ConsoleSession, change: &ChangeQuery, preview: v1::TransitionResponse) -> Markup {
+fn effect(browser: &ConsoleSession, change: &ChangeQuery, preview: v1::TransitionResponse) -> Html {
     let done = TransitionResult::new(String::new(), String::new(), "credential", true, preview);
     let total = done.sessions.iter().map(|node| node.sessions).sum::<u64>();
     let rows = done.sessions.iter().map(|node| [parts::cell(&node.node_name), parts::cell(node.sessions)]);
@@ -270,7 +270,7 @@ fn effect(browser: &ConsoleSession, change: &ChangeQuery, preview: v1::Transitio
 }
 
 /// Explains how long the change can take to become effective everywhere.
-async fn render_delay_notice(browser: &ConsoleSession) -> Result<Markup, Problem> {
+async fn render_delay_notice(browser: &ConsoleSession) -> Result<Html, Problem> {
     let settings = browser.settings().await?;
     let value = |key: &str| settings.iter().find(|one| one.key == key).map_or("", |one| one.value.as_str());
     let lease = value("lease");
@@ -285,7 +285,7 @@ async fn render_delay_notice(browser: &ConsoleSession) -> Result<Markup, Problem
 }
 
 /// Renders the confirmation form, which posts to the page's own URL.
-fn form(transition: CredentialTransitionKind, needs_count: bool, back: &str) -> Markup {
+fn form(transition: CredentialTransitionKind, needs_count: bool, back: &str) -> Html {
     let is_permanent =
         matches!(transition, CredentialTransitionKind::Revoke | CredentialTransitionKind::Delete);
     html! {

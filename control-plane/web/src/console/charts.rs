@@ -3,7 +3,7 @@
 use axum::response::Response;
 use axum::response::sse::Event;
 use futures_util::StreamExt as _;
-use maud::{Markup, html};
+use maud::{Html, html};
 use revoq_api::{AdminAction, ApiError};
 use revoq_credentials::MessageAccess;
 use revoq_credentials::settings::table::MESSAGE_ACCESS;
@@ -40,7 +40,7 @@ pub(super) async fn page(
     browser.page(MenuItem::Devices, &format!("Live data from {name}"), content)
 }
 
-fn chart(tenant: &str, name: &str, source: &str) -> Markup {
+fn chart(tenant: &str, name: &str, source: &str) -> Html {
     html! {
         p #followed { "Waiting for the next message from " (parts::device(tenant, name)) "." }
         p .hint { "Each number in a JSON payload is charted while this page is visible. Nothing is stored." }

@@ -1,7 +1,7 @@
 //! The connections and persistent sessions of one client identifier.
 
 use axum::http::StatusCode;
-use maud::{Markup, html};
+use maud::{Html, html};
 use revoq_api::{AdminAction, AuthenticatedCaller, InspectedClients};
 use revoq_proto::v1;
 use serde::Deserialize;
@@ -67,7 +67,7 @@ impl ClientBacklog {
     }
 
     /// Renders up to `limit` topic filters for a table cell, and counts the rest.
-    pub(super) fn first_subscriptions(&self, limit: usize) -> Markup {
+    pub(super) fn first_subscriptions(&self, limit: usize) -> Html {
         let shown = self.subscriptions.iter().take(limit);
         let more = self.subscriptions_count.saturating_sub(shown.len() as u64);
         html! {
@@ -77,11 +77,11 @@ impl ClientBacklog {
         }
     }
 
-    pub(super) fn queued(&self) -> Markup {
+    pub(super) fn queued(&self) -> Html {
         html! { @if self.has_more { "over " } (parts::grouped(self.queued)) }
     }
 
-    pub(super) fn dropped(&self) -> Markup {
+    pub(super) fn dropped(&self) -> Html {
         html! { @if self.dropped == 0 { "0" } @else { (badge::word(Tone::Bad, &parts::grouped(self.dropped))) } }
     }
 }
@@ -109,7 +109,7 @@ pub(super) async fn page(
     browser.page(MenuItem::Clients, &format!("Client {}", query.id), content)
 }
 
-fn connection(session: &v1::Session, stored: Option<&v1::KeptSession>) -> Markup {
+fn connection(session: &v1::Session, stored: Option<&v1::KeptSession>) -> Html {
     let kind = session
         .activity
         .as_ref()
@@ -129,7 +129,7 @@ fn connection(session: &v1::Session, stored: Option<&v1::KeptSession>) -> Markup
     }
 }
 
-async fn offline_sessions(browser: &ConsoleSession, query: &ClientQuery) -> Result<Markup, Problem> {
+async fn offline_sessions(browser: &ConsoleSession, query: &ClientQuery) -> Result<Html, Problem> {
     if !browser.uses_message_log().await? {
         return Ok(html! {});
     }
@@ -156,7 +156,7 @@ async fn offline_sessions(browser: &ConsoleSession, query: &ClientQuery) -> Resu
     })
 }
 
-fn details(live: Option<&v1::SessionActivity>, stored: Option<&v1::KeptSession>) -> Markup {
+fn details(live: Option<&v1::SessionActivity>, stored: Option<&v1::KeptSession>) -> Html {
     let Some(backlog) = ClientBacklog::new(live, stored) else {
         return html! { p .warning { "The connection did not report its subscriptions in time. Reload to retry." } };
     };
@@ -177,12 +177,12 @@ fn details(live: Option<&v1::SessionActivity>, stored: Option<&v1::KeptSession>)
     }
 }
 
-pub(super) fn device(tenant: &str, name: &str) -> Markup {
+pub(super) fn device(tenant: &str, name: &str) -> Html {
     html! { @if name.is_empty() { span .hint { "anonymous" } } @else { (parts::device(tenant, name)) } }
 }
 
 /// Renders a link to a client's diagnosis, with its tenant if the viewer can see several.
-pub(super) fn name(browser: &ConsoleSession, client: &v1::ClientName) -> Markup {
+pub(super) fn name(browser: &ConsoleSession, client: &v1::ClientName) -> Html {
     let v1::ClientName { tenant, device, client_id } = client;
     html! {
         @if browser.is_cluster_wide() { span .tenant { (tenant) "/" } }
@@ -192,7 +192,7 @@ pub(super) fn name(browser: &ConsoleSession, client: &v1::ClientName) -> Markup 
 }
 
 /// Warns about the sources that did not respond.
-pub(super) fn gaps(found: &InspectedClients) -> Markup {
+pub(super) fn gaps(found: &InspectedClients) -> Html {
     html! {
         (parts::missing_nodes(&found.missing))
         (parts::missing_log(found.is_log_missing, "its queues"))
@@ -200,7 +200,7 @@ pub(super) fn gaps(found: &InspectedClients) -> Markup {
 }
 
 /// Renders the button if the viewer may use it. `row` must be unique on the page.
-pub(super) fn disconnect_button(browser: &ConsoleSession, row: usize, session: &v1::Session) -> Markup {
+pub(super) fn disconnect_button(browser: &ConsoleSession, row: usize, session: &v1::Session) -> Html {
     let v1::Session { tenant, client_id, .. } = session;
     let question = html! {
         "Every client with the identifier " strong { (client_id) } " in tenant " (tenant) " will be disconnected. "

@@ -2,7 +2,7 @@
 
 use std::cmp::Reverse;
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use revoq_api::{ApiError, InspectedClients};
 use revoq_proto::session_search::SessionOrder;
 use revoq_proto::v1;
@@ -82,10 +82,10 @@ pub(super) async fn page(
     browser.page(MenuItem::Clients, "Clients", content)
 }
 
-fn connected(browser: &ConsoleSession, found: &InspectedClients) -> Markup {
+fn connected(browser: &ConsoleSession, found: &InspectedClients) -> Html {
     let rows = found.clients.iter().enumerate().map(|(row, (session, stored))| {
         let backlog = ClientBacklog::new(session.activity.as_ref(), stored.as_ref());
-        let known = |render: fn(&ClientBacklog) -> Markup| {
+        let known = |render: fn(&ClientBacklog) -> Html| {
             backlog.as_ref().map_or_else(|| parts::cell("unknown"), render)
         };
         [
@@ -122,7 +122,7 @@ fn connected(browser: &ConsoleSession, found: &InspectedClients) -> Markup {
     }
 }
 
-async fn queues(browser: &ConsoleSession, tenant: &str) -> Result<Markup, Problem> {
+async fn queues(browser: &ConsoleSession, tenant: &str) -> Result<Html, Problem> {
     if !browser.uses_message_log().await? {
         return Ok(parts::empty(
             "Sessions are stored on the broker nodes, which cannot list their queues.",

@@ -2,7 +2,7 @@
 
 use axum::http::{StatusCode, header};
 use axum::response::IntoResponse;
-use maud::{Markup, html};
+use maud::{Html, html};
 use revoq_api::view::{Certificate, Timestamp};
 use revoq_api::{AdminAction, ApiError};
 use revoq_credentials::expiry::Validity;
@@ -63,7 +63,7 @@ pub(super) async fn page(
 /// The states that the filter offers.
 const STATES: [State; 4] = [State::Inactive, State::Active, State::Suspended, State::Revoked];
 
-pub(super) fn state_field(states: &[State], selected: Option<State>) -> Markup {
+pub(super) fn state_field(states: &[State], selected: Option<State>) -> Html {
     html! {
         label {
             "State"
@@ -87,7 +87,7 @@ async fn certificates(
     browser: &ConsoleSession,
     tenant: &str,
     wanted: &CredentialsPageQuery,
-) -> Result<Markup, Problem> {
+) -> Result<Html, Problem> {
     let state = state_filter(&wanted.state)?.map_or(v1::State::Unspecified, v1::State::from);
     let message = v1::ListCertificatesRequest {
         tenant: tenant.to_owned(),
@@ -112,7 +112,7 @@ pub(super) async fn render_certificates(
     browser: &ConsoleSession,
     found: v1::ListCertificatesResponse,
     absence: &str,
-) -> Markup {
+) -> Html {
     let pending = selection::awaiting_approval(browser, &found.certificates).await.unwrap_or_default();
     let all: Vec<_> = found.certificates.into_iter().map(Certificate::from).collect();
     let rows = all.iter().map(|one| {
@@ -139,12 +139,12 @@ pub(super) async fn render_certificates(
     }
 }
 
-pub(super) fn last_used_hint() -> Markup {
+pub(super) fn last_used_hint() -> Html {
     html! { p .hint { "“Last used” can be up to an hour old." } }
 }
 
 /// Renders the end of a validity period, with a badge if it is near or past.
-pub(super) fn valid_until(start: Timestamp, end: Timestamp, now: Millis) -> Markup {
+pub(super) fn valid_until(start: Timestamp, end: Timestamp, now: Millis) -> Html {
     let validity = Validity { not_before: start.0.unwrap_or_default(), not_after: end.0.unwrap_or_default() };
     html! {
         (parts::time(end))
@@ -154,7 +154,7 @@ pub(super) fn valid_until(start: Timestamp, end: Timestamp, now: Millis) -> Mark
 }
 
 /// Renders links instead of a form, so that a value's effect is previewed before it is set.
-fn render_certificate_requirement(browser: &ConsoleSession, setting: &v1::Setting) -> Markup {
+fn render_certificate_requirement(browser: &ConsoleSession, setting: &v1::Setting) -> Html {
     let may_change = browser.may_set(&setting.key);
     html! {
         section {

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use axum::response::Response;
-use maud::{Markup, html};
+use maud::{Html, html};
 use revoq_api::view::{CredentialExplanation, Device, DeviceDetails, Reported, Timestamp};
 use revoq_api::{AdminAction, ApiError};
 use revoq_credentials::{AdmissionVerdict, DeviceCredential, PolicyName, State};
@@ -44,7 +44,7 @@ async fn device(
     tenant: &str,
     name: &str,
     timeout: Duration,
-) -> Result<Markup, Problem> {
+) -> Result<Html, Problem> {
     let named = v1::DeviceName { tenant: tenant.to_owned(), name: name.to_owned() };
     let found = browser.api().show_device(browser.caller(), named).await?;
     let pending = selection::awaiting_approval(browser, &found.certificates).await.unwrap_or_default();
@@ -58,10 +58,10 @@ async fn device(
             Ok(Some(found)) => (diagnosis::summary(browser, &found), diagnosis::details(browser, &found)),
             Ok(None) => {
                 let pending = html! { p .why role="status" { "Checking the connection status …" } };
-                (pending, Markup::default())
+                (pending, Html::default())
             }
             // A failed diagnosis must not hide the button that suspends the device.
-            Err(problem) => (problem.render_fragment(), Markup::default()),
+            Err(problem) => (problem.render_fragment(), Html::default()),
         };
     let of = tenant.parse().map_err(ApiError::from)?;
     let named = name.parse().map_err(ApiError::from)?;
@@ -76,7 +76,7 @@ async fn device(
     })
 }
 
-fn actions(browser: &ConsoleSession, device: &Device, awaits_approval: bool) -> Markup {
+fn actions(browser: &ConsoleSession, device: &Device, awaits_approval: bool) -> Html {
     let Device { tenant, name, state, .. } = device;
     let change = |transition| TransitionTargetKind::Device.preview_url(transition, tenant, name);
     let may_change = TransitionTargetKind::Device.is_changeable_by(browser);
@@ -113,7 +113,7 @@ fn limit_url(tenant: &str, device: &str) -> String {
     )
 }
 
-fn credential_actions(browser: &ConsoleSession, Device { tenant, name, .. }: &Device) -> Markup {
+fn credential_actions(browser: &ConsoleSession, Device { tenant, name, .. }: &Device) -> Html {
     let issue = link::with("/issue", &[("tenant", tenant), ("device", name)]);
     let all = [
         (AdminAction::CreateToken, link::about_device("token", tenant, name), "Add an access token"),
@@ -128,7 +128,7 @@ fn credential_actions(browser: &ConsoleSession, Device { tenant, name, .. }: &De
     html! { p .actions { @for (action, url, text) in all { @if browser.may(action) { a .button href=(url) { (text) } } } } }
 }
 
-fn about(device: &Device, awaits_approval: bool) -> Markup {
+fn about(device: &Device, awaits_approval: bool) -> Html {
     let is_pending = awaits_approval && device.state == State::Active;
     let state = if is_pending { badge::awaiting_approval() } else { badge::state(&device.state) };
     let mut facts = vec![("State", state), ("Tenant", html! { (device.tenant) })];
@@ -148,9 +148,9 @@ fn credentials(
     device: &DeviceDetails,
     verdicts: &[(DeviceCredential, AdmissionVerdict)],
     pending: &[String],
-) -> Markup {
+) -> Html {
     let tenant = &device.device.tenant;
-    let row = |kind: TransitionTargetKind, name: &str, own: &Reported<State>, state: Markup, times| {
+    let row = |kind: TransitionTargetKind, name: &str, own: &Reported<State>, state: Html, times| {
         let [used, ends]: [Timestamp; 2] = times;
         let is_final = matches!(own, Reported::Known(State::Revoked | State::Deleted));
         let change = html! {
@@ -191,7 +191,7 @@ fn credentials(
 }
 
 /// JWTs are not stored, so they have no row in the table.
-fn jwt_use(credential: &DeviceCredential) -> Markup {
+fn jwt_use(credential: &DeviceCredential) -> Html {
     let DeviceCredential::Jwt(identity) = credential else { return html! {} };
     let used = Timestamp(identity.last_used.or(identity.first_used));
     let issuers = link::with("/jwt-issuers", &[("tenant", identity.tenant.as_str())]);
@@ -199,7 +199,7 @@ fn jwt_use(credential: &DeviceCredential) -> Markup {
 }
 
 /// Renders a broker node's checks for the most recently used certificate.
-async fn checks(browser: &ConsoleSession, device: &DeviceDetails) -> Result<Markup, Problem> {
+async fn checks(browser: &ConsoleSession, device: &DeviceDetails) -> Result<Html, Problem> {
     let Some(latest) = device.all_certificates.iter().max_by_key(|one| (one.last_used, one.issued)) else {
         return Ok(html! {});
     };

@@ -1,7 +1,7 @@
 //! The parts that the forms about one device share.
 
 use axum::http::{HeaderMap, StatusCode};
-use maud::{Markup, html};
+use maud::{Html, html};
 use revoq_api::view::Device;
 use revoq_proto::v1;
 
@@ -19,7 +19,7 @@ pub(super) async fn load(browser: &ConsoleSession, tenant: String, name: String)
 }
 
 /// Renders the submit button and a link to the device.
-pub(super) fn actions(submit: &str, tenant: &str, name: &str) -> Markup {
+pub(super) fn actions(submit: &str, tenant: &str, name: &str) -> Html {
     html! { div .actions { button .primary { (submit) } a .button href=(link::device(tenant, name)) { "Back to the device" } } }
 }
 
@@ -29,7 +29,7 @@ pub(super) fn result(
     browser: &ConsoleSession,
     headers: &HeaderMap,
     title: &str,
-    content: Markup,
+    content: Html,
 ) -> HtmlResult {
     result_in(browser, headers, MenuItem::Devices, title, content)
 }
@@ -40,7 +40,7 @@ pub(super) fn result_in(
     headers: &HeaderMap,
     place: MenuItem,
     title: &str,
-    content: Markup,
+    content: Html,
 ) -> HtmlResult {
     if headers.contains_key("x-part") {
         return html_response(content);

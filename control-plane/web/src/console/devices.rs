@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use axum::extract::Query;
-use maud::{Markup, html};
+use maud::{Html, html};
 use revoq_api::view::Device;
 use revoq_api::{AdminAction, ApiError, DeviceCriteria, Total};
 use revoq_credentials::{DeviceName, State};
@@ -130,7 +130,7 @@ impl DevicesPageQuery {
         browser: &ConsoleSession,
         tenant: &str,
         filters: &[(&str, &str)],
-    ) -> Result<Option<Markup>, ApiError> {
+    ) -> Result<Option<Html>, ApiError> {
         let may_read_all = self.attention == "approval"
             || [&self.text, &self.sort, &self.state].iter().any(|value| !value.trim().is_empty());
         if self.wait || !may_read_all {
@@ -167,7 +167,7 @@ impl DevicesPageQuery {
             && self.offline_minutes == 0)
     }
 
-    fn form(&self, tenant: &str) -> Result<Markup, ApiError> {
+    fn form(&self, tenant: &str) -> Result<Html, ApiError> {
         Ok(html! {
             form .filter .search {
                 (tenant_switcher::field(tenant))
@@ -260,12 +260,12 @@ pub(super) async fn awaiting_approval(
 }
 
 /// Renders a device's state. `pending` has the devices that await approval.
-pub(super) fn state(device: &Device, pending: &[DeviceName]) -> Markup {
+pub(super) fn state(device: &Device, pending: &[DeviceName]) -> Html {
     let is_pending = pending.iter().any(|name| name.as_str() == device.name);
     if is_pending { badge::awaiting_approval() } else { badge::state(&device.state) }
 }
 
-fn table(browser: &ConsoleSession, found: &v1::ListPresenceResponse, pending: &[DeviceName]) -> Markup {
+fn table(browser: &ConsoleSession, found: &v1::ListPresenceResponse, pending: &[DeviceName]) -> Html {
     let rows = found.devices.iter().filter_map(|one| {
         let device = Device::from(one.device.clone()?);
         let presence = match one.presence.as_str() {
@@ -293,7 +293,7 @@ fn table(browser: &ConsoleSession, found: &v1::ListPresenceResponse, pending: &[
     html! { div .compact { (parts::table("Devices", heads, rows)) } }
 }
 
-fn offline_since(last: &v1::LastDisconnect) -> Markup {
+fn offline_since(last: &v1::LastDisconnect) -> Html {
     html! {
         (parts::time(last.time_ms.into()))
         div .hint {

@@ -1,6 +1,6 @@
 //! The diagnosis of a device or an anonymous client.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use revoq_api::AdminAction;
 use revoq_api::view::time_span;
 use revoq_credentials::Millis;
@@ -46,7 +46,7 @@ pub(super) async fn anonymous_page(
 }
 
 /// Renders the status, the findings and the other problems.
-pub(super) fn summary(browser: &ConsoleSession, found: &v1::Diagnosis) -> Markup {
+pub(super) fn summary(browser: &ConsoleSession, found: &v1::Diagnosis) -> Html {
     let others = found.problems.iter().filter(|problem| !is_in_findings(problem, &found.findings));
     let client = found.client.clone().unwrap_or_default();
     html! {
@@ -70,7 +70,7 @@ fn is_in_findings(problem: &v1::ClientProblem, findings: &[v1::Finding]) -> bool
 }
 
 /// Renders the connections, persistent sessions, history, traffic and limits.
-pub(super) fn details(browser: &ConsoleSession, found: &v1::Diagnosis) -> Markup {
+pub(super) fn details(browser: &ConsoleSession, found: &v1::Diagnosis) -> Html {
     let periods = [(RECENT, &found.recent), (TOTAL, &found.total)];
     let periods =
         periods.into_iter().filter_map(|(name, counters)| Some((parts::cell(name), counters.as_ref()?)));
@@ -88,15 +88,12 @@ pub(super) fn details(browser: &ConsoleSession, found: &v1::Diagnosis) -> Markup
 }
 
 /// Renders a reason such as `keep_alive_timeout` as words, with its detail.
-pub(super) fn reason(reason: &str, detail: &str) -> Markup {
+pub(super) fn reason(reason: &str, detail: &str) -> Html {
     html! { (reason.replace('_', " ")) @if !detail.is_empty() { " (" (parts::prose(detail)) ")" } }
 }
 
 /// Renders a table of counters. `subject` is the heading of its first column.
-pub(super) fn traffic<'a>(
-    subject: &str,
-    rows: impl Iterator<Item = (Markup, &'a v1::ClientCounters)>,
-) -> Markup {
+pub(super) fn traffic<'a>(subject: &str, rows: impl Iterator<Item = (Html, &'a v1::ClientCounters)>) -> Html {
     let rows = rows.map(|(name, of)| {
         let [published, delivered, bytes, connects, refusals, denials, dropped] =
             [of.published, of.delivered, of.bytes, of.connects, of.refusals, of.denials, of.dropped]
@@ -107,7 +104,7 @@ pub(super) fn traffic<'a>(
     parts::table("Traffic", heads, rows)
 }
 
-fn connections(found: &v1::Diagnosis) -> Markup {
+fn connections(found: &v1::Diagnosis) -> Html {
     let ago = |time_ms: u64| parts::cell(parts::ago(time_ms.into(), Millis(found.time_ms)));
     let rows = found.connections.iter().filter_map(|connection| {
         let session = connection.session.as_ref()?;
@@ -145,7 +142,7 @@ fn connections(found: &v1::Diagnosis) -> Markup {
     }
 }
 
-fn persistent_sessions(sessions: &[v1::KeptSession]) -> Markup {
+fn persistent_sessions(sessions: &[v1::KeptSession]) -> Html {
     let rows = sessions.iter().map(|session| {
         let [subscriptions, queued, dropped] = backlog(None, Some(session));
         [
@@ -162,14 +159,14 @@ fn persistent_sessions(sessions: &[v1::KeptSession]) -> Markup {
 }
 
 /// Renders the cells for subscriptions, queued messages and dropped messages.
-fn backlog(live: Option<&v1::SessionActivity>, stored: Option<&v1::KeptSession>) -> [Markup; 3] {
+fn backlog(live: Option<&v1::SessionActivity>, stored: Option<&v1::KeptSession>) -> [Html; 3] {
     match ClientBacklog::new(live, stored) {
         Some(known) => [known.first_subscriptions(SUBSCRIPTIONS_SHOWN), known.queued(), known.dropped()],
         None => ["unknown"; 3].map(parts::cell),
     }
 }
 
-fn history(browser: &ConsoleSession, found: &v1::Diagnosis) -> Markup {
+fn history(browser: &ConsoleSession, found: &v1::Diagnosis) -> Html {
     let now = Millis(found.time_ms);
     let client = found.client.clone().unwrap_or_default();
     let rows = found.history.iter().map(|event| {

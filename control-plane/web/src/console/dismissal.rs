@@ -2,7 +2,7 @@
 
 use axum::http::HeaderMap;
 use axum::response::Redirect;
-use maud::{Markup, html};
+use maud::{Html, html};
 use revoq_proto::diagnostics::{DISMISS_ALWAYS, DISMISS_PREFIX, SHARED_LOGIN};
 use revoq_proto::v1;
 use serde::Deserialize;
@@ -28,7 +28,7 @@ pub(super) struct DismissalForm {
 }
 
 /// Renders the buttons that dismiss a device's finding of some kind.
-pub(super) fn buttons(tenant: &str, device: &str, kind: &str) -> Markup {
+pub(super) fn buttons(tenant: &str, device: &str, kind: &str) -> Html {
     html! {
         form method="post" action=(link::about_device("dismiss", tenant, device)) {
             input type="hidden" name="kind" value=(kind);

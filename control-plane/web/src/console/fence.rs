@@ -3,7 +3,7 @@
 use axum::http::StatusCode;
 use axum::response::Response;
 use futures_util::StreamExt as _;
-use maud::{Markup, html};
+use maud::{Html, html};
 use revoq_api::view::{AuditEntry, Fence, FenceNodeProgress, plural};
 use revoq_credentials::Revision;
 use revoq_proto::v1::{self, FenceState};
@@ -25,11 +25,11 @@ pub(super) async fn page(
     browser: ConsoleSession,
     ConsolePathExtractor(revision): ConsolePathExtractor<u64>,
 ) -> HtmlResult {
-    with_notice(&browser, revision, Markup::default()).await
+    with_notice(&browser, revision, Html::default()).await
 }
 
 /// Renders the fence page, with a notice about the change that was just made at the top.
-pub(super) async fn with_notice(browser: &ConsoleSession, revision: u64, notice: Markup) -> HtmlResult {
+pub(super) async fn with_notice(browser: &ConsoleSession, revision: u64, notice: Html) -> HtmlResult {
     let changes = browser.api().audit_at(&browser.caller(), Revision(revision)).await?;
     let undo = browser.api().suspended_at(&browser.caller(), Revision(revision)).await?;
     let undo = undo.map(|tenant| suspensions::undo_button(browser, tenant.as_str(), revision));
@@ -47,7 +47,7 @@ pub(super) async fn with_notice(browser: &ConsoleSession, revision: u64, notice:
     browser.page(MenuItem::Audit, &format!("Revision {revision}"), content)
 }
 
-fn render_change(change: &AuditEntry) -> Markup {
+fn render_change(change: &AuditEntry) -> Html {
     html! {
         p .lead { (change.actor) ": " (change.action) " " (audit::subject(&change.subject))
             @if change.is_refused() { " " (badge::word(badge::Tone::Bad, "refused")) }
@@ -72,7 +72,7 @@ pub(super) async fn live(
 }
 
 /// Renders the current state of a fence. Also returns whether it is still in progress.
-async fn fence(browser: &ConsoleSession, revision: u64) -> Result<(Markup, bool), Problem> {
+async fn fence(browser: &ConsoleSession, revision: u64) -> Result<(Html, bool), Problem> {
     let asked = v1::FenceRequest { revision };
     let mut updates = browser.api().fence(browser.caller(), asked).await?;
     let update = updates.next().await.transpose()?;
@@ -109,7 +109,7 @@ fn sentence(fence: &Fence, is_in_progress: bool) -> String {
     }
 }
 
-fn row(node: &FenceNodeProgress) -> [Markup; 5] {
+fn row(node: &FenceNodeProgress) -> [Html; 5] {
     let confirmed = (node.state == FenceState::Confirmed).then_some(node);
     [
         parts::cell(&node.name),

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use revoq_api::view::{FINDINGS_MAX, findings_by_cause, select_findings};
 use revoq_api::{AdminAction, ApiError};
 use revoq_credentials::DeviceName;
@@ -66,7 +66,7 @@ pub(super) async fn page(
 }
 
 /// Renders the overview's count of findings. It leaves the other figures half of their `timeout`.
-pub(super) async fn tile(browser: &ConsoleSession, timeout: Duration) -> Markup {
+pub(super) async fn tile(browser: &ConsoleSession, timeout: Duration) -> Html {
     let request = v1::ListFindingsRequest { tenant: browser.selection().to_owned(), limit: FINDINGS_MAX };
     let list = link::in_tenant("/findings", browser.selection());
     let found = browser.api().list_findings(browser.caller(), request);
@@ -105,7 +105,7 @@ pub(super) async fn devices(
     Ok((Vec::from_iter(names), !found.has_more && found.missing.is_empty()))
 }
 
-pub(super) fn card(browser: &ConsoleSession, finding: &v1::Finding) -> Markup {
+pub(super) fn card(browser: &ConsoleSession, finding: &v1::Finding) -> Html {
     let Some(name) = &finding.client else { return html! {} };
     let tenant = &name.tenant;
     let device = &name.device;
@@ -128,6 +128,6 @@ pub(super) fn card(browser: &ConsoleSession, finding: &v1::Finding) -> Markup {
     }
 }
 
-pub(super) fn next_step(text: &str) -> Markup {
+pub(super) fn next_step(text: &str) -> Html {
     html! { @if !text.is_empty() { p { strong { "Next step: " } (parts::prose(text)) } } }
 }

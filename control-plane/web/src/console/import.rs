@@ -3,7 +3,7 @@
 use std::collections::{HashMap, HashSet};
 
 use axum::http::HeaderMap;
-use maud::{Markup, html};
+use maud::{Html, html};
 use revoq_api::AdminAction;
 use revoq_credentials::pem;
 use revoq_credentials::x509::{self, ParsedCertificate, Pkcs7Bundle};
@@ -173,7 +173,7 @@ pub(super) async fn import(headers: HeaderMap, upload: UploadForm<ImportForm>) -
 }
 
 /// Renders the rejected certificates, and then the new ones.
-fn effects(browser: &ConsoleSession, bundle: &Bundle, done: &v1::ImportCertificatesResponse) -> Markup {
+fn effects(browser: &ConsoleSession, bundle: &Bundle, done: &v1::ImportCertificatesResponse) -> Html {
     let rejected = done.rejected.iter().map(|one| {
         (one.index, html! { strong { "Rejected: " } (remedy::in_selected_tenant(browser, &one.reason)) })
     });

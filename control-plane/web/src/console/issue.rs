@@ -1,7 +1,7 @@
 //! Issues a device certificate. A generated key appears only in the response.
 
 use axum::http::{HeaderMap, StatusCode};
-use maud::{Markup, html};
+use maud::{Html, html};
 use p12_keystore::{Certificate, KeyStore, KeyStoreEntry, PrivateKey, PrivateKeyChain};
 use revoq_api::AdminAction;
 use revoq_api::view::IssuedCertificateView;
@@ -81,7 +81,7 @@ pub(super) async fn page(
 }
 
 /// Renders a list of the authorities that can sign. Returns `None` if the viewer cannot issue for lack of one.
-async fn authority_field(browser: &ConsoleSession, tenant: &str) -> Result<Option<Markup>, Problem> {
+async fn authority_field(browser: &ConsoleSession, tenant: &str) -> Result<Option<Html>, Problem> {
     let message = v1::ListAuthoritiesRequest { tenant: tenant.to_owned() };
     let all = browser.api().list_authorities(browser.caller(), message).await?.authorities;
     let now = browser.api().now().0;
@@ -116,7 +116,7 @@ pub(super) async fn issue(
     device_form::result(&browser, &headers, "Certificate issued", issued)
 }
 
-async fn files(browser: &ConsoleSession, form: IssueForm) -> Result<Markup, Problem> {
+async fn files(browser: &ConsoleSession, form: IssueForm) -> Result<Html, Problem> {
     let IssueForm { tenant, device, common_name, authority, valid_for, csr, password } = form;
     let device = device.trim().to_owned();
     let common_name = common_name.trim().to_owned();
@@ -160,7 +160,7 @@ async fn files(browser: &ConsoleSession, form: IssueForm) -> Result<Markup, Prob
     Ok(html! { (result(&issued, &root, bundle.as_deref())) (instructions) })
 }
 
-fn result(issued: &IssuedCertificateView, root: &Markup, bundle: Option<&[u8]>) -> Markup {
+fn result(issued: &IssuedCertificateView, root: &Html, bundle: Option<&[u8]>) -> Html {
     let certificate = &issued.certificate;
     html! {
         section .issued {

@@ -2,7 +2,7 @@
 
 use axum::http::StatusCode;
 use axum::response::{IntoResponse as _, Redirect, Response};
-use maud::{Markup, html};
+use maud::{Html, html};
 use revoq_api::AdminAction;
 use revoq_api::view::Device;
 use revoq_credentials::limits::LABELS_PER_DEVICE_MAX;
@@ -89,12 +89,12 @@ fn render(
     browser.page(MenuItem::Devices, &format!("Labels of {name}"), content)
 }
 
-pub(super) fn field(text: &str) -> Markup {
+pub(super) fn field(text: &str) -> Html {
     html! { label { "Labels, one key=value per line" textarea name="labels" rows="5" spellcheck="false" { (text) } } }
 }
 
 /// Renders each label as a link to the devices that have it.
-pub(super) fn links(device: &Device) -> Markup {
+pub(super) fn links(device: &Device) -> Html {
     html! {
         @for label in texts(device) {
             a .label href=(link::with("/devices", &[("tenant", &device.tenant), ("label", &label)])) { (readable(&label)) } " "
@@ -103,7 +103,7 @@ pub(super) fn links(device: &Device) -> Markup {
 }
 
 /// Renders a label. That of a dismissal has a Unix time, which is shown as a date.
-fn readable(text: &str) -> Markup {
+fn readable(text: &str) -> Html {
     let dismissal = text.strip_prefix(DISMISS_PREFIX).and_then(|rest| rest.split_once('='));
     match dismissal.and_then(|(kind, until)| Some((kind, until.parse::<u32>().ok()?))) {
         Some((kind, until)) => {

@@ -1,6 +1,6 @@
 //! The layout that all pages share.
 
-use maud::{DOCTYPE, Markup, html};
+use maud::{DOCTYPE, Html, html};
 use revoq_api::AdminAction;
 
 use super::response::{HtmlResult, html_response};
@@ -85,7 +85,7 @@ const MENU: [(&str, &[MenuEntry]); 5] = [
 
 impl ConsoleSession {
     /// Renders a page with the header and the menu.
-    pub(super) fn page(&self, place: MenuItem, title: &str, content: Markup) -> HtmlResult {
+    pub(super) fn page(&self, place: MenuItem, title: &str, content: Html) -> HtmlResult {
         let caller = self.caller();
         let top = html! {
             header {
@@ -109,7 +109,7 @@ impl ConsoleSession {
     }
 
     /// Renders the groups, and the pages of the current group.
-    fn menu(&self, place: MenuItem) -> Markup {
+    fn menu(&self, place: MenuItem) -> Html {
         let is_current = |pages: &[MenuEntry]| pages.iter().any(|(to, ..)| *to == place);
         let is_offered = |to: MenuItem| match to {
             MenuItem::Nodes => self.may(AdminAction::ShowCluster),
@@ -134,7 +134,7 @@ impl ConsoleSession {
     }
 
     /// Renders the tenant switcher, which stays in the same part of the console.
-    fn switcher(&self, place: MenuItem) -> Markup {
+    fn switcher(&self, place: MenuItem) -> Html {
         use MenuItem::{ApiTokens, Audit, Findings, Nodes, Overview, Settings, Tenants, TopClients, Trace};
         let entry = MENU.iter().flat_map(|(_, pages)| *pages).find(|(to, ..)| *to == place);
         let is_about_cluster = matches!(place, Nodes | Tenants | ApiTokens);
@@ -145,12 +145,12 @@ impl ConsoleSession {
 }
 
 /// Renders a page without navigation, for errors and signed-out visitors.
-pub(super) fn bare(title: &str, content: Markup) -> Markup {
+pub(super) fn bare(title: &str, content: Html) -> Html {
     document(title, html! { header { a .brand href="/" { "Revoq" } } }, content, html! {})
 }
 
 #[expect(clippy::needless_pass_by_value, reason = "callers pass temporaries")]
-fn document(title: &str, top: Markup, content: Markup, bottom: Markup) -> Markup {
+fn document(title: &str, top: Html, content: Html, bottom: Html) -> Html {
     html! {
         (DOCTYPE)
         html lang="en" {

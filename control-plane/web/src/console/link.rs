@@ -104,7 +104,7 @@ mod tests {
 
     #[test]
     fn the_tenant_comes_from_the_path_or_the_query() {
-        let tenant = |uri| tenant_of(&Uri::from_static(uri)).map(|name| name.to_string()).unwrap_or_default();
+        let tenant = |uri| tenant_of(&Uri::from_static(uri)).map_or_default(|name| name.to_string());
         assert_eq!(
             ["/devices/acme/pump", "/clients?a=b&tenant=acme", "/devices"].map(tenant),
             ["acme", "acme", ""]

@@ -1,13 +1,12 @@
 //! Live page fragments, which are rendered periodically and sent when they change.
 
-use std::convert::Infallible;
 use std::time::Duration;
 
 use axum::http::StatusCode;
 use axum::response::sse::{Event, KeepAlive, Sse};
 use axum::response::{IntoResponse, Response};
 use futures_util::stream::{Stream, StreamExt as _, unfold};
-use maud::Markup;
+use maud::Html;
 use revoq_api::HeldSlot;
 use tokio::time::{Instant, interval, sleep, timeout};
 
@@ -34,13 +33,13 @@ struct LiveFragment<F> {
 pub(super) fn stream_fragment<F, R>(browser: ConsoleSession, render: F) -> Response
 where
     F: Fn(ConsoleSession) -> R + Send + 'static,
-    R: Future<Output = Result<(Markup, bool), Problem>> + Send,
+    R: Future<Output = Result<(Html, bool), Problem>> + Send,
 {
     let Some(slot) = browser.api().admit_live_fragment(&browser.caller()) else { return too_many_streams() };
     let fragment = LiveFragment { browser, render, sent: None, is_finished: false, _slot: slot };
     let events = unfold(fragment, async |mut fragment| {
         let event = fragment.next().await?;
-        Some((Ok::<_, Infallible>(event), fragment))
+        Some((Ok::<_, !>(event), fragment))
     });
     // While a render is stuck, comments keep the connection open, but the missing heartbeats mark the page as stale.
     Sse::new(events).keep_alive(KeepAlive::default()).into_response()
@@ -81,7 +80,7 @@ pub(super) fn forward_events(
                 () = browser.console.shutdown.cancelled() => return None,
             }
         };
-        Some((Ok::<_, Infallible>(event), passed))
+        Some((Ok::<_, !>(event), passed))
     });
     Sse::new(events)
         .keep_alive(KeepAlive::new().interval(HEARTBEAT_INTERVAL).event(heartbeat()))
@@ -101,7 +100,7 @@ fn too_many_streams() -> Response {
 impl<F, R> LiveFragment<F>
 where
     F: Fn(ConsoleSession) -> R,
-    R: Future<Output = Result<(Markup, bool), Problem>>,
+    R: Future<Output = Result<(Html, bool), Problem>>,
 {
     /// Returns the next event, or `None` when the stream ends.
     async fn next(&mut self) -> Option<Event> {

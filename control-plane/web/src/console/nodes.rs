@@ -1,6 +1,6 @@
 //! Replicas and broker nodes.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use revoq_api::AdminAction;
 use revoq_api::view::{ArchiveStatus, ClusterNodeView, ClusterStatusView, time_span};
 use revoq_credentials::NodeKind;
@@ -85,7 +85,7 @@ pub(super) async fn status(browser: &ConsoleSession) -> Result<(ClusterStatusVie
     Ok((ClusterStatusView { archive: ArchiveStatus::new(archive), ..status.into() }, shedding))
 }
 
-fn backup(archive: Option<&ArchiveStatus>) -> Markup {
+fn backup(archive: Option<&ArchiveStatus>) -> Html {
     let Some(archive) = archive else {
         let text = "The replicas write no archive. Set `archive` in their configuration, or run \
                     `revoqctl cluster backup` regularly. Such backups are not shown here.";

@@ -1,7 +1,7 @@
 //! Lists the persistent sessions of offline clients, and removes a selection of them after a dry run.
 
 use axum::http::StatusCode;
-use maud::{Markup, html};
+use maud::{Html, html};
 use revoq_api::view::size;
 use revoq_api::{AdminAction, ErrorCode, Total};
 use revoq_proto::v1;
@@ -58,7 +58,7 @@ pub(super) async fn page(
     browser.page(MenuItem::OfflineSessions, TITLE, content)
 }
 
-fn table(sessions: &[v1::KeptSession], is_selectable: bool) -> Markup {
+fn table(sessions: &[v1::KeptSession], is_selectable: bool) -> Html {
     let rows = sessions.iter().map(|one| {
         let backlog = ClientBacklog::new(None, Some(one)).unwrap_or_default();
         [
@@ -120,7 +120,7 @@ pub(super) async fn remove(
     let list = link::in_tenant("/sessions", &tenant);
     if !dry_run || sessions.is_empty() {
         let content = html! {
-            p #done .why .on[failures.0.is_empty()] role="status" { "Removed " (count) ". " (at_least) (messages) " discarded." }
+            p #done .why .on[parts::is_blank(&failures)] role="status" { "Removed " (count) ". " (at_least) (messages) " discarded." }
             (failures)
             p .actions { a .button href=(list) { "Back to the sessions" } }
         };
@@ -144,7 +144,7 @@ pub(super) async fn remove(
 async fn purge(
     browser: &ConsoleSession,
     requests: Vec<v1::PurgeSessionRequest>,
-) -> (Vec<v1::KeptSession>, Markup) {
+) -> (Vec<v1::KeptSession>, Html) {
     let mut sessions = Vec::new();
     let mut failures = Vec::new();
     let mut is_available = true;

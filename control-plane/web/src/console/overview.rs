@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use axum::response::Response;
-use maud::{Markup, html};
+use maud::{Html, html};
 use revoq_api::AdminAction;
 use revoq_api::view::{ArchiveStatus, AuditEntry, NodeState, Policy, UsageReport, plural, size, time_span};
 use revoq_credentials::{Event, NodeKind};
@@ -31,7 +31,7 @@ pub(super) async fn live(browser: ConsoleSession) -> Response {
     })
 }
 
-async fn render_overview(browser: &ConsoleSession, timeout: Duration) -> Result<Markup, Problem> {
+async fn render_overview(browser: &ConsoleSession, timeout: Duration) -> Result<Html, Problem> {
     let caller = browser.scoped_caller();
     let figures = async {
         if browser.may(AdminAction::ShowCluster) && browser.selected_tenant.is_none() {
@@ -81,7 +81,7 @@ async fn render_overview(browser: &ConsoleSession, timeout: Duration) -> Result<
 }
 
 /// Renders the figures of the selected tenant, or of the caller's own.
-async fn one_tenant(browser: &ConsoleSession, timeout: Duration) -> Result<Markup, Problem> {
+async fn one_tenant(browser: &ConsoleSession, timeout: Duration) -> Result<Html, Problem> {
     let request = v1::ListUsageRequest { tenant: browser.tenant(browser.selection()), ..Default::default() };
     let (usage, tile) =
         tokio::join!(browser.api().list_usage(browser.caller(), request), findings::tile(browser, timeout));
@@ -100,7 +100,7 @@ async fn one_tenant(browser: &ConsoleSession, timeout: Duration) -> Result<Marku
 }
 
 /// Warns if the tenant has no policy in force, as the cluster's status does for all tenants.
-async fn open_policy_warning(browser: &ConsoleSession) -> Result<Markup, Problem> {
+async fn open_policy_warning(browser: &ConsoleSession) -> Result<Html, Problem> {
     if !browser.may(AdminAction::ListPolicies) {
         return Ok(html! {});
     }
@@ -117,7 +117,7 @@ async fn open_policy_warning(browser: &ConsoleSession) -> Result<Markup, Problem
     })
 }
 
-async fn cluster(browser: &ConsoleSession, timeout: Duration) -> Result<Markup, Problem> {
+async fn cluster(browser: &ConsoleSession, timeout: Duration) -> Result<Html, Problem> {
     let (status, tile) = tokio::join!(nodes::status(browser), findings::tile(browser, timeout));
     let (status, shedding) = status?;
     let brokers = status.nodes.iter().filter(|node| node.kind == NodeKind::Broker);
@@ -146,7 +146,7 @@ async fn cluster(browser: &ConsoleSession, timeout: Duration) -> Result<Markup, 
     })
 }
 
-fn backup_lag(archive: Option<&ArchiveStatus>) -> Markup {
+fn backup_lag(archive: Option<&ArchiveStatus>) -> Html {
     let Some(archive) = archive else { return html! { strong { "Off" } " continuous backup" } };
     // Without a revision, a lag of 0 means that the leader has not reported.
     let lag = archive.revision.map_or_else(|| "Unknown".to_owned(), |_| time_span(archive.lag_ms));
@@ -154,13 +154,13 @@ fn backup_lag(archive: Option<&ArchiveStatus>) -> Markup {
     html! { strong .bad[is_failing] { (lag) } " backup lag" @if is_failing { ", failing" } }
 }
 
-fn figure(address: &str, count: u64, noun: &str) -> Markup {
+fn figure(address: &str, count: u64, noun: &str) -> Html {
     let text = plural(count, noun);
     let noun = text.split_once(' ').map_or("", |(_, noun)| noun);
     html! { li { a href=(address) { strong { (parts::grouped(count)) } " " (noun) } } }
 }
 
-fn fences(browser: &ConsoleSession, running: &[Event]) -> Markup {
+fn fences(browser: &ConsoleSession, running: &[Event]) -> Html {
     html! {
         section {
             h2 { "Not effective everywhere yet" }

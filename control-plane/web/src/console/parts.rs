@@ -1,6 +1,6 @@
 //! Fragments that several pages share.
 
-use maud::{Markup, Render, html};
+use maud::{Html, ToHtml, html};
 use revoq_api::Total;
 use revoq_api::view::{Timestamp, plural, time_span};
 
@@ -12,17 +12,17 @@ const ABBREVIATED_DIGITS: usize = 8;
 const IDENTIFIER_DIGITS_MIN: usize = 32;
 
 /// Renders one of our messages, with backticked spans as code. A command becomes the name of its page, if it has one.
-pub(super) fn prose(text: &str) -> Markup {
+pub(super) fn prose(text: &str) -> Html {
     remedy::without_links(text)
 }
 
 /// Renders the warnings of an operation, one paragraph each.
-pub(super) fn warnings(warnings: &[String]) -> Markup {
+pub(super) fn warnings(warnings: &[String]) -> Html {
     html! { @for warning in warnings { p .warning { "Warning: " (prose(warning)) "." } } }
 }
 
 /// Renders text with readable times, and with long identifiers abbreviated. A tooltip shows each in full.
-pub(super) fn short(text: &str) -> Markup {
+pub(super) fn short(text: &str) -> Html {
     html! {
         @for (place, word) in text.split(' ').enumerate() {
             @if place > 0 { " " }
@@ -36,12 +36,12 @@ pub(super) fn short(text: &str) -> Markup {
 }
 
 /// Renders a time to the second, or nothing if it is absent.
-pub(super) fn time(time: Timestamp) -> Markup {
+pub(super) fn time(time: Timestamp) -> Html {
     times::in_text(&time.to_string())
 }
 
 /// Renders a time relative to `now`, or nothing if it is absent.
-pub(super) fn ago(time: Timestamp, now: revoq_credentials::Millis) -> Markup {
+pub(super) fn ago(time: Timestamp, now: revoq_credentials::Millis) -> Html {
     html! {
         @if let Some(then) = time.0 { time datetime=(time) data-relative { (time_span(now.0.saturating_sub(then.0))) " ago" } }
     }
@@ -52,10 +52,10 @@ pub(super) fn ago(time: Timestamp, now: revoq_credentials::Millis) -> Markup {
 pub(super) fn table<const N: usize>(
     name: &str,
     heads: [&str; N],
-    rows: impl IntoIterator<Item = [Markup; N]>,
-) -> Markup {
+    rows: impl IntoIterator<Item = [Html; N]>,
+) -> Html {
     let rows: Vec<_> = rows.into_iter().collect();
-    let is_used = |n: &usize| rows.is_empty() || rows.iter().any(|row| !row[*n].0.trim().is_empty());
+    let is_used = |n: &usize| rows.is_empty() || rows.iter().any(|row| !is_blank(&row[*n]));
     let columns: Vec<_> = (0..N).filter(is_used).collect();
     html! {
         div .wide role="region" aria-label=(name) tabindex="0" {
@@ -82,27 +82,32 @@ pub(super) fn grouped(number: u64) -> String {
 }
 
 /// Renders a plain table cell.
-pub(super) fn cell(content: impl Render) -> Markup {
+pub(super) fn cell(content: impl ToHtml) -> Html {
     html! { (content) }
 }
 
+/// Returns whether the fragment has nothing but white space.
+pub(super) fn is_blank(fragment: &Html) -> bool {
+    fragment.clone().into_string().trim().is_empty()
+}
+
 /// Renders a value, or nothing if it is absent.
-pub(super) fn optional(content: Option<impl Render>) -> Markup {
-    content.map(cell).unwrap_or_default()
+pub(super) fn optional(content: Option<impl ToHtml>) -> Html {
+    content.map_or_default(cell)
 }
 
 /// Renders a number with thousands separators.
-pub(super) fn number(count: u64) -> Markup {
+pub(super) fn number(count: u64) -> Html {
     cell(grouped(count))
 }
 
 /// Renders an empty state, with an optional command to run.
-pub(super) fn empty(text: &str, command: &str) -> Markup {
+pub(super) fn empty(text: &str, command: &str) -> Html {
     html! { div .empty { p { (text) } @if !command.is_empty() { (self::command(command)) } } }
 }
 
 /// Renders a shell command with a button that copies it.
-pub(super) fn command(text: &str) -> Markup {
+pub(super) fn command(text: &str) -> Html {
     html! { div .command { pre { code { (text) } } button type="button" data-copy aria-live="polite" { "Copy" } } }
 }
 
@@ -110,7 +115,7 @@ pub(super) fn command(text: &str) -> Markup {
 ///
 /// No button that confirms a change ever has the initial focus, so a repeated Enter cannot press it.
 #[expect(clippy::needless_pass_by_value, reason = "callers pass temporaries")]
-pub(super) fn confirm(id: &str, label: &str, subject: &str, question: Markup, action: &str) -> Markup {
+pub(super) fn confirm(id: &str, label: &str, subject: &str, question: Html, action: &str) -> Html {
     html! {
         button type="button" commandfor=(id) command="show-modal" aria-label={ (label) " " (subject) } { (label) }
         dialog id=(id) aria-label={ (label) " " (subject) } {
@@ -124,7 +129,7 @@ pub(super) fn confirm(id: &str, label: &str, subject: &str, question: Markup, ac
 }
 
 /// Renders the options of a drop-down list, each given as its value and its text.
-pub(super) fn options<'a>(all: impl IntoIterator<Item = (&'a str, &'a str)>, selected: &str) -> Markup {
+pub(super) fn options<'a>(all: impl IntoIterator<Item = (&'a str, &'a str)>, selected: &str) -> Html {
     html! { @for (value, text) in all { option value=(value) selected[value == selected] { (text) } } }
 }
 
@@ -138,7 +143,7 @@ pub(super) fn counted(count: u64, noun: &str) -> String {
 }
 
 /// Renders the length of a list on all its pages. An empty list has its own text.
-pub(super) fn total(total: Total, noun: &str) -> Markup {
+pub(super) fn total(total: Total, noun: &str) -> Html {
     html! {
         @match total {
             Total::Exactly(0) | Total::AtLeast(0) => {},
@@ -149,22 +154,22 @@ pub(super) fn total(total: Total, noun: &str) -> Markup {
 }
 
 /// Like [`total`], for a list of which only the `count` items at hand are known.
-pub(super) fn listed(count: usize, is_complete: bool, noun: &str) -> Markup {
+pub(super) fn listed(count: usize, is_complete: bool, noun: &str) -> Html {
     total(if is_complete { Total::Exactly(count as u64) } else { Total::AtLeast(count as u64) }, noun)
 }
 
 /// Renders a form's submit button and its Cancel link.
-pub(super) fn submit(label: &str, is_dangerous: bool, cancel: &str) -> Markup {
+pub(super) fn submit(label: &str, is_dangerous: bool, cancel: &str) -> Html {
     html! { div .actions { button .primary .danger[is_dangerous] { (label) } a .button .cancel href=(cancel) { "Cancel" } } }
 }
 
 /// Renders the element in which the script shows the response to a form with `data-part="result"`.
-pub(super) fn result() -> Markup {
+pub(super) fn result() -> Html {
     html! { div #result aria-live="polite" {} }
 }
 
 /// Warns that data is incomplete because broker nodes did not respond.
-pub(super) fn missing_nodes(names: &[String]) -> Markup {
+pub(super) fn missing_nodes(names: &[String]) -> Html {
     html! {
         @if !names.is_empty() {
             p .warning { "These broker nodes did not respond, so their clients are not included: " (names.join(", ")) "." }
@@ -173,41 +178,41 @@ pub(super) fn missing_nodes(names: &[String]) -> Markup {
 }
 
 /// Warns that `data` is absent if the message log did not respond.
-pub(super) fn missing_log(is_missing: bool, data: &str) -> Markup {
+pub(super) fn missing_log(is_missing: bool, data: &str) -> Html {
     html! { @if is_missing { p .warning { "The message log did not respond, so " (data) " are not included." } } }
 }
 
 /// Renders a link to a device's page.
-pub(super) fn device(tenant: &str, name: &str) -> Markup {
+pub(super) fn device(tenant: &str, name: &str) -> Html {
     html! { a href=(link::device(tenant, name)) { (name) } }
 }
 
 /// Like [`device`], for a list that can span tenants.
-pub(super) fn device_with_tenant(tenant: &str, name: &str) -> Markup {
+pub(super) fn device_with_tenant(tenant: &str, name: &str) -> Html {
     html! { span .tenant { (tenant) "/" } (device(tenant, name)) }
 }
 
 /// Renders a description list of names and values, without those that are empty.
-pub(super) fn facts(facts: &[(&str, Markup)]) -> Markup {
-    let known = facts.iter().filter(|(_, value)| !value.0.is_empty());
+pub(super) fn facts(facts: &[(&str, Html)]) -> Html {
+    let known = facts.iter().filter(|(_, value)| !is_blank(value));
     html! { dl { @for (name, value) in known { div { dt { (name) } dd { (value) } } } } }
 }
 
 /// Renders the link to the next page of a list, if there is one.
-pub(super) fn more(path: &str, values: &[(&str, &str)], next: &str) -> Markup {
+pub(super) fn more(path: &str, values: &[(&str, &str)], next: &str) -> Html {
     let address = link::with(path, &[values, &[("cursor", next)]].concat());
     html! { @if !next.is_empty() { p { a .button href=(address) { "More" } } } }
 }
 
 /// Renders a download link. The content is embedded as a data URL and never stored.
-pub(super) fn download(name: &str, content: &[u8]) -> Markup {
+pub(super) fn download(name: &str, content: &[u8]) -> Html {
     use base64::Engine as _;
     let data = base64::prelude::BASE64_STANDARD.encode(content);
     html! { a .button download=(name) href={ "data:application/octet-stream;base64," (data) } { (name) } }
 }
 
 /// Renders an alert for each Raft group that has no leader.
-pub(super) fn outages(status: &revoq_api::view::ClusterStatusView) -> Markup {
+pub(super) fn outages(status: &revoq_api::view::ClusterStatusView) -> Html {
     html! {
         @for outage in status.outages() { p .problem role="alert" { (prose(&super::response::sentence(outage))) } }
     }

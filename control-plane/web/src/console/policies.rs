@@ -1,6 +1,6 @@
 //! The policies of a tenant.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use revoq_api::AdminAction;
 use revoq_api::view::Policy;
 use revoq_proto::v1;
@@ -72,7 +72,7 @@ pub(super) async fn page(
     browser.page(MenuItem::Policies, "Policies", content)
 }
 
-fn render_policy(policy: &Policy, may_edit: bool) -> Markup {
+fn render_policy(policy: &Policy, may_edit: bool) -> Html {
     let editor = link::with("/policy", &[("tenant", &policy.tenant), ("name", &policy.name)]);
     html! {
         section {

@@ -2,7 +2,7 @@
 
 use axum::http::StatusCode;
 use axum::response::Redirect;
-use maud::{Markup, html};
+use maud::{Html, html};
 use revoq_api::view::{Policy, PolicyClientSelector};
 use revoq_api::{AdminAction, PolicyChange};
 use revoq_proto::v1;
@@ -152,7 +152,7 @@ pub(super) async fn apply(
 }
 
 /// Renders the effect of a change, and a form that applies exactly that change.
-async fn render_preview(browser: &ConsoleSession, form: &PolicyForm) -> Result<Markup, Problem> {
+async fn render_preview(browser: &ConsoleSession, form: &PolicyForm) -> Result<Html, Problem> {
     let caller = browser.caller();
     let change = form.change()?;
     let preview = browser.api().preview_policies(&caller, change.clone()).await?;
@@ -182,7 +182,7 @@ fn editor(
     browser: &ConsoleSession,
     form: &PolicyForm,
     stored: Option<&Policy>,
-    preview: &Markup,
+    preview: &Html,
 ) -> HtmlResult {
     let none = if stored.is_some() { "No further clients" } else { "No clients yet" };
     let kinds =
@@ -209,7 +209,7 @@ fn editor(
     browser.page(MenuItem::Policies, &title, content)
 }
 
-fn attachments(policy: &Policy) -> Markup {
+fn attachments(policy: &Policy) -> Html {
     let address = |removal: &str, clients: &str, target: &str| {
         let change = [("removal", removal), ("clients", clients), ("target", target)];
         link::with(

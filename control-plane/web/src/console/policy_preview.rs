@@ -1,12 +1,12 @@
 //! Shows who a policy change would affect.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use revoq_api::{PolicyEffect, PolicyPreview};
 
 use super::badge::Tone;
 use super::{badge, parts};
 
-pub(super) fn render(tenant: &str, preview: &PolicyPreview) -> Markup {
+pub(super) fn render(tenant: &str, preview: &PolicyPreview) -> Html {
     let rows = preview.devices.iter().map(|(of, name)| [parts::device(tenant, name.as_str()), effect(*of)]);
     html! {
         h2 { "Who is affected" }
@@ -22,7 +22,7 @@ pub(super) fn render(tenant: &str, preview: &PolicyPreview) -> Markup {
     }
 }
 
-fn effect(effect: PolicyEffect) -> Markup {
+fn effect(effect: PolicyEffect) -> Html {
     match effect {
         PolicyEffect::LockedOut => badge::word(Tone::Bad, "cannot connect"),
         PolicyEffect::Unrestricted => badge::word(Tone::Open, "can use every topic"),

@@ -1,6 +1,6 @@
 //! The form that tests a client's request against policies.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use revoq_api::ApiError;
 use revoq_api::view::PolicyTestResult;
 use revoq_proto::v1;
@@ -48,7 +48,7 @@ impl PolicyTestForm {
         (!self.test.is_empty() || !self.topic.is_empty()).then_some(request)
     }
 
-    pub(super) fn render_fields(&self) -> Markup {
+    pub(super) fn render_fields(&self) -> Html {
         let actions = [
             ("publish", "Publish"),
             ("retain", "Publish retained"),
@@ -69,7 +69,7 @@ impl PolicyTestForm {
     }
 }
 
-pub(super) fn render_verdict(result: Result<v1::TestPolicyResponse, ApiError>) -> Markup {
+pub(super) fn render_verdict(result: Result<v1::TestPolicyResponse, ApiError>) -> Html {
     let result = match result {
         Ok(result) => PolicyTestResult::from(result),
         Err(error) => return Problem::from(error).render_fragment(),

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use axum::http::{HeaderMap, StatusCode};
 use futures_util::StreamExt as _;
-use maud::{Markup, html};
+use maud::{Html, html};
 use revoq_api::view::Fence;
 use revoq_proto::v1;
 
@@ -22,7 +22,7 @@ fn is(settings: &[v1::Setting], key: &str, value: &str) -> bool {
 /// Renders the step that is needed before a client can connect with only a token or password, if any.
 ///
 /// The step returns to `back`. If that is empty, it opens a new tab, so that a secret on the page is not lost.
-pub(super) async fn for_tokens(browser: &ConsoleSession, back: &str) -> Result<Markup, Problem> {
+pub(super) async fn for_tokens(browser: &ConsoleSession, back: &str) -> Result<Html, Problem> {
     let settings = browser.settings().await?;
     // Leaving `unchecked` can lock out existing clients, so that change gets its own preview.
     if is(&settings, "anonymous", "unchecked") {
@@ -59,7 +59,7 @@ pub(super) async fn for_tokens(browser: &ConsoleSession, back: &str) -> Result<M
 }
 
 /// Renders the button that previews `message_access = allow` for one tenant, and then returns to `back`.
-pub(super) fn enable_message_access(browser: &ConsoleSession, tenant: &str, back: &str) -> Markup {
+pub(super) fn enable_message_access(browser: &ConsoleSession, tenant: &str, back: &str) -> Html {
     let preview =
         link::with("/settings/message_access", &[("value", "allow"), ("tenant", tenant), ("back", back)]);
     html! {
@@ -73,18 +73,18 @@ pub(super) fn enable_message_access(browser: &ConsoleSession, tenant: &str, back
 }
 
 /// Renders the step that is needed before a client can connect with a certificate, if any.
-pub(super) async fn for_certificates(browser: &ConsoleSession) -> Result<Markup, Problem> {
+pub(super) async fn for_certificates(browser: &ConsoleSession) -> Result<Html, Problem> {
     let is_off = is(&browser.settings().await?, "client_certificate", "off");
     let cause = "This cluster does not ask clients for certificates.";
     Ok(html! { @if is_off { (notice(browser, cause, "client_certificate", "optional")) } })
 }
 
-fn notice(browser: &ConsoleSession, cause: &str, key: &str, value: &str) -> Markup {
+fn notice(browser: &ConsoleSession, cause: &str, key: &str, value: &str) -> Html {
     html! { p .prerequisite .warning { (step(browser, cause, key, value, &[])) } }
 }
 
 /// Renders why a setting must change, and a link to its preview with further parameters.
-fn step(browser: &ConsoleSession, cause: &str, key: &str, value: &str, more: &[(&str, &str)]) -> Markup {
+fn step(browser: &ConsoleSession, cause: &str, key: &str, value: &str, more: &[(&str, &str)]) -> Html {
     let preview = link::with(&format!("/settings/{key}"), &[&[("value", value)], more].concat());
     html! {
             strong { (cause) } " "
@@ -101,7 +101,7 @@ pub(super) async fn for_forwarding(
     browser: &ConsoleSession,
     tenant: &str,
     back: &str,
-) -> Result<Markup, Problem> {
+) -> Result<Html, Problem> {
     let settings =
         browser.api().list_settings(browser.caller_in(tenant)?, v1::ListSettingsRequest {}).await?.settings;
     let needs = [
@@ -119,7 +119,7 @@ pub(super) async fn for_forwarding(
 }
 
 /// Renders the step that is needed before replicas can contact any server, if any. It returns to `back`.
-pub(super) async fn for_outbound(browser: &ConsoleSession, back: &str) -> Result<Markup, Problem> {
+pub(super) async fn for_outbound(browser: &ConsoleSession, back: &str) -> Result<Html, Problem> {
     let is_closed = is(&browser.settings().await?, "outbound_allow", "none");
     Ok(html! {
         @if is_closed && browser.may_set("outbound_allow") {
@@ -155,7 +155,7 @@ pub(super) async fn accept_tokens(browser: ConsoleSession, headers: HeaderMap) -
 }
 
 /// Waits briefly until every broker node has applied a change. Renders a warning if one has not.
-pub(super) async fn await_fence(browser: &ConsoleSession, revision: u64) -> Markup {
+pub(super) async fn await_fence(browser: &ConsoleSession, revision: u64) -> Html {
     let completion = async {
         let mut updates = browser.api().fence(browser.caller(), v1::FenceRequest { revision }).await.ok()?;
         while !Fence::from(updates.next().await?.ok()?).effective {}

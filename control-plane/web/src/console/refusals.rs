@@ -4,7 +4,7 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use revoq_api::AdminAction;
 use revoq_proto::cause::{CauseCode, CauseField};
 use revoq_proto::current::{ClientName, Refusal};
@@ -42,7 +42,7 @@ struct Row<'a> {
     latest: &'a Refusal,
 }
 
-pub(super) fn table(browser: &ConsoleSession, refusals: &[Refusal]) -> Markup {
+pub(super) fn table(browser: &ConsoleSession, refusals: &[Refusal]) -> Html {
     let rows = by_cause(refusals);
     let now = browser.api().now();
     if rows.is_empty() {
@@ -83,7 +83,7 @@ fn by_cause(refusals: &[Refusal]) -> Vec<Row<'_>> {
     rows
 }
 
-fn cause(browser: &ConsoleSession, refusal: &Refusal) -> Markup {
+fn cause(browser: &ConsoleSession, refusal: &Refusal) -> Html {
     let Refusal { tenant, device, .. } = refusal;
     if CauseCode::of(refusal.typed_cause.as_ref()) == CauseCode::AwaitingApproval {
         return html! {

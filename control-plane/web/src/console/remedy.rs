@@ -2,7 +2,7 @@
 //!
 //! A command stays only if the console has no such page. The page's name is a link if the viewer may use it.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use revoq_api::AdminAction;
 use revoq_proto::v1;
 
@@ -28,29 +28,29 @@ fn page(name: &'static str, url: String, action: AdminAction) -> Page {
 }
 
 /// Renders advice about a client. Its `device` is empty if the advice concerns no single device.
-pub(super) fn advice(browser: &ConsoleSession, client: &v1::ClientName, text: &str) -> Markup {
+pub(super) fn advice(browser: &ConsoleSession, client: &v1::ClientName, text: &str) -> Html {
     render(text, client, &|page| {
         browser.may(page.action) && page.setting.as_ref().is_none_or(|key| browser.may_set(key))
     })
 }
 
 /// Renders advice that concerns no single device.
-pub(super) fn in_selected_tenant(browser: &ConsoleSession, text: &str) -> Markup {
+pub(super) fn in_selected_tenant(browser: &ConsoleSession, text: &str) -> Html {
     advice(browser, &v1::ClientName { tenant: browser.selection().to_owned(), ..Default::default() }, text)
 }
 
 /// Renders a message for an unknown viewer.
-pub(super) fn without_links(text: &str) -> Markup {
+pub(super) fn without_links(text: &str) -> Html {
     render(text, &v1::ClientName::default(), &|_| false)
 }
 
 /// Renders the warnings of an operation in a tenant, one paragraph each.
-pub(super) fn warnings(browser: &ConsoleSession, tenant: &str, warnings: &[String]) -> Markup {
+pub(super) fn warnings(browser: &ConsoleSession, tenant: &str, warnings: &[String]) -> Html {
     let client = v1::ClientName { tenant: tenant.to_owned(), ..Default::default() };
     html! { @for warning in warnings { p .warning { "Warning: " (advice(browser, &client, warning)) "." } } }
 }
 
-fn render(text: &str, client: &v1::ClientName, may_open: &dyn Fn(&Page) -> bool) -> Markup {
+fn render(text: &str, client: &v1::ClientName, may_open: &dyn Fn(&Page) -> bool) -> Html {
     let text = text.replace(TENANT_FLAG_NOTE, "");
     let parts: Vec<_> = text.split('`').collect();
     html! {
@@ -67,7 +67,7 @@ fn render(text: &str, client: &v1::ClientName, may_open: &dyn Fn(&Page) -> bool)
 }
 
 /// Rewords the text before a command, so that the name of a page can follow.
-fn lead_in(before: &str) -> Markup {
+fn lead_in(before: &str) -> Html {
     let verbs = [("run ", "open "), ("Run ", "Open "), (" with ", " on ")];
     let reworded =
         verbs.into_iter().find_map(|(old, new)| Some(format!("{}{new}", before.strip_suffix(old)?)));

@@ -3,18 +3,18 @@
 use axum::extract::rejection::{FormRejection, PathRejection, QueryRejection};
 use axum::extract::{FromRequest, FromRequestParts};
 use axum::http::{HeaderValue, StatusCode, header};
-use axum::response::{Html, IntoResponse, Response};
-use maud::{Markup, html};
+use axum::response::{self, IntoResponse, Response};
+use maud::{Html, html};
 use revoq_api::ApiError;
 
 use super::{WebConsoleState, layout, parts, sso};
 use crate::status::http_code;
 
 /// The result of a handler that returns HTML.
-pub(super) type HtmlResult = Result<Html<String>, Problem>;
+pub(super) type HtmlResult = Result<response::Html<String>, Problem>;
 
-pub(super) fn html_response(markup: Markup) -> HtmlResult {
-    Ok(Html(markup.into_string()))
+pub(super) fn html_response(markup: Html) -> HtmlResult {
+    Ok(response::Html(markup.into_string()))
 }
 
 /// The path parameters.
@@ -58,12 +58,12 @@ impl Problem {
     }
 
     /// Renders the error as a page fragment.
-    pub(super) fn render_fragment(&self) -> Markup {
+    pub(super) fn render_fragment(&self) -> Html {
         self.render_with(&parts::prose)
     }
 
     /// Like [`Problem::render_fragment`], with a function that renders each sentence.
-    pub(super) fn render_with(&self, prose: &dyn Fn(&str) -> Markup) -> Markup {
+    pub(super) fn render_with(&self, prose: &dyn Fn(&str) -> Html) -> Html {
         html! {
             div .problem role="alert" {
                 p { (prose(&self.text)) }
@@ -112,7 +112,7 @@ impl IntoResponse for Problem {
                 }
             },
         );
-        let mut response = (self.status, Html(page.into_string())).into_response();
+        let mut response = (self.status, response::Html(page.into_string())).into_response();
         if self.status == StatusCode::SERVICE_UNAVAILABLE {
             response.headers_mut().insert(header::RETRY_AFTER, HeaderValue::from_static("1"));
         }
@@ -128,7 +128,7 @@ pub(super) fn sentence(text: &str) -> String {
     let starts_with_name =
         text.split(' ').next().is_some_and(|word| word.contains('_') || word.contains("://"));
     let first = if starts_with_name { None } else { characters.next() };
-    let first = first.map(|first| first.to_uppercase().to_string()).unwrap_or_default();
+    let first = first.map_or_default(|first| first.to_uppercase().to_string());
     let end = if text.ends_with(['.', '?', '!', ':']) { "" } else { "." };
     format!("{first}{}{end}", characters.as_str())
 }

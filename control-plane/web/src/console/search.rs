@@ -1,7 +1,7 @@
 //! Searches for a device, label, credential or client.
 
 use axum::response::{IntoResponse, Redirect, Response};
-use maud::{Markup, html};
+use maud::{Html, html};
 use revoq_api::view::{AuditEntry, Device, SessionList};
 use revoq_credentials::ids::IdentifierQuery;
 use revoq_credentials::{DeviceCredential, DeviceName};
@@ -121,10 +121,7 @@ async fn identified(
 
 /// Renders the audit entries that mention an identifier. This also finds authorities, administrators, nodes and
 /// deleted credentials, whose identifiers the console shows only there.
-async fn history(
-    browser: &ConsoleSession,
-    query: Option<&IdentifierQuery>,
-) -> Result<Option<Markup>, Problem> {
+async fn history(browser: &ConsoleSession, query: Option<&IdentifierQuery>) -> Result<Option<Html>, Problem> {
     let Some(digits) = query.and_then(IdentifierQuery::prefix).map(hex::encode) else { return Ok(None) };
     let found = browser.api().latest_audit(&browser.caller(), 0, AUDIT_ENTRIES_SHOWN, &digits).await?;
     let has_older = found.until > 1;
@@ -155,8 +152,8 @@ fn results(
     query: &str,
     tenant: &str,
     Matches { devices, pending, owners, sessions }: &Matches,
-    history: Option<&Markup>,
-) -> Markup {
+    history: Option<&Html>,
+) -> Html {
     let is_empty = devices.is_empty() && owners.is_empty() && sessions.items.is_empty();
     let name = query.split_once('/').map_or(query, |(_, name)| name);
     let list = |path: &str, text: &str| link::with(path, &[("tenant", tenant), ("text", text)]);
@@ -202,7 +199,7 @@ fn render_matches(
     pending: &[DeviceName],
     owners: &[CredentialOwner],
     all_devices: &str,
-) -> Markup {
+) -> Html {
     html! {
         @if !owners.is_empty() {
             section {

@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 use axum::http::StatusCode;
-use maud::{Markup, html};
+use maud::{Html, html};
 use revoq_api::AdminAction;
 use revoq_api::view::AWAITS_APPROVAL;
 use revoq_proto::v1;
@@ -192,7 +192,7 @@ impl Selection {
     }
 
     /// Renders the form that makes exactly the change of the dry run.
-    fn confirmation(&self) -> Markup {
+    fn confirmation(&self) -> Html {
         html! {
             form .decide method="post" action="/selection/apply" {
                 input type="hidden" name="tenant" value=(self.tenant);
@@ -233,7 +233,7 @@ pub(super) fn approval_url(tenant: &str, name: &str) -> String {
 }
 
 /// Renders the link that approves a device, if the viewer may use it.
-pub(super) fn approval_link(browser: &ConsoleSession, tenant: &str, name: &str) -> Markup {
+pub(super) fn approval_link(browser: &ConsoleSession, tenant: &str, name: &str) -> Html {
     html! { @if browser.may(AdminAction::Transition) { a href=(approval_url(tenant, name)) { (Action::Approve.verb()) } } }
 }
 
@@ -243,7 +243,7 @@ pub(super) fn awaiting_url(tenant: &str) -> String {
 }
 
 /// Renders the checkbox of a row in a [`form`], if the viewer may use it.
-pub(super) fn checkbox(browser: &ConsoleSession, name: &str, awaits_approval: bool) -> Markup {
+pub(super) fn checkbox(browser: &ConsoleSession, name: &str, awaits_approval: bool) -> Html {
     html! {
         @if browser.may(AdminAction::Transition) {
             span .pending[awaits_approval] { (row_checkbox("device", name, name)) }
@@ -252,32 +252,27 @@ pub(super) fn checkbox(browser: &ConsoleSession, name: &str, awaits_approval: bo
 }
 
 /// Renders the checkbox of a row in any list.
-pub(super) fn row_checkbox(field: &str, value: &str, name: &str) -> Markup {
+pub(super) fn row_checkbox(field: &str, value: &str, name: &str) -> Html {
     html! { input type="checkbox" name=(field) value=(value) aria-label={ "Select " (name) }; (skip_link()) }
 }
 
-pub(super) fn select_all() -> Markup {
+pub(super) fn select_all() -> Html {
     html! { label .check { input type="checkbox" data-select-all; "Select all on this page" (skip_link()) } }
 }
 
 /// Renders the link that is the next Tab stop after a checked box, and is hidden otherwise.
-fn skip_link() -> Markup {
+fn skip_link() -> Html {
     html! { a .to-actions href="#selected" { "Go to the actions" } }
 }
 
 /// Renders the controls that act on the selected rows.
-pub(super) fn action_bar(controls: &Markup) -> Markup {
+pub(super) fn action_bar(controls: &Html) -> Html {
     html! { div #selected .actions tabindex="-1" role="group" aria-label="Actions for the selection" { (controls) } }
 }
 
 /// Surrounds a table of devices with the controls for a selection, if the viewer may use them. `matching` is the query
 /// of a list that has several pages.
-pub(super) fn form(
-    browser: &ConsoleSession,
-    tenant: &str,
-    matching: Option<String>,
-    table: Markup,
-) -> Markup {
+pub(super) fn form(browser: &ConsoleSession, tenant: &str, matching: Option<String>, table: Html) -> Html {
     if !browser.may(AdminAction::Transition) {
         return table;
     }

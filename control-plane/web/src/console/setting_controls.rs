@@ -1,12 +1,12 @@
 //! The form control for each kind of setting.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use revoq_credentials::settings::{ValueType, table};
 
 use super::parts;
 
 /// Renders the field `value`, and for a quantity also `unit`.
-pub(super) fn render(key: &str, value: &str) -> Markup {
+pub(super) fn render(key: &str, value: &str) -> Html {
     match value_type(key) {
         ValueType::Keywords(all) => html! {
             select name="value" aria-label=(key) { (parts::options(all.iter().map(|word| (*word, *word)), value)) }

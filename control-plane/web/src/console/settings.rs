@@ -1,7 +1,7 @@
 //! Cluster settings, with a preview of the sessions that a value would cut.
 
 use axum::response::Redirect;
-use maud::{Markup, html};
+use maud::{Html, html};
 use revoq_api::AuthenticatedCaller;
 use revoq_api::view::{Session, SessionList};
 use revoq_credentials::settings::{Setting, table};
@@ -18,7 +18,7 @@ use super::{Problem, fence, link, parts, remedy, setting_controls, tenant_switch
 const CLIENTS_SHOWN: u32 = 100;
 
 pub(super) async fn page(browser: ConsoleSession) -> HtmlResult {
-    let tenant = Some(browser.selection()).filter(|_| browser.is_cluster_wide()).unwrap_or_default();
+    let tenant = if browser.is_cluster_wide() { browser.selection() } else { Default::default() };
     let mut settings =
         browser.api().list_settings(browser.caller_in(tenant)?, v1::ListSettingsRequest {}).await?.settings;
     settings.retain(|setting| tenant.is_empty() || is_per_tenant(&setting.key));
@@ -77,7 +77,7 @@ pub(super) async fn preview(
     let value = setting_controls::submitted(&key, &query.value, &query.unit);
     let message = v1::RehearseSettingRequest { key: key.clone(), value: value.clone(), limit: CLIENTS_SHOWN };
     let caller = caller_for(&browser, &key);
-    let tenant = caller.scope().map(ToString::to_string).unwrap_or_default();
+    let tenant = caller.scope().map_or_default(ToString::to_string);
     let (cut, cut_off) = crate::rehearsal::rehearse(browser.api(), caller.clone(), message).await?;
     let SessionList { total, missing, items: sessions } = cut;
     let warning = anonymous_warning(&browser.broker_settings().await?, &key, &value);
@@ -109,7 +109,7 @@ pub(super) async fn preview(
 }
 
 /// States which tenants a change affects. `tenant` is empty for the cluster's value.
-fn scope_note(key: &str, tenant: &str) -> Markup {
+fn scope_note(key: &str, tenant: &str) -> Html {
     html! {
         "This change applies to "
         @if !tenant.is_empty() { strong { "tenant " (tenant) " only" } "." }
@@ -119,7 +119,7 @@ fn scope_note(key: &str, tenant: &str) -> Markup {
 }
 
 /// Warns if a value changes how clients authenticate, and anonymous clients are accepted afterwards.
-fn anonymous_warning(current: &Settings, key: &str, value: &str) -> Option<Markup> {
+fn anonymous_warning(current: &Settings, key: &str, value: &str) -> Option<Html> {
     let mut proposed = current.clone();
     proposed.set(key, Some(value).filter(|value| !value.is_empty())).ok()?;
     let rules = |settings: &Settings| (settings.client_certificate, settings.anonymous);
@@ -134,7 +134,7 @@ fn anonymous_warning(current: &Settings, key: &str, value: &str) -> Option<Marku
     })
 }
 
-fn render_sessions(sessions: &[Session], total: u64) -> Markup {
+fn render_sessions(sessions: &[Session], total: u64) -> Html {
     let rows = sessions.iter().map(|session| {
         let device = session.device.as_ref();
         let device =

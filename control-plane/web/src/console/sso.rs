@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use axum::extract::{ConnectInfo, State};
 use axum::http::HeaderMap;
 use axum::response::{IntoResponse, Redirect, Response};
-use maud::{Markup, html};
+use maud::{Html, html};
 use revoq_api::{SSO_ATTEMPT_TTL_S, SSO_WHOLE_CLUSTER, SsoCallback, SsoOutcome};
 use revoq_credentials::{Role, TenantName};
 use serde::Deserialize;
@@ -19,7 +19,7 @@ const ATTEMPT_COOKIE: &str = "revoq-sso";
 
 /// Renders the link that starts a sign-in. It is absolute, because the attempt's cookie must belong to the host
 /// to which the provider returns the browser.
-pub(super) fn button(console_url: Option<&str>) -> Markup {
+pub(super) fn button(console_url: Option<&str>) -> Html {
     html! {
         @if let Some(url) = console_url {
             p { a .button .primary href={ (url) "/sso/start" } { "Sign in with single sign-on" } }
@@ -64,7 +64,7 @@ pub(super) async fn callback(
     }
 }
 
-fn choice(roles: &[(Option<TenantName>, Role)]) -> Markup {
+fn choice(roles: &[(Option<TenantName>, Role)]) -> Html {
     html! {
         @if roles.len() == 1 {
             p { "The role that you chose is not available. You can continue with this one." }

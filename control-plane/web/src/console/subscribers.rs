@@ -1,6 +1,6 @@
 //! The sessions that would receive a message on a topic.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use revoq_proto::v1;
 use serde::Deserialize;
 
@@ -35,7 +35,7 @@ pub(super) async fn page(
     browser.page(MenuItem::Subscribers, "Subscribers", content)
 }
 
-async fn list(browser: &ConsoleSession, tenant: &str, topic: &str) -> Result<Markup, Problem> {
+async fn list(browser: &ConsoleSession, tenant: &str, topic: &str) -> Result<Html, Problem> {
     if topic.is_empty() {
         return Ok(parts::empty("Enter a topic to see the sessions that subscribe to it.", ""));
     }

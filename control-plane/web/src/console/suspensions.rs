@@ -1,6 +1,6 @@
 //! Suspends or reactivates a selection of devices as one change, and undoes a suspension.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use revoq_api::AdminAction;
 use revoq_proto::v1;
 use revoq_proto::v1::change_suspensions_request::Action;
@@ -47,7 +47,7 @@ impl SuspensionsChange<'_> {
     }
 
     /// Explains the objects that the change leaves as they are.
-    fn unchanged(&self, count: u64) -> Markup {
+    fn unchanged(&self, count: u64) -> Html {
         let reason = match self.action {
             Action::Suspend(_) => "already suspended or revoked",
             Action::Reactivate(_) => "not suspended",
@@ -57,7 +57,7 @@ impl SuspensionsChange<'_> {
     }
 
     /// Shows the dry run, followed by the form that confirms it.
-    pub(super) async fn preview(&self, browser: &ConsoleSession, confirmation: Markup) -> HtmlResult {
+    pub(super) async fn preview(&self, browser: &ConsoleSession, confirmation: Html) -> HtmlResult {
         let done = self.request(browser, true).await?;
         let effect = match self.action {
             Action::Suspend(_) => format!("{} will be cut.", parts::counted(done.sessions, "session")),
@@ -99,7 +99,7 @@ pub(super) struct UndoForm {
 }
 
 /// Renders the button that leads to the dry run of an undo, if the viewer may use it.
-pub(super) fn undo_button(browser: &ConsoleSession, tenant: &str, revision: u64) -> Markup {
+pub(super) fn undo_button(browser: &ConsoleSession, tenant: &str, revision: u64) -> Html {
     html! {
         @if browser.may(AdminAction::ChangeSuspensions) {
             form .actions method="post" action="/undo" { (undo_fields(tenant, revision)) button { "Undo this suspension" } }
@@ -107,7 +107,7 @@ pub(super) fn undo_button(browser: &ConsoleSession, tenant: &str, revision: u64)
     }
 }
 
-fn undo_fields(tenant: &str, revision: u64) -> Markup {
+fn undo_fields(tenant: &str, revision: u64) -> Html {
     html! {
         input type="hidden" name="tenant" value=(tenant);
         input type="hidden" name="revision" value=(revision);

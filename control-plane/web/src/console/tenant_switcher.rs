@@ -4,7 +4,7 @@
 
 use std::time::Duration;
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use revoq_credentials::TenantName;
 use revoq_proto::v1;
 use tokio::time::timeout;
@@ -58,7 +58,7 @@ impl ConsoleSession {
     }
 
     /// Renders the switcher, whose links lead to `path`. Without a selection, a page that `spans_tenants` is about all.
-    pub(super) fn tenant_switcher(&self, path: &str, spans_tenants: bool) -> Markup {
+    pub(super) fn tenant_switcher(&self, path: &str, spans_tenants: bool) -> Html {
         if !self.is_cluster_wide() {
             return html! { a #tenant .switcher href="/tenants" { span .hint { "Tenant " } (self.tenant("")) } };
         }
@@ -81,6 +81,6 @@ impl ConsoleSession {
 }
 
 /// Renders the field with which a form keeps its tenant.
-pub(super) fn field(tenant: &str) -> Markup {
+pub(super) fn field(tenant: &str) -> Html {
     html! { @if !tenant.is_empty() { input type="hidden" name="tenant" value=(tenant); } }
 }

@@ -1,7 +1,7 @@
 //! Tenants, with their usage and quotas.
 
 use axum::response::Redirect;
-use maud::{Markup, html};
+use maud::{Html, html};
 use revoq_api::AdminAction;
 use revoq_api::view::{Reported, Tenant, UsageReport, size};
 use revoq_credentials::State;
@@ -65,7 +65,7 @@ pub(super) async fn page(
     browser.page(MenuItem::Tenants, "Tenants", content)
 }
 
-fn row(browser: &ConsoleSession, state: &Reported<State>, report: &UsageReport) -> [Markup; 9] {
+fn row(browser: &ConsoleSession, state: &Reported<State>, report: &UsageReport) -> [Html; 9] {
     let name = &report.tenant;
     let quota = |key: &str| report.quotas.get(key).copied();
     let rates = [
@@ -95,7 +95,7 @@ fn row(browser: &ConsoleSession, state: &Reported<State>, report: &UsageReport) 
 }
 
 /// Renders a figure against its quota. It is absent while the message log is unavailable.
-fn usage(used: Option<u64>, quota: Option<u64>, format: fn(u64) -> String) -> Markup {
+fn usage(used: Option<u64>, quota: Option<u64>, format: fn(u64) -> String) -> Html {
     let Some(used) = used else { return html! { span .hint { "unknown" } } };
     html! {
         (format(used))

@@ -1,12 +1,12 @@
 //! Times. The server writes them in UTC, and the script converts each `time` element to the viewer's zone.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 
 /// The forms of a time in our messages, with 0 for each digit.
 const SHAPES: [&str; 2] = ["0000-00-00T00:00:00.000Z", "0000-00-00T00:00:00Z"];
 
 /// Renders text, with a `time` element for each time in it.
-pub(super) fn in_text(text: &str) -> Markup {
+pub(super) fn in_text(text: &str) -> Html {
     let mut pieces = Vec::new();
     let mut done = 0;
     for (start, _) in text.match_indices(|c: char| c.is_ascii_digit()) {

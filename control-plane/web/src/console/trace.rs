@@ -3,7 +3,7 @@
 use axum::response::Response;
 use axum::response::sse::Event;
 use futures_util::{StreamExt as _, stream};
-use maud::{Markup, html};
+use maud::{Html, html};
 use revoq_api::view::{hex, printable};
 use revoq_api::{AdminAction, ApiError, ResponseStream};
 use revoq_credentials::Millis;
@@ -52,7 +52,7 @@ pub(super) async fn page(
     browser.page(MenuItem::Trace, "Live trace", content)
 }
 
-fn output(source: &str) -> Markup {
+fn output(source: &str) -> Html {
     html! {
         p #traced .why role="status" { "Starting the trace …" }
         div #trace-notes {}

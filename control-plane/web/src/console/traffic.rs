@@ -1,6 +1,6 @@
 //! The overview's charts of connections, message rates and drops.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use revoq_api::Traffic;
 use revoq_credentials::limits::{TRAFFIC_INTERVAL_S, TRAFFIC_SAMPLES};
 use revoq_proto::v1::TrafficSample;
@@ -21,7 +21,7 @@ struct Unit {
     divisor: u64,
 }
 
-pub(super) fn charts(Traffic { samples, quota_drops, missing }: &Traffic, tenant: &str) -> Markup {
+pub(super) fn charts(Traffic { samples, quota_drops, missing }: &Traffic, tenant: &str) -> Html {
     let length = samples.len().max(quota_drops.len()).min(TRAFFIC_SAMPLES);
     let line = |value: fn(&TrafficSample) -> u64| samples.iter().take(length).map(value).collect::<Vec<_>>();
     let mut quota_drops = quota_drops.clone();
@@ -40,7 +40,7 @@ pub(super) fn charts(Traffic { samples, quota_drops, missing }: &Traffic, tenant
     }
 }
 
-fn chart(title: &str, Unit { name: unit, divisor }: Unit, series: &[Series], span_s: u64) -> Markup {
+fn chart(title: &str, Unit { name: unit, divisor }: Unit, series: &[Series], span_s: u64) -> Html {
     let highest = series.iter().flat_map(|(_, values)| values).copied().max().unwrap_or(0);
     let top = axis_top(highest.div_ceil(divisor));
     let point = |(age, value): (u64, u64)| {

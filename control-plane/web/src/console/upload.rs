@@ -7,7 +7,7 @@ use axum::extract::{DefaultBodyLimit, FromRequest, FromRequestParts as _, Reques
 use axum::http::StatusCode;
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
-use maud::{Markup, html};
+use maud::{Html, html};
 use revoq_api::{HeldSlot, UPLOAD_TIMEOUT};
 use revoq_credentials::pem;
 use serde::Deserialize;
@@ -91,7 +91,7 @@ impl Upload {
 }
 
 /// Renders a text area and a file chooser. The script keeps only the one that was used last.
-pub(super) fn fields(title: &str, label: &str) -> Markup {
+pub(super) fn fields(title: &str, label: &str) -> Html {
     html! {
         div .upload {
             label {
@@ -108,7 +108,7 @@ pub(super) fn fields(title: &str, label: &str) -> Markup {
 }
 
 /// Renders the field with which a confirmation returns the file of its dry run.
-pub(super) fn hidden(bytes: &[u8]) -> Markup {
+pub(super) fn hidden(bytes: &[u8]) -> Html {
     html! { input type="hidden" name="file" value=(BASE64_STANDARD.encode(bytes)); }
 }
 

@@ -111,7 +111,7 @@ pub(super) async fn create_bridge(
     ApiClient { api, caller, tenant }: ApiClient,
     JsonBodyExtractor(mut settings): JsonBodyExtractor<BridgeSettings>,
 ) -> Result<Created<CommittedChange>, Problem> {
-    let name = settings.name.take().map(|NameText(name)| name).unwrap_or_default();
+    let name = settings.name.take().map_or_default(|NameText(name)| name);
     let message = settings.into_request(&tenant, name)?;
     Ok(Created(api.create_bridge_with_options(caller, message).await?.into()))
 }

@@ -204,7 +204,7 @@ pub(super) async fn trace_clients(
     RestQueryExtractor(ClientQuery { device, client_id }): RestQueryExtractor<ClientQuery>,
     RestQueryExtractor(TraceQuery { address, duration }): RestQueryExtractor<TraceQuery>,
 ) -> Result<Response, Problem> {
-    let (tenant, device) = device.map(|DeviceText(device)| (tenant, device)).unwrap_or_default();
+    let (tenant, device) = device.map_or_default(|DeviceText(device)| (tenant, device));
     let Ttl(duration_ms) = duration.unwrap_or_default();
     let updates =
         api.trace(caller, v1::TraceRequest { tenant, device, client_id, address, duration_ms }).await?;

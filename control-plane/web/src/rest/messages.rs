@@ -169,7 +169,7 @@ impl NewMessage {
             content_type: self.content_type,
             response_topic: self.response_topic,
             correlation_data: correlation_data.map(Into::into),
-            user_properties: self.user_properties.map(UserProperties::into_wire).unwrap_or_default(),
+            user_properties: self.user_properties.map_or_default(UserProperties::into_wire),
         };
         Ok(v1::PublishMessageRequest {
             tenant,

@@ -1,6 +1,5 @@
 //! Extractors and response types of the handlers.
 
-use std::convert::Infallible;
 use std::error::Error;
 use std::time::Duration;
 
@@ -182,6 +181,6 @@ pub(super) fn event_stream<T: 'static>(
     event: fn(T) -> Event,
 ) -> Response {
     let problem = |error| json_event("problem", Problem::from(error));
-    let events = items.map(move |item| Ok::<_, Infallible>(item.map_or_else(problem, event)));
+    let events = items.map(move |item| Ok::<_, !>(item.map_or_else(problem, event)));
     Sse::new(events).keep_alive(keep_alive).into_response()
 }

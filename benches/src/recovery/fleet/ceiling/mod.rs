@@ -67,7 +67,7 @@ impl<'a> Ceiling<'a> {
             self.add_devices(std::mem::replace(&mut stored, sessions)..sessions).await?;
             let commands = tokio::select! {
                 commands = self.outage(sessions, results) => commands?,
-                never = fences.run(Duration::from_millis(arguments.fence_every_ms.into())) => match never {},
+                never = fences.run(Duration::from_millis(arguments.fence_every_ms.into())) => never,
             };
             if (commands - real_commands).abs() > COMMANDS_DIFFERENCE_MAX {
                 let text =

@@ -1,6 +1,5 @@
 //! Enrollment over Secure Transport (RFC 7030, RFC 8951): `cacerts`, `simpleenroll` and `simplereenroll`.
 
-use std::convert::Infallible;
 use std::sync::Arc;
 
 use axum::body::{Body, to_bytes};
@@ -49,7 +48,7 @@ pub(in crate::connection) async fn serve(
         };
         let client = &EstClient { server: &server, peer, options };
         let service = service_fn(|request: Request<Incoming>| async move {
-            Ok::<_, Infallible>(client.respond(request.map(Body::new)).await)
+            Ok::<_, !>(client.respond(request.map(Body::new)).await)
         });
         // Embedded clients may compare header names case-sensitively.
         let http = http1::Builder::new()

@@ -409,7 +409,7 @@ impl Messages for InMemoryReplica {
         });
         Ok(Response::new(RetainedReply {
             messages: messages.collect(),
-            next: next.map(|topic| topic.as_str().to_owned()).unwrap_or_default(),
+            next: next.map_or_default(|topic| topic.as_str().to_owned()),
             at: Position::end_of(state.applied).0,
             further: Vec::new(),
         }))

@@ -178,7 +178,7 @@ fn key_type(certificate: &CertifiedKey) -> Option<SignatureScheme> {
 /// Returns the DNS names that select this certificate, or none if it cannot be parsed, as with X.509 v1.
 fn dns_names(certificate: &CertifiedKey) -> Vec<String> {
     let leaf = certificate.cert.first().and_then(|leaf| EndEntityCert::try_from(leaf).ok());
-    leaf.map(|leaf| leaf.valid_dns_names().map(str::to_ascii_lowercase).collect()).unwrap_or_default()
+    leaf.map_or_default(|leaf| leaf.valid_dns_names().map(str::to_ascii_lowercase).collect())
 }
 
 /// Generates a key and a certificate signing request for these names.

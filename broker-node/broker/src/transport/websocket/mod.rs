@@ -148,10 +148,10 @@ impl<S: AsyncRead + AsyncWrite + Unpin> WebSocket<S> {
         mut bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
         let mut slices = [IoSlice::new(&[]); 2 * FRAMES_MAX];
-        for (frame, slices) in frames.iter().zip(slices.chunks_exact_mut(2)) {
+        for (frame, [head, body]) in frames.iter().zip(slices.as_chunks_mut().0) {
             let (payload, rest) = bytes.split_at(frame.left.min(bytes.len()));
-            slices[0] = IoSlice::new(frame.head());
-            slices[1] = IoSlice::new(payload);
+            *head = IoSlice::new(frame.head());
+            *body = IoSlice::new(payload);
             bytes = rest;
         }
         Pin::new(&mut self.io).poll_write_vectored(cx, &slices[..2 * frames.len()])

@@ -36,7 +36,7 @@ impl Responder {
             record.closed.recent(self.now).for_each(|closed| add_network(closed.address));
             let newest = record.closed.recent(self.now).map(|closed| closed.since).max();
             tally.findings.extend(newest.map(|since| (NEWEST_CLOSED.to_owned(), self.epoch + since)));
-            tally.tenant = record.name.as_ref().map(|name| name.tenant.clone()).unwrap_or_default();
+            tally.tenant = record.name.as_ref().map_or_default(|name| name.tenant.clone());
             tally.recent = Some(record.meter.recent(self.now));
             tally
                 .findings

@@ -134,7 +134,7 @@ struct AuditLogReader<'a> {
 
 impl AuditLogReader<'_> {
     async fn page(&self, after: u64, page_size: u32) -> Result<v1::ListAuditResponse, Error> {
-        let tenant = self.tenant.map(ToString::to_string).unwrap_or_default();
+        let tenant = self.tenant.map_or_default(ToString::to_string);
         let request = v1::ListAuditRequest { after, page_size, tenant };
         self.api.read(request, rpc!(AuditClient::list)).await
     }

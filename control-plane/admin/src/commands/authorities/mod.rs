@@ -177,8 +177,7 @@ async fn create(app: &mut CommandContext<'_>, arguments: CreateAuthorityArgs) ->
         let listed = list(app).await?;
         let name = arguments.name.name.as_str();
         let is_described = |authority: &v1::Authority| {
-            let subject =
-                x509::parse(&authority.certificate).map(|parsed| parsed.subject_text).unwrap_or_default();
+            let subject = x509::parse(&authority.certificate).map_or_default(|parsed| parsed.subject_text);
             authority.name == name && authority.signs && subject.ends_with(&arguments.common_name)
         };
         if listed.authorities.iter().any(is_described) && has_key(app, name, arguments.key.as_deref()).await?

@@ -125,7 +125,7 @@ pub(crate) async fn register(
 
 impl NewCertificateArgs {
     fn authority_text(&self) -> String {
-        self.authority.as_ref().map(ToString::to_string).unwrap_or_default()
+        self.authority.as_ref().map_or_default(ToString::to_string)
     }
 }
 

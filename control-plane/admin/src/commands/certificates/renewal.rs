@@ -67,7 +67,7 @@ pub async fn run(app: &mut CommandContext<'_>, command: RenewalCommand) -> Resul
     match command {
         RenewalCommand::Enable { authority, ttl, accept_external } => {
             let text = format!("renewal is enabled for tenant {tenant}");
-            let authority = authority.map(|name| name.to_string()).unwrap_or_default();
+            let authority = authority.map_or_default(|name| name.to_string());
             let request =
                 v1::EnableRenewalRequest { tenant, authority, ttl_ms: ttl_ms(ttl), accept_external };
             let response = app.api()?.change(request, rpc!(RenewalsClient::enable)).await?;

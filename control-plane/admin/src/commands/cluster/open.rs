@@ -56,8 +56,8 @@ pub(in crate::commands) const DEVICES_CAN_CONNECT: &str =
 
 impl OpenClusterResult {
     fn summary(&self) -> String {
-        let time = self.time.as_ref().map(|time| format!(" of {time}")).unwrap_or_default();
-        let digest = self.digest.as_ref().map(|digest| format!(", digest {digest}")).unwrap_or_default();
+        let time = self.time.as_ref().map_or_default(|time| format!(" of {time}"));
+        let digest = self.digest.as_ref().map_or_default(|digest| format!(", digest {digest}"));
         let outcome = match (self.was_pending, self.dry_run) {
             (false, _) => "the cluster is already open",
             (true, true) => {

@@ -48,7 +48,7 @@ impl<'a> SegmentDirectory<'a> {
         let request = v1::TakeSegmentsRequest {
             backup_start: self.archive.start(&base.name).await?.unwrap_or_default(),
             after: last.map_or(base.revision(), |last| last.name.last),
-            digest: last.map(|last| last.digest.to_vec().into()).unwrap_or_default(),
+            digest: last.map_or_default(|last| last.digest.to_vec().into()),
             cluster: catalog.cluster()?.map(|cluster| cluster.0),
             ..Default::default()
         };

@@ -91,7 +91,7 @@ pub struct TopArgs {
 pub(super) async fn diagnose(app: &mut CommandContext<'_>, arguments: DiagnoseArgs) -> Result<(), Error> {
     let request = v1::DiagnoseRequest {
         tenant: app.tenant().await?.to_string(),
-        device: arguments.name.as_ref().map(ToString::to_string).unwrap_or_default(),
+        device: arguments.name.as_ref().map_or_default(ToString::to_string),
         client_id: arguments.client_id.unwrap_or_default(),
     };
     let diagnosis = Diagnosis::from(app.api()?.read(request, rpc!(DiagnosticsClient::diagnose)).await?);

@@ -42,8 +42,8 @@ pub(crate) async fn run(app: &mut CommandContext<'_>, arguments: TraceArgs) -> R
     let api = app.api()?;
     let tenant = if name.is_some() { Some(app.tenant().await?) } else { app.scope().await? };
     let mut request = v1::TraceRequest {
-        tenant: tenant.as_ref().map(ToString::to_string).unwrap_or_default(),
-        device: name.as_ref().map(ToString::to_string).unwrap_or_default(),
+        tenant: tenant.as_ref().map_or_default(ToString::to_string),
+        device: name.as_ref().map_or_default(ToString::to_string),
         client_id: client_id.unwrap_or_default(),
         address: address.unwrap_or_default(),
         duration_ms: ttl_ms(Some(time)),

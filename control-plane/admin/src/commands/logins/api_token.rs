@@ -83,7 +83,7 @@ async fn create(app: &mut CommandContext<'_>, arguments: CreateApiTokenArgs) -> 
     let request = v1::CreateAccessRequest {
         name: name.to_string(),
         role: role.wire(),
-        tenant: app.scope().await?.map(|tenant| tenant.to_string()).unwrap_or_default(),
+        tenant: app.scope().await?.map_or_default(|tenant| tenant.to_string()),
         ttl_ms: ttl_ms(ttl),
     };
     let call = rpc!(AdministratorsClient::create_access);

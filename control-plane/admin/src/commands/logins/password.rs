@@ -222,7 +222,7 @@ async fn list(app: &mut CommandContext<'_>, arguments: &ListPasswordsArgs) -> Re
     let state = arguments.state.map_or(v1::State::Unspecified, v1::State::from);
     let request = v1::ListPasswordsRequest {
         tenant: app.tenant().await?.to_string(),
-        device: arguments.device.as_ref().map(ToString::to_string).unwrap_or_default(),
+        device: arguments.device.as_ref().map_or_default(ToString::to_string),
         state: state.into(),
         ..Default::default()
     };

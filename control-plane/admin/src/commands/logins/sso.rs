@@ -90,7 +90,7 @@ pub struct ConfigureSsoArgs {
 /// [`Error::Status`], [`Error::File`], [`Error::Declined`].
 pub async fn run(app: &mut CommandContext<'_>, command: SsoCommand) -> Result<(), Error> {
     let api = app.api()?;
-    let tenant = app.scope().await?.as_ref().map(ToString::to_string).unwrap_or_default();
+    let tenant = app.scope().await?.as_ref().map_or_default(ToString::to_string);
     let scope = if tenant.is_empty() { "the whole cluster".to_owned() } else { format!("tenant {tenant}") };
     let (summary, response) = match command {
         SsoCommand::Show => {

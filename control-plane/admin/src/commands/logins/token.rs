@@ -116,7 +116,7 @@ async fn create(app: &mut CommandContext<'_>, arguments: &CreateTokenArgs) -> Re
         tenant: app.tenant().await?.to_string(),
         device: arguments.device.to_string(),
         not_after_ms: arguments.until.unwrap_or_default().0,
-        text: given.as_ref().map(|given| given.as_str().to_owned()).unwrap_or_default(),
+        text: given.as_ref().map_or_default(|given| given.as_str().to_owned()),
     };
     let answer = app.api()?.change(request, rpc!(TokensClient::create)).await?;
     let created = TokenCreated::new(answer).ok_or(Error::IncompleteResponse("the token"))?;
@@ -153,7 +153,7 @@ async fn list(app: &mut CommandContext<'_>, arguments: &ListTokensArgs) -> Resul
     let state = arguments.state.map_or(v1::State::Unspecified, v1::State::from);
     let request = v1::ListTokensRequest {
         tenant: app.tenant().await?.to_string(),
-        device: arguments.device.as_ref().map(ToString::to_string).unwrap_or_default(),
+        device: arguments.device.as_ref().map_or_default(ToString::to_string),
         state: state.into(),
         ..Default::default()
     };

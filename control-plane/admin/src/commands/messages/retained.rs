@@ -87,10 +87,10 @@ pub struct PublisherArgs {
 impl PublisherArgs {
     fn selector(&self) -> Option<v1::PublisherSelector> {
         let selector = v1::PublisherSelector {
-            device: self.device.as_ref().map(ToString::to_string).unwrap_or_default(),
-            fingerprint: self.fingerprint.as_ref().map(ToString::to_string).unwrap_or_default(),
+            device: self.device.as_ref().map_or_default(ToString::to_string),
+            fingerprint: self.fingerprint.as_ref().map_or_default(ToString::to_string),
             unrecorded: self.unrecorded,
-            jwt_issuer: self.jwt_issuer.as_ref().map(ToString::to_string).unwrap_or_default(),
+            jwt_issuer: self.jwt_issuer.as_ref().map_or_default(ToString::to_string),
             jti: self.jti.clone().unwrap_or_default(),
         };
         (selector != v1::PublisherSelector::default()).then_some(selector)

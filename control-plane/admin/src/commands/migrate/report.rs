@@ -82,10 +82,7 @@ fn describe(step: &Step) -> String {
         Step::DisablePassword { username, .. } => format!("disable the suspended password of {username}"),
         Step::DeletePassword { username } => format!("delete the password of {username}"),
         Step::TrustAuthority { name, certificate } => {
-            format!(
-                "trust {} as {name}",
-                x509::parse(certificate).map(|it| it.subject_text).unwrap_or_default()
-            )
+            format!("trust {} as {name}", x509::parse(certificate).map_or_default(|it| it.subject_text))
         }
         Step::ImportCrl { name, .. } => format!("import the CRL of {name}"),
         Step::RegisterOnFirstUse { name, .. } => format!("register the certificates of {name} on first use"),

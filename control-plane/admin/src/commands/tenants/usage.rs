@@ -18,7 +18,7 @@ pub(super) async fn run(app: &mut CommandContext<'_>, name: Option<TenantName>) 
     let api = app.api()?.quiet();
     let missing = RefCell::new(BTreeSet::new());
     let fetch = async |page_size, page_token| {
-        let tenant = name.as_ref().map(ToString::to_string).unwrap_or_default();
+        let tenant = name.as_ref().map_or_default(ToString::to_string);
         let page =
             api.read(v1::ListUsageRequest { tenant, page_size, page_token }, rpc!(UsageClient::list)).await?;
         missing.borrow_mut().extend(page.missing);

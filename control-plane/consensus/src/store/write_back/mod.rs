@@ -236,7 +236,7 @@ pub(crate) struct WriteBackGuard<'a> {
 impl WriteBackGuard<'_> {
     /// Returns the dirty rows. Drop them before [`WriteBackGuard::commit`], or it has to copy tree nodes.
     pub(crate) fn rows(&self) -> DirtyRows {
-        self.store.buffer.published.lock().dirty.as_ref().map(|dirty| dirty.rows.clone()).unwrap_or_default()
+        self.store.buffer.published.lock().dirty.as_ref().map_or_default(|dirty| dirty.rows.clone())
     }
 
     /// Adopts prefetched rows, unless they are outdated.

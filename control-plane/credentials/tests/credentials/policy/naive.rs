@@ -106,7 +106,7 @@ impl ReferenceStatement {
         let mut text = format!("{effect} {}", self.actions.join(","));
         if self.actions != ["connect"] {
             text += &format!(" {}", self.filter);
-            text += &self.qos.map(|qos| format!(" qos {qos}")).unwrap_or_default();
+            text += &self.qos.map_or_default(|qos| format!(" qos {qos}"));
         }
         if let Some(retain) = self.retain.filter(|_| self.actions.contains(&"publish")) {
             text += if retain { " retain yes" } else { " retain no" };

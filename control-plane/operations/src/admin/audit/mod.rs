@@ -273,7 +273,7 @@ fn page(
     until: u64,
     tenant: Option<&TenantName>,
 ) -> v1::ListAuditResponse {
-    let tenant = tenant.map(ToString::to_string).unwrap_or_default();
+    let tenant = tenant.map_or_default(ToString::to_string);
     v1::ListAuditResponse { entries: entries.iter().map(Into::into).collect(), revision, last, until, tenant }
 }
 

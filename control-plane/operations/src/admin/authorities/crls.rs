@@ -287,7 +287,7 @@ fn to_source(has_gap: bool, source: CrlSource, now: Millis) -> v1::CrlSource {
     v1::CrlSource {
         tenant: source.tenant.to_string(),
         name: source.name.to_string(),
-        issuer: x509::parse(&config.issuer).map(|issuer| issuer.subject_text).unwrap_or_default(),
+        issuer: x509::parse(&config.issuer).map_or_default(|issuer| issuer.subject_text),
         url: config.url.unwrap_or_default(),
         delta_url: config.delta_url.unwrap_or_default(),
         interval_ms: config.interval_ms,
@@ -307,6 +307,6 @@ fn to_source(has_gap: bool, source: CrlSource, now: Millis) -> v1::CrlSource {
         entries: source.entries,
         problems,
         failing_since_ms: failure.as_ref().map_or(0, |failure| failure.since.0),
-        error: failure.map(|failure| failure.problem).unwrap_or_default(),
+        error: failure.map_or_default(|failure| failure.problem),
     }
 }

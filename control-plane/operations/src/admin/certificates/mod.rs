@@ -125,7 +125,7 @@ impl AdminOperations {
             private_key: Bytes::new(),
             revision: revision.0,
             ends_with_authority: signed.ends_with_authority,
-            created_authority: created_authority.map(|name| name.to_string()).unwrap_or_default(),
+            created_authority: created_authority.map_or_default(|name| name.to_string()),
         })
     }
 

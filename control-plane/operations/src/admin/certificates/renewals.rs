@@ -56,7 +56,7 @@ impl AdminOperations {
             Some(RenewalPolicy { authority, ttl_ms, accepts_external }) => v1::ShowRenewalResponse {
                 tenant: request.tenant,
                 enabled: true,
-                authority: authority.map(|name| name.to_string()).unwrap_or_default(),
+                authority: authority.map_or_default(|name| name.to_string()),
                 ttl_ms,
                 accept_external: accepts_external,
             },
@@ -107,7 +107,7 @@ impl AdminOperations {
             tenant: token.tenant.to_string(),
             device: token.device.to_string(),
             not_after_ms: token.not_after.0,
-            certificate: token.certificate.map(|id| id.to_string()).unwrap_or_default(),
+            certificate: token.certificate.map_or_default(|id| id.to_string()),
         });
         let tokens = tokens.collect();
         let next_page_token = pages::next_page_token(page.next);

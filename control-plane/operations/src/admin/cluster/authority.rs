@@ -31,7 +31,7 @@ impl AdminOperations {
     ) -> Result<v1::ClusterAuthorityStatus, Error> {
         let permit = self.access.permit(caller, AdminAction::RenewClusterAuthority)?;
         let reader = self.read(permit).await?;
-        let name = query::cluster(&reader)?.map(|cluster| cluster.name).unwrap_or_default();
+        let name = query::cluster(&reader)?.map_or_default(|cluster| cluster.name);
         let renewed = self.cluster.authority(&reader)?.renew(&name, self.now())?;
         drop(reader);
         self.take_authority_step(permit, AuthorityStep::Renew(renewed.into())).await
@@ -75,7 +75,7 @@ impl AdminOperations {
             generation: authority.renewals().generation(),
             root: authority.root().to_vec().into(),
             not_after_ms: Validity::of(authority.issuing()).map_or(0, |validity| validity.not_after.0),
-            previous_root: previous.map(|previous| previous.root.clone()).unwrap_or_default().into(),
+            previous_root: previous.map_or_default(|previous| previous.root.clone()).into(),
             overlap_ends_ms: authority.overlap_end().map_or(0, |end| end.0),
             pending_nodes: nodes.iter().map(|node| format!("{} (node {})", node.name, node.id)).collect(),
             pending_administrators: administrators.iter().map(Administrator::full_name).collect(),

@@ -94,7 +94,7 @@ impl AdminOperations {
         let counts = query::counts(&reader)?;
         let risks = survey.risks_of_stopping();
         Ok(v1::ClusterStatusResponse {
-            cluster: query::cluster(&reader)?.map(|cluster| cluster.name).unwrap_or_default(),
+            cluster: query::cluster(&reader)?.map_or_default(|cluster| cluster.name),
             leader: survey.credentials.leader.unwrap_or_default(),
             revision: reader.applied(),
             nodes,

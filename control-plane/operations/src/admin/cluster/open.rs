@@ -211,10 +211,7 @@ impl AdminOperations {
         let response = v1::OpenClusterResponse {
             revision: kept.0,
             time_ms: restored.map(|pending| pending.restored.time.0),
-            digest: epoch
-                .and_then(|epoch| epoch.archive?.digest)
-                .map(|digest| digest.to_string())
-                .unwrap_or_default(),
+            digest: epoch.and_then(|epoch| epoch.archive?.digest).map_or_default(|digest| digest.to_string()),
             was_pending: pending.is_some(),
             warnings,
         };

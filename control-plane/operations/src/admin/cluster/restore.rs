@@ -172,7 +172,7 @@ fn plan(
 fn more_complete(survey: &ClusterSurvey, node: u64) -> Option<String> {
     let logs = |node| {
         let last_log =
-            |group: &RaftGroupSurvey| group.replica(node).map(SurveyedReplica::last_log).unwrap_or_default();
+            |group: &RaftGroupSurvey| group.replica(node).map_or_default(SurveyedReplica::last_log);
         survey.groups().map(last_log).collect::<Vec<_>>()
     };
     let own = logs(node);

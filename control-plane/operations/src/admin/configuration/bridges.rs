@@ -96,7 +96,7 @@ impl AdminOperations {
         request: &v1::ConfigureBridgeRequest,
         options: &v1::BridgeOptions,
     ) -> Result<(BridgeConfig, Vec<&'static str>), Error> {
-        let old = stored.map(|bridge| bridge.config.clone()).unwrap_or_default();
+        let old = stored.map_or_default(|bridge| bridge.config.clone());
         let mut config = BridgeConfig { rules: Vec::new(), ..old.clone() };
         let mut secrets = Vec::new();
         configure(&mut config, request, options, self.key_encryption_key.as_ref())?;

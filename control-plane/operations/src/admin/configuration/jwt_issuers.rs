@@ -80,7 +80,7 @@ impl AdminOperations {
             new.config.algorithms.clear();
         }
         let secrets =
-            stored.zip(new.as_ref()).map(|(old, new)| self.changed_jwt_secrets(old, new)).unwrap_or_default();
+            stored.zip(new.as_ref()).map_or_default(|(old, new)| self.changed_jwt_secrets(old, new));
         Ok(Some(Difference { before, after: new.as_ref().map(describe), secrets, commit }))
     }
 

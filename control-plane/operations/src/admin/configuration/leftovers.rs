@@ -121,7 +121,7 @@ impl Configurations {
         name: DeviceName,
     ) -> Result<Client, ReadError> {
         let labels = |reader: &dyn Reader| {
-            query::device(reader, tenant, &name).map(|found| found.map(|it| it.labels).unwrap_or_default())
+            query::device(reader, tenant, &name).map(|found| found.map_or_default(|it| it.labels))
         };
         let old_labels = labels(&rehearsal.current)?;
         let mixed_labels = labels(rehearsal)?;

@@ -129,7 +129,7 @@ impl Rehearsal {
         let command = Command::new(self.actor.clone(), self.time, operation.clone());
         let applied = revoq_state::apply(&*self, self.revision, &command)?;
         applied.result?;
-        let mut cuts = applied.event.as_ref().map(denied_session_filters).unwrap_or_default();
+        let mut cuts = applied.event.as_ref().map_or_default(denied_session_filters);
         successors::count(&*self, applied.event.as_ref(), &mut cuts)?;
         self.cuts.extend(cuts);
         self.writes.extend(applied.writes);

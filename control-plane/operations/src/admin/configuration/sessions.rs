@@ -120,7 +120,7 @@ fn labels_of(
     device: Option<&DeviceName>,
 ) -> Result<Labels, ReadError> {
     let stored = device.map(|name| query::device(reader, tenant, name)).transpose()?.flatten();
-    Ok(stored.map(|device| device.labels).unwrap_or_default())
+    Ok(stored.map_or_default(|device| device.labels))
 }
 
 /// Returns `None` if the tenant has no policy in force.

@@ -213,7 +213,7 @@ fn stored(
 
 fn limits(reader: &dyn Reader, tenant: &TenantName, device: Option<&Device>) -> Result<ClientLimits, Error> {
     let name = device.map(|device| &device.name);
-    let labels = device.map(|device| device.labels.clone()).unwrap_or_default();
+    let labels = device.map_or_default(|device| device.labels.clone());
     let policies = query::policies_of_client(reader, tenant, name, &labels)?;
     Ok(ClientLimits::of(policies.of(name, &labels).into_iter().map(|(_, policy)| policy)))
 }

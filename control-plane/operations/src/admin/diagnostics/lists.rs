@@ -48,7 +48,7 @@ impl AdminOperations {
                 "use messages, deliveries, bytes, reconnects or denials",
             ));
         }
-        let tenant = tenant.map(|name| name.to_string()).unwrap_or_default();
+        let tenant = tenant.map_or_default(|name| name.to_string());
         let nominated = self
             .brokers
             .inquire(Query::Top(v1::ListTopClientsRequest { tenant, limit: TOP_MAX, ..request.clone() }))

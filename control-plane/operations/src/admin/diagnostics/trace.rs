@@ -45,7 +45,7 @@ impl AdminOperations {
         let access = self.access.clone();
         let caller = caller.clone();
         let state = self.state.clone();
-        request.tenant = tenant.as_ref().map(ToString::to_string).unwrap_or_default();
+        request.tenant = tenant.as_ref().map_or_default(ToString::to_string);
         let check = Box::new(move || {
             access.recheck(&caller)?;
             let reader = state.stale_read()?;

@@ -97,7 +97,7 @@ impl AdminOperations {
         let response = v1::IssueAdministratorResponse {
             revision: 0,
             certificates: certificates.into_iter().map(Into::into).collect(),
-            private_key: generated.map(|key| key.private().to_vec().into()).unwrap_or_default(),
+            private_key: generated.map_or_default(|key| key.private().to_vec().into()),
             cluster_authority: authority.root().to_vec().into(),
             replicas: self.state.group.status().members.into_iter().map(|member| member.address).collect(),
         };

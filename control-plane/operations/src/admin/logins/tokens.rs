@@ -47,7 +47,7 @@ impl AdminOperations {
         if let Some(given) = &given {
             self.ensure_not_a_username(permit, given).await?;
         }
-        let text = given.as_ref().or(generated.as_ref()).map(TokenText::as_str).unwrap_or_default();
+        let text = given.as_ref().or(generated.as_ref()).map_or_default(TokenText::as_str);
         let fingerprint = fingerprint(&self.key_encryption_key, text);
         let new = NewToken { fingerprint, tenant, device, not_after };
         let outcome = self.change_idempotently(permit, Operation::AddToken { token: Box::new(new) }).await?;
@@ -58,7 +58,7 @@ impl AdminOperations {
         if let Some(given) = &given {
             self.withdraw_if_username(permit, given, token.id()).await?;
         }
-        let text = generated.map(|text| text.as_str().to_owned()).unwrap_or_default();
+        let text = generated.map_or_default(|text| text.as_str().to_owned());
         Ok(v1::CreateTokenResponse { token: Some((&token).into()), text, revision: outcome.revision.0 })
     }
 

@@ -188,7 +188,7 @@ impl AdminOperations {
         }
         let tenant = page.tenant.as_str();
         let filter = page.filter().unwrap_or("any topic");
-        let publisher = page.publisher.as_ref().map(|of| format!(" {of}")).unwrap_or_default();
+        let publisher = page.publisher.as_ref().map_or_default(|of| format!(" {of}"));
         let filter = self.token_mask().await.topic(filter);
         let detail = format!("{} retained messages{publisher} of {filter}", topics.len());
         self.without_change_rate()
@@ -257,7 +257,7 @@ fn walk(
             break;
         }
     }
-    Ok(WalkEnd { next: next.map(|topic| topic.to_string()).unwrap_or_default(), unrecorded })
+    Ok(WalkEnd { next: next.map_or_default(|topic| topic.to_string()), unrecorded })
 }
 
 /// Counts the messages that one call deletes, and returns their topics.

@@ -67,7 +67,7 @@ impl AdminOperations {
             credentials: done.credentials,
             unchanged: done.unchanged,
             sessions: done.sessions,
-            serial: done.serial.map(|serial| serial.as_bytes().to_vec().into()).unwrap_or_default(),
+            serial: done.serial.map_or_default(|serial| serial.as_bytes().to_vec().into()),
             warnings: done.warnings,
         };
         match done.repeat {
@@ -279,7 +279,7 @@ impl AdminOperations {
     ) -> Result<TransitionOutcome, Error> {
         let reader = self.read(permit).await?;
         let dry_run_result = self.dry_run_operation(&reader, permit, operation)?;
-        let mut filters = dry_run_result.event.as_ref().map(denied_session_filters).unwrap_or_default();
+        let mut filters = dry_run_result.event.as_ref().map_or_default(denied_session_filters);
         filters.retain(|(filter, _)| !(is_replaced && matches!(filter, SessionFilter::Authority(..))));
         successors::count(&reader, dry_run_result.event.as_ref(), &mut filters)?;
         drop(reader);

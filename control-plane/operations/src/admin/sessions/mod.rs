@@ -66,7 +66,7 @@ impl AdminOperations {
         let sessions = pages::truncate_to_fit(sessions);
         let last = sessions.last().filter(|_| found > sessions.len());
         let next_page_token =
-            last.map(|last| format!("{:016x}{:016x}", last.connection, last.node)).unwrap_or_default();
+            last.map_or_default(|last| format!("{:016x}{:016x}", last.connection, last.node));
         Ok(v1::SessionPage { sessions, total, missing, next_page_token })
     }
 
@@ -124,9 +124,9 @@ impl AdminOperations {
             let found = self.inspect_clients(caller, text).await?;
             return Ok(InspectedClients { is_search_limited: true, ..found });
         }
-        let after = PageRequest::parse(0, page_token)?.token.map(|token| token.0).unwrap_or_default();
+        let after = PageRequest::parse(0, page_token)?.token.map_or_default(|token| token.0);
         let permit = self.access.permit(caller, AdminAction::ListSessions)?;
-        let tenant = self.existing_scope(permit).await?.map(ToString::to_string).unwrap_or_default();
+        let tenant = self.existing_scope(permit).await?.map_or_default(ToString::to_string);
         let search = SessionSearch { tenant, text: text.to_lowercase(), order, after };
         // The extra session shows whether another page follows.
         let mut found = self.brokers.search_sessions(search, LIMIT_DEFAULT + 1).await;

@@ -210,8 +210,7 @@ impl RebuiltState {
 
     /// Checks that this binary and the keyring can use the state.
     fn finish(self) -> Result<RebuiltState, Error> {
-        self.seed
-            .set_origin(self.point.revision, self.point.digest.map(|digest| digest.0).unwrap_or_default())?;
+        self.seed.set_origin(self.point.revision, self.point.digest.map_or_default(|digest| digest.0))?;
         let reader = self.reader()?;
         let known = features::known();
         let unknown: Vec<_> =

@@ -123,7 +123,7 @@ impl RestoreBootstrapper<'_> {
         data.write_identity(&replica.identity(&authority))?;
         // `Restore` assigns the node number.
         let node = replica.node(NodeId::default(), member, now)?;
-        let replicas = roster.map(Roster::seats).unwrap_or_default();
+        let replicas = roster.map_or_default(Roster::seats);
         let revision = Revision(point.revision);
         let time = point.time;
         let index = epoch::first_index(revision.0, time, now);

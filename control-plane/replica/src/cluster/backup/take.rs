@@ -55,7 +55,7 @@ fn write(
 ) -> Result<(), Error> {
     let keyring = key.export(query::sealing_keys(&credentials)?)?;
     let header = Header {
-        cluster: query::cluster(&credentials)?.map(|cluster| cluster.name).unwrap_or_default(),
+        cluster: query::cluster(&credentials)?.map_or_default(|cluster| cluster.name),
         revision: credentials.applied(),
         audit: query::audit_head(&credentials)?.map_or(0, |head| head.number),
         time,

@@ -98,7 +98,7 @@ impl RaftGroupSurvey {
     pub fn new(kind: RaftGroupKind, committed: u64, replicas: Vec<SurveyedReplica>) -> RaftGroupSurvey {
         let mut group = RaftGroupSurvey { kind, leader: None, committed, replicas, voter_sets: Vec::new() };
         let copy = group.most_complete().and_then(|replica| replica.report.progress());
-        group.voter_sets = copy.map(|progress| progress.voter_sets.clone()).unwrap_or_default();
+        group.voter_sets = copy.map_or_default(|progress| progress.voter_sets.clone());
         let reports = group.replicas.iter().filter_map(|replica| replica.report.progress());
         let named = reports.filter_map(|progress| Some((progress.term, progress.leader?))).max();
         // Followers keep receiving heartbeats from a leader that has lost its quorum, so the leader's own

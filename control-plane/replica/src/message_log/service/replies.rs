@@ -70,7 +70,7 @@ pub(super) fn resume(reader: &StateReader, request: &v1::ResumeRequest) -> Resul
     let (subscriptions, has_more) = query::subscriptions(reader, session, after, bytes_max)?;
     let queues = (after.is_empty() && !has_more).then(|| query::queues_of(&subscriptions));
     let mut reply = v1::ResumeReply {
-        next: subscriptions.last().filter(|_| has_more).map(|last| last.filter.clone()).unwrap_or_default(),
+        next: subscriptions.last().filter(|_| has_more).map_or_default(|last| last.filter.clone()),
         subscriptions: subscriptions.into_iter().map(subscription).collect(),
         streams_opened: stored.streams_opened,
         ..Default::default()
@@ -269,7 +269,7 @@ fn retained_page(
     };
     Ok(v1::RetainedReply {
         messages: found.into_iter().map(message).collect(),
-        next: next.as_ref().map(ToString::to_string).unwrap_or_default(),
+        next: next.as_ref().map_or_default(ToString::to_string),
         at: Position::end_of(reader.applied()).0,
         further: Vec::new(),
     })

@@ -95,7 +95,7 @@ pub fn events_since(reader: &dyn Reader, tenant: Option<&TenantName>) -> Result<
 /// Returns all values that are set.
 pub fn event_settings(reader: &dyn Reader) -> Result<EventSettings, ReadError> {
     let all: Vec<EventSettingRow> = rows(reader, crate::keys::table(keys::EVENT_SETTINGS), usize::MAX)?;
-    let name = |tenant: Option<TenantName>| tenant.map(|tenant| tenant.to_string()).unwrap_or_default();
+    let name = |tenant: Option<TenantName>| tenant.map_or_default(|tenant| tenant.to_string());
     Ok(all.into_iter().map(|row| (name(row.tenant), row.since)).collect())
 }
 

@@ -27,8 +27,7 @@ pub(crate) fn certificate(
     let issuer = authority.flatten().filter(|authority| guesses || authority.sealed_key.is_some());
     let is_external = issuer.as_ref().is_some_and(|authority| authority.sealed_key.is_none());
     let issuer = issuer.and_then(|authority| x509::parse(&authority.der).ok());
-    let (issuer, issuer_text) =
-        issuer.map(|issuer| (issuer.subject, issuer.subject_text)).unwrap_or_default();
+    let (issuer, issuer_text) = issuer.map_or_default(|issuer| (issuer.subject, issuer.subject_text));
     let new = NewCertificate {
         id: recalled.id,
         tenant: tenant.clone(),

@@ -90,7 +90,7 @@ fn stored(
 ) -> Result<(BTreeSet<AuthorityName>, Vec<PredecessorPath>), ReadError> {
     let id = renewals::ancestry(reader, &certificate.id)?.lineage;
     let lineage = id.map(|id| lineages::lineage(reader, &certificate.tenant, id)).transpose()?.flatten();
-    Ok(lineage.map(|lineage| (lineage.authorities, lineage.paths)).unwrap_or_default())
+    Ok(lineage.map_or_default(|lineage| (lineage.authorities, lineage.paths)))
 }
 
 fn add_own_path(

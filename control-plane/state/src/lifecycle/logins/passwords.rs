@@ -34,7 +34,7 @@ pub(crate) fn set(
     transaction.changes.push(Change::Registered(Password::look_up_key(&new.tenant, &new.username)));
     transaction
         .audit(new.to_string())
-        .before(before.map(|before| before.status.state.to_string()).unwrap_or_default())
+        .before(before.map_or_default(|before| before.status.state.to_string()))
         .after(status.state.to_string())
         .detail(detail(new));
     Ok(OperationResult::one())

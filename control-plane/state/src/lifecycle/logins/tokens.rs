@@ -19,7 +19,7 @@ pub(crate) fn add(
     transaction
         .audit(new.to_string())
         .after(token.status.state.to_string())
-        .detail(new.not_after.map(|not_after| format!("until {not_after}")).unwrap_or_default());
+        .detail(new.not_after.map_or_default(|not_after| format!("until {not_after}")));
     Ok(OperationResult { token: Some(token.id()), ..OperationResult::one() })
 }
 

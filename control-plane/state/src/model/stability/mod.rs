@@ -32,7 +32,7 @@ impl Transcript {
             && !matches!(operation, crate::Operation::Renewal { .. });
         let declared = (operation.action(), operation.subject(), is_replayable, features);
         self.0.update(revoq_rows::encode(&(declared, &applied.result)));
-        self.0.update(applied.event.as_ref().map(Event::encode).unwrap_or_default());
+        self.0.update(applied.event.as_ref().map_or_default(Event::encode));
         for write in &applied.writes {
             let (kind, key, value) = match write {
                 Write::Put(key, value) => (0u8, key, &value[..]),

@@ -49,10 +49,8 @@ pub(crate) fn restore(
     let replayed = crate::audit::query::audit_head(transaction)?
         .unwrap_or(AuditHead { number: 0, hash: audit::GENESIS });
     transaction.put(keys::restored(), &RestoreState { revision, time, replayed, progress: None });
-    let digest = archive
-        .and_then(|archive| archive.digest)
-        .map(|digest| format!(", digest {digest}"))
-        .unwrap_or_default();
+    let digest =
+        archive.and_then(|archive| archive.digest).map_or_default(|digest| format!(", digest {digest}"));
     transaction.audit("cluster".to_owned()).detail(format!(
         "from the backup of {time}, revision {revision}{digest}; replica {id} ({})",
         node.name

@@ -131,7 +131,7 @@ pub(crate) fn entries_after(
     after: Option<ListedSerial>,
 ) -> Result<Vec<CrlEntry>, ReadError> {
     let (prefix, to) = revoq_rows::prefix(keys::crl_entry(source, &[]));
-    let from = successor(&keys::crl_entry(source, &after.map(ListedSerial::to_key).unwrap_or_default()));
+    let from = successor(&keys::crl_entry(source, &after.map_or_default(ListedSerial::to_key)));
     let entry = |(key, bytes): (Vec<u8>, Vec<u8>)| {
         let serial = ListedSerial::from_key(&key[prefix.len()..])
             .ok_or_else(|| ReadError(format!("key {} has no serial number", key.escape_ascii())))?;

@@ -1,7 +1,7 @@
 //! Adds the revocation list of an external CA, from a URL or a file, after a dry run.
 
 use axum::http::HeaderMap;
-use maud::{Markup, html};
+use maud::{Html, html};
 use revoq_api::AdminAction;
 use revoq_proto::v1;
 use serde::Deserialize;
@@ -104,7 +104,7 @@ pub(in crate::console) async fn add(headers: HeaderMap, upload: UploadForm<CrlFo
     device_form::result_in(&browser, &headers, MenuItem::Authorities, "Add this CRL?", content)
 }
 
-fn counts(done: &v1::CrlImportResponse) -> Markup {
+fn counts(done: &v1::CrlImportResponse) -> Html {
     parts::facts(&[
         ("Entries", parts::number(done.entries)),
         ("New entries", parts::number(done.added)),

@@ -4,7 +4,7 @@ pub(super) mod crl;
 pub(super) mod registration;
 pub(super) mod trust;
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use revoq_api::AdminAction;
 use revoq_api::view::{Authority, CrlSource, CrlSourceList};
 use revoq_credentials::x509;
@@ -59,7 +59,7 @@ pub(super) async fn page(
     browser.page(MenuItem::Authorities, "Authorities", content)
 }
 
-fn row(browser: &ConsoleSession, wire: v1::Authority, crls: &CrlSourceList) -> [Markup; 7] {
+fn row(browser: &ConsoleSession, wire: v1::Authority, crls: &CrlSourceList) -> [Html; 7] {
     let crl = crl_status(&wire, crls);
     let is_external = !wire.signs;
     let one = Authority::from(wire);
@@ -82,11 +82,11 @@ fn row(browser: &ConsoleSession, wire: v1::Authority, crls: &CrlSourceList) -> [
 }
 
 /// Sources name their issuer by subject, so authorities with the same subject share the worst status.
-fn crl_status(authority: &v1::Authority, crls: &CrlSourceList) -> Markup {
+fn crl_status(authority: &v1::Authority, crls: &CrlSourceList) -> Html {
     if authority.signs {
         return parts::cell("issued by this cluster");
     }
-    let subject = x509::parse(&authority.certificate).map(|parsed| parsed.subject_text).unwrap_or_default();
+    let subject = x509::parse(&authority.certificate).map_or_default(|parsed| parsed.subject_text);
     let own = crls.items.iter().filter(|source| source.issuer == subject);
     match own.max_by_key(|source| source.problems.len()) {
         Some(worst) if !worst.problems.is_empty() || !crls.uncovered_issuers.contains(&subject) => {
@@ -96,14 +96,14 @@ fn crl_status(authority: &v1::Authority, crls: &CrlSourceList) -> Markup {
     }
 }
 
-fn status(source: &CrlSource) -> Markup {
+fn status(source: &CrlSource) -> Html {
     html! {
         @if source.problems.is_empty() { (badge::word(Tone::Good, "current")) }
         @else { (badge::word(Tone::Bad, &source.problems.join(", ").replace('_', " "))) }
     }
 }
 
-fn sources(crls: &CrlSourceList) -> Markup {
+fn sources(crls: &CrlSourceList) -> Html {
     let rows = crls.items.iter().map(|source| {
         [
             html! { (source.name) @if let Some(url) = &source.url { p .hint { (url) } } },

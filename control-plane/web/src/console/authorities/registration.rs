@@ -1,7 +1,7 @@
 //! Sets how the certificates of an external authority are registered.
 
 use axum::http::StatusCode;
-use maud::{Markup, html};
+use maud::{Html, html};
 use revoq_api::AdminAction;
 use revoq_proto::v1;
 use serde::Deserialize;
@@ -55,7 +55,7 @@ impl RegistrationForm {
         }))
     }
 
-    pub(super) fn fields(current: Option<v1::FirstUse>) -> Markup {
+    pub(super) fn fields(current: Option<v1::FirstUse>) -> Html {
         let mode = current.as_ref().map_or(0, |rule| if rule.needs_approval { 1 } else { 2 });
         let rule = current.unwrap_or_default();
         html! {

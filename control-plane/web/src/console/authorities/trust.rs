@@ -52,7 +52,7 @@ pub(in crate::console) async fn trust(headers: HeaderMap, upload: UploadForm<Tru
     };
     let done = browser.api().trust_authority(browser.caller(), request).await?;
     let authority = done.authority.unwrap_or_default();
-    let subject = x509::parse(&authority.certificate).map(|parsed| parsed.subject_text).unwrap_or_default();
+    let subject = x509::parse(&authority.certificate).map_or_default(|parsed| parsed.subject_text);
     let content = html! {
         p #done .why .on { "Tenant " (tenant) " trusts the authority " (authority.name) "." }
         (remedy::warnings(&browser, &tenant, &done.warnings))

@@ -108,7 +108,7 @@ mod tests {
         let message = TestMessage { client_id: "c".to_owned(), topic: "t".to_owned() };
         let command = |count, credential| {
             let listener = select(all.iter().take(count), credential);
-            listener.map(|listener| publish(listener, Some(credential), &message)).unwrap_or_default()
+            listener.map_or_default(|listener| publish(listener, Some(credential), &message))
         };
         assert!(command(1, ClientCredential::Token("x")).contains("-p 1 -u x "));
         assert!(command(3, ClientCredential::Token("x")).contains("-p 2 --tls-use-os-certs -u x "));

@@ -3,7 +3,7 @@
 mod command;
 mod message;
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use revoq_api::ApiError;
 use revoq_credentials::settings::table::TOPIC_TOKEN;
 use revoq_credentials::{TenantName, pem};
@@ -17,7 +17,7 @@ use command::{TestMessage, UNKNOWN_HOST};
 const KAA_PATTERN: &str = "kp1/+/+/{token}/#";
 
 /// Renders the link that downloads the cluster's root certificate.
-pub(super) async fn root_download(browser: &ConsoleSession) -> Result<Markup, Problem> {
+pub(super) async fn root_download(browser: &ConsoleSession) -> Result<Html, Problem> {
     let root = browser.api().cluster_root(browser.caller(), v1::ClusterRootRequest {}).await?;
     Ok(parts::download("ca.pem", pem::encode(pem::CERTIFICATE, &root.certificate).as_bytes()))
 }
@@ -29,7 +29,7 @@ pub(super) async fn instructions(
     device: &str,
     credential: ClientCredential<'_>,
     revision: u64,
-) -> Markup {
+) -> Html {
     let (pending, commands) = tokio::join!(
         prerequisites::await_fence(browser, revision),
         commands(browser, tenant, device, credential)
@@ -56,7 +56,7 @@ async fn commands(
     tenant: &str,
     device: &str,
     credential: ClientCredential<'_>,
-) -> Result<Markup, ApiError> {
+) -> Result<Html, ApiError> {
     let listeners = browser.api().listeners(&browser.caller(), &tenant.parse()?).await?;
     let (message, is_allowed) = message::find(browser, tenant, device).await?;
     let default = v1::MqttListener { port: 8883, tls: true, issued_by_cluster: true, ..Default::default() };
@@ -91,7 +91,7 @@ async fn commands(
 }
 
 /// Renders the parts of the command that the user may have to adapt.
-fn notes(listener: &v1::MqttListener) -> Markup {
+fn notes(listener: &v1::MqttListener) -> Html {
     html! {
         @if listener.host.is_empty() { p .warning { "Replace " code { (UNKNOWN_HOST) } " with a name in the broker's server certificate." } }
         @if !listener.tls { p .warning { "This listener is not encrypted, so the token can be read on the network." } }
@@ -114,7 +114,7 @@ fn token_in_topic(
     setting: Option<&str>,
     token: &str,
     client_id: String,
-) -> Markup {
+) -> Html {
     let dedicated = listeners.iter().filter(|listener| setting.is_none() && !listener.topic_token.is_empty());
     let listener = command::select(dedicated, ClientCredential::Token(token)).unwrap_or(usual);
     let current = Some(listener.topic_token.as_str()).filter(|own| !own.is_empty()).or(setting);

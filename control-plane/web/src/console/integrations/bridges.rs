@@ -1,7 +1,7 @@
 //! Bridges, with their backlogs and last errors.
 
 use axum::response::{Redirect, Response};
-use maud::{Markup, html};
+use maud::{Html, html};
 use revoq_api::AdminAction;
 use revoq_api::view::Bridge;
 use revoq_proto::v1;
@@ -92,7 +92,7 @@ pub(super) async fn delete(
     Ok(Redirect::to(&list))
 }
 
-fn status(browser: &ConsoleSession, one: &Bridge) -> Markup {
+fn status(browser: &ConsoleSession, one: &Bridge) -> Html {
     let success = one.connected_since.0.map(|_| html! { "Connected to " (one.url) "." });
     let losses = one.possible_losses.iter().map(|loss| {
         [
@@ -123,7 +123,7 @@ fn status(browser: &ConsoleSession, one: &Bridge) -> Markup {
     }
 }
 
-fn configuration(one: &Bridge) -> Markup {
+fn configuration(one: &Bridge) -> Html {
     let rules = one.rules.iter().map(|rule| {
         let topics = |prefix: &str| html! { code { (prefix) (rule.filter) } };
         [

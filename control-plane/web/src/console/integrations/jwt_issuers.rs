@@ -1,7 +1,7 @@
 //! JWT issuers, with their keys and the errors of their JWKS URLs.
 
 use axum::http::StatusCode;
-use maud::{Markup, html};
+use maud::{Html, html};
 use revoq_api::AdminAction;
 use revoq_api::view::{JwtIssuer, Timestamp, time_span};
 use revoq_proto::v1;
@@ -80,14 +80,14 @@ async fn issuers(browser: &ConsoleSession, tenant: String) -> Result<Vec<JwtIssu
     Ok(found.issuers.into_iter().map(JwtIssuer::from).collect())
 }
 
-fn key_status(issuer: &JwtIssuer) -> Markup {
+fn key_status(issuer: &JwtIssuer) -> Html {
     match issuer.problems.is_empty() {
         true => badge::word(Tone::Good, "current"),
         false => badge::word(Tone::Bad, &issuer.problems.join(", ").replace('_', " ")),
     }
 }
 
-fn configuration(one: &JwtIssuer) -> Markup {
+fn configuration(one: &JwtIssuer) -> Html {
     parts::facts(&[
         ("Tenant", parts::cell(&one.tenant)),
         ("Issuer", parts::cell(&one.issuer)),

@@ -9,7 +9,7 @@ mod webhooks;
 
 use axum::Router;
 use axum::routing::{get, post};
-use maud::{Markup, html};
+use maud::{Html, html};
 use revoq_api::AdminAction;
 use revoq_api::view::Timestamp;
 use revoq_credentials::Millis;
@@ -45,12 +45,12 @@ struct IntegrationQuery {
 }
 
 /// Renders the first cell of a list: a link to the page at `path`, above a short description.
-fn name_cell(path: &str, tenant: &str, name: &str, description: &str) -> Markup {
+fn name_cell(path: &str, tenant: &str, name: &str, description: &str) -> Html {
     html! { a href=(link::named(path, tenant, name)) { (name) } div .hint { (description) } }
 }
 
 /// Renders the state of a webhook or bridge, and why it is not active.
-fn state(name: &str, reason: Option<&str>) -> Markup {
+fn state(name: &str, reason: Option<&str>) -> Html {
     let (tone, reason) = match name {
         "active" => (Tone::Good, reason),
         // The last error is more specific than the reason.
@@ -60,11 +60,11 @@ fn state(name: &str, reason: Option<&str>) -> Markup {
     html! { (badge::word(tone, name)) @if let Some(reason) = reason { div .hint { (parts::prose(&sentence(reason))) } } }
 }
 
-fn backlog(messages: u64, oldest: Timestamp, now: Millis) -> Markup {
+fn backlog(messages: u64, oldest: Timestamp, now: Millis) -> Html {
     html! { (parts::grouped(messages)) @if oldest.0.is_some() { div .hint { "oldest " (parts::ago(oldest, now)) } } }
 }
 
-fn last_error(error: Option<&str>, time: Timestamp, now: Millis) -> Markup {
+fn last_error(error: Option<&str>, time: Timestamp, now: Millis) -> Html {
     let Some(error) = error else { return html! { span .hint { "none" } } };
     html! { (parts::prose(error)) @if time.0.is_some() { div .hint { (parts::ago(time, now)) } } }
 }
@@ -74,7 +74,7 @@ fn given(text: &str) -> Option<String> {
     Some(text.trim_start_matches('\u{feff}').trim().to_owned()).filter(|text| !text.is_empty())
 }
 
-fn secret(is_stored: bool) -> Markup {
+fn secret(is_stored: bool) -> Html {
     parts::cell(if is_stored { "stored" } else { "none" })
 }
 
@@ -85,6 +85,6 @@ fn suggestion(
     purpose: &str,
     line: &str,
     tenant: &str,
-) -> Markup {
+) -> Html {
     html! { @if browser.may(action) { p { (purpose) } (parts::command(&format!("revoqctl {line} --tenant {tenant}"))) } }
 }

@@ -2,7 +2,7 @@
 
 use axum::http::HeaderMap;
 use axum::response::{IntoResponse as _, Redirect, Response};
-use maud::{Markup, html};
+use maud::{Html, html};
 use revoq_api::AdminAction;
 use revoq_proto::v1;
 use serde::Deserialize;
@@ -81,7 +81,7 @@ pub(super) async fn page(browser: ConsoleSession) -> HtmlResult {
     browser.page(MenuItem::Bridges, "Create a bridge", content)
 }
 
-fn text_area(label: &str, name: &str, example: &str) -> Markup {
+fn text_area(label: &str, name: &str, example: &str) -> Html {
     html! { label { (label) textarea name=(name) rows="2" placeholder=(example) spellcheck="false" autocomplete="off" {} } }
 }
 

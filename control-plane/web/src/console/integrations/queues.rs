@@ -1,6 +1,6 @@
 //! The parts of the status that bridges and webhooks share.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use revoq_api::view::{QueueStatus, Timestamp};
 use revoq_api::{AdminAction, ApiError};
 use revoq_proto::v1;
@@ -19,7 +19,7 @@ pub(super) async fn details(
 }
 
 /// Renders the cell of a list that counts the messages that were not forwarded.
-pub(super) fn missed(queue: &QueueStatus, inbound: u64) -> Markup {
+pub(super) fn missed(queue: &QueueStatus, inbound: u64) -> Html {
     html! {
         (parts::number(queue.skipped + queue.dropped + queue.rejected + inbound))
         @if queue.set_aside > 0 { div .hint { (parts::grouped(queue.set_aside)) " set aside" } }
@@ -30,9 +30,9 @@ pub(super) fn missed(queue: &QueueStatus, inbound: u64) -> Markup {
 pub(super) fn verdict(
     browser: &ConsoleSession,
     queue: &QueueStatus,
-    success: Option<Markup>,
+    success: Option<Html>,
     idle: &str,
-) -> Markup {
+) -> Html {
     let is_active = queue.state == "active";
     let cause = match queue.state.as_str() {
         "failing" => queue.last_error.as_ref(),
@@ -51,7 +51,7 @@ pub(super) fn verdict(
 }
 
 /// Renders the button that deletes a `bridge` or `webhook`.
-pub(super) fn delete_button(kind: &str, tenant: &str, name: &str) -> Markup {
+pub(super) fn delete_button(kind: &str, tenant: &str, name: &str) -> Html {
     let question = html! {
         "The " (kind) " " strong { (name) } " of tenant " (tenant) " will be deleted, and the messages that it has not "
         "delivered will be discarded. This cannot be undone."
@@ -60,7 +60,7 @@ pub(super) fn delete_button(kind: &str, tenant: &str, name: &str) -> Markup {
     html! { div .actions { (parts::confirm("delete", "Delete", name, question, &action)) } }
 }
 
-pub(super) fn health(browser: &ConsoleSession, queue: &QueueStatus, connected: Option<Timestamp>) -> Markup {
+pub(super) fn health(browser: &ConsoleSession, queue: &QueueStatus, connected: Option<Timestamp>) -> Html {
     let mut facts = vec![("State", state(&queue.state, None))];
     facts.extend(connected.map(|since| ("Connected since", parts::time(since))));
     facts.extend([
@@ -78,7 +78,7 @@ pub(super) fn messages(
     kind: &str,
     tenant: &str,
     name: &str,
-) -> Markup {
+) -> Html {
     // Listing a backlog needs the same role.
     let suggest = |purpose, command: &str| {
         suggestion(browser, AdminAction::ListSetAside, purpose, &format!("{kind} {command} {name}"), tenant)

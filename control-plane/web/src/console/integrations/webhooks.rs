@@ -2,7 +2,7 @@
 
 use axum::http::HeaderMap;
 use axum::response::{Redirect, Response};
-use maud::{Markup, html};
+use maud::{Html, html};
 use revoq_api::AdminAction;
 use revoq_api::view::Webhook;
 use revoq_proto::v1;
@@ -102,7 +102,7 @@ pub(super) async fn live(
     })
 }
 
-fn verdict(browser: &ConsoleSession, one: &Webhook) -> Markup {
+fn verdict(browser: &ConsoleSession, one: &Webhook) -> Html {
     let last = one.queue.last_delivery;
     let success =
         last.0.map(|_| html! { "Working. The endpoint last accepted a message at " (parts::time(last)) "." });
@@ -114,7 +114,7 @@ fn verdict(browser: &ConsoleSession, one: &Webhook) -> Markup {
     )
 }
 
-fn status(browser: &ConsoleSession, one: &Webhook) -> Markup {
+fn status(browser: &ConsoleSession, one: &Webhook) -> Html {
     html! {
         (verdict(browser, one))
         (queues::health(browser, &one.queue, None))
@@ -124,7 +124,7 @@ fn status(browser: &ConsoleSession, one: &Webhook) -> Markup {
 }
 
 /// Renders a form that publishes to a topic that matches `filter`. Topics that start with `$` are the cluster's own.
-pub(super) fn test_form(browser: &ConsoleSession, tenant: &str, filter: &str) -> Markup {
+pub(super) fn test_form(browser: &ConsoleSession, tenant: &str, filter: &str) -> Html {
     html! {
         @if browser.may(AdminAction::Publish) && !filter.starts_with('$') {
             h2 { "Test" }

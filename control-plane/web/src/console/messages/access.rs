@@ -1,6 +1,6 @@
 //! Explains why the viewer cannot follow or publish messages. The operations enforce it.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use revoq_api::{AdminAction, ApiError, ErrorCode};
 use revoq_credentials::MessageAccess;
 use revoq_credentials::settings::table::MESSAGE_ACCESS;
@@ -53,7 +53,7 @@ impl Obstacle {
     }
 
     /// Renders the explanation, and a button that removes the obstacle and returns to `back`.
-    pub(super) fn render(&self, browser: &ConsoleSession, tenant: &str, back: &str) -> Markup {
+    pub(super) fn render(&self, browser: &ConsoleSession, tenant: &str, back: &str) -> Html {
         html! {
             p .warning { (parts::prose(&self.text())) }
             @if !matches!(self, Obstacle::Role(_)) { (prerequisites::enable_message_access(browser, tenant, back)) }

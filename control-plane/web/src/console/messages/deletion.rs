@@ -1,7 +1,7 @@
 //! Deletes the retained messages that match a filter, after a dry run.
 
 use axum::response::Redirect;
-use maud::{Markup, html};
+use maud::{Html, html};
 use revoq_api::view::{PAYLOAD_BYTES_SHOWN, printable};
 use revoq_proto::v1;
 use serde::Deserialize;
@@ -115,7 +115,7 @@ pub(super) struct DeletionResult {
 }
 
 impl DeletionResult {
-    pub(super) fn render(&self) -> Markup {
+    pub(super) fn render(&self) -> Html {
         html! {
             @if let Some(deleted) = self.deleted {
                 p #deleted .why .on[!self.is_partial] role="status" {

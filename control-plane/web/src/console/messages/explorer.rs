@@ -1,6 +1,6 @@
 //! The frame of the topic tree, which live and retained messages share. The script fills it in.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use revoq_api::AdminAction;
 
 use crate::console::signed_in::ConsoleSession;
@@ -18,7 +18,7 @@ pub(super) struct Explorer<'a> {
 }
 
 impl Explorer<'_> {
-    pub(super) fn render(&self, browser: &ConsoleSession) -> Markup {
+    pub(super) fn render(&self, browser: &ConsoleSession) -> Html {
         let is_live = self.live.is_some();
         html! {
             (super::assets())
@@ -44,7 +44,7 @@ impl Explorer<'_> {
         }
     }
 
-    fn details(&self, browser: &ConsoleSession) -> Markup {
+    fn details(&self, browser: &ConsoleSession) -> Html {
         html! {
             section #details .pane aria-label="Selected topic" tabindex="0" {
                 p #no-selection .hint { "Select a topic to see its message. In the tree, use the arrow keys and Enter." }
@@ -68,7 +68,7 @@ impl Explorer<'_> {
     }
 }
 
-fn chart_template() -> Markup {
+fn chart_template() -> Html {
     html! {
         template #chart-template {
             figure {
@@ -85,7 +85,7 @@ fn chart_template() -> Markup {
 }
 
 /// Renders the form that selects the topic filter.
-pub(super) fn filter_form(tenant: &str, filter: &str, submit: &str) -> Markup {
+pub(super) fn filter_form(tenant: &str, filter: &str, submit: &str) -> Html {
     html! {
         form #topic-filter .filter {
             (tenant_switcher::field(tenant))

@@ -4,7 +4,7 @@ use axum::http::StatusCode;
 use axum::response::Response;
 use axum::response::sse::Event;
 use futures_util::{StreamExt as _, stream};
-use maud::{Markup, html};
+use maud::{Html, html};
 use revoq_api::{AdminAction, ApiError};
 use revoq_proto::v1;
 use revoq_proto::v1::follow_request::Of;
@@ -38,7 +38,7 @@ pub(super) async fn page(
     browser.page(MenuItem::LiveMessages, "Live messages", content)
 }
 
-async fn tree_and_form(browser: &ConsoleSession, query: &MessageQuery) -> Result<Markup, Problem> {
+async fn tree_and_form(browser: &ConsoleSession, query: &MessageQuery) -> Result<Html, Problem> {
     let has_retained = query.device.is_empty() && browser.uses_message_log().await?;
     let explorer = Explorer {
         tenant: &query.tenant,

@@ -13,7 +13,7 @@ mod retained;
 
 use axum::Router;
 use axum::routing::get;
-use maud::{Markup, html};
+use maud::{Html, html};
 use revoq_api::AdminAction;
 use serde::Deserialize;
 
@@ -44,7 +44,7 @@ pub(super) fn router() -> Router<WebConsoleState> {
 }
 
 /// Renders the buttons of a device's page that lead to these pages.
-pub(super) fn device_links(browser: &ConsoleSession, tenant: &str, device: &str) -> Markup {
+pub(super) fn device_links(browser: &ConsoleSession, tenant: &str, device: &str) -> Html {
     let address = |path| link::with(path, &[("tenant", tenant), ("device", device)]);
     html! {
         @if browser.may(AdminAction::Follow) { a .button href=(address("/messages")) { "Follow messages" } }
@@ -53,7 +53,7 @@ pub(super) fn device_links(browser: &ConsoleSession, tenant: &str, device: &str)
 }
 
 /// Loads the stylesheet and the script of these pages.
-fn assets() -> Markup {
+fn assets() -> Html {
     html! { link rel="stylesheet" href="/messages.css"; script type="module" src="/messages.js" {} }
 }
 

@@ -1,6 +1,6 @@
 //! Turns a message into text that cannot disguise itself or its surroundings.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use revoq_api::view::printable;
 use revoq_proto::v1;
 use serde::Serialize;
@@ -39,7 +39,7 @@ impl ShownPayload {
         ShownPayload { text, is_binary: decoded.is_none(), bytes: start.len() as u64, is_truncated }
     }
 
-    pub(super) fn render(&self) -> Markup {
+    pub(super) fn render(&self) -> Html {
         html! {
             @if self.bytes == 0 { p .hint { "The payload is empty." } } @else { pre .payload tabindex="0" { code { (self.text) } } }
             @if self.is_binary { p .hint { "The payload is binary, and shown in hexadecimal." } }

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use axum::http::{HeaderMap, StatusCode};
-use maud::{Markup, html};
+use maud::{Html, html};
 use revoq_api::AdminAction;
 use revoq_api::view::{non_empty, printable};
 use revoq_proto::v1;
@@ -44,7 +44,7 @@ pub(super) async fn page(
 }
 
 /// Renders the form. For a device, it suggests a topic and waits for a reply.
-pub(super) async fn form(browser: &ConsoleSession, query: &MessageQuery) -> Markup {
+pub(super) async fn form(browser: &ConsoleSession, query: &MessageQuery) -> Html {
     let is_command = !query.device.is_empty();
     let mut filters = if is_command { subscriptions(browser, query).await } else { Vec::new() };
     let has_more = filters.len() > SUGGESTIONS_MAX;
@@ -77,7 +77,7 @@ pub(super) async fn form(browser: &ConsoleSession, query: &MessageQuery) -> Mark
     }
 }
 
-fn options(is_command: bool) -> Markup {
+fn options(is_command: bool) -> Html {
     html! {
         div .filter {
             label { "Format" select name="format" { (parts::options([("text", "Text"), ("hex", "Hexadecimal")], "text")) } }
@@ -189,7 +189,7 @@ pub(super) async fn publish(
     browser.page(MenuItem::LiveMessages, "Message published", content)
 }
 
-fn outcome(request: &v1::PublishMessageRequest, response: &v1::PublishMessageResponse) -> Markup {
+fn outcome(request: &v1::PublishMessageRequest, response: &v1::PublishMessageResponse) -> Html {
     use v1::PublishOutcome::{NoSubscribers, Queued, Replied, Sent, TimedOut, Unspecified};
     let text = match response.outcome() {
         Sent | Unspecified => "A subscriber is connected.",
@@ -208,7 +208,7 @@ fn outcome(request: &v1::PublishMessageRequest, response: &v1::PublishMessageRes
     }
 }
 
-fn reply(reply: &v1::MessageReply) -> Markup {
+fn reply(reply: &v1::MessageReply) -> Html {
     let properties = reply.properties.clone().unwrap_or_default();
     let text = |text: &str| html! { code { bdi { (printable(text)) } } };
     let user_properties = html! {

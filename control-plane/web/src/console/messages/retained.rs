@@ -2,7 +2,7 @@
 
 use axum::Json;
 use axum::http::StatusCode;
-use maud::{Markup, html};
+use maud::{Html, html};
 use revoq_api::AdminAction;
 use revoq_api::view::{PAYLOAD_BYTES_SHOWN, RetainedMessage, printable};
 use revoq_proto::v1;
@@ -68,7 +68,7 @@ pub(super) async fn page(
     browser.page(MenuItem::Retained, TITLE, content)
 }
 
-fn tree(browser: &ConsoleSession, query: &MessageQuery, first: &v1::ListRetainedResponse) -> Markup {
+fn tree(browser: &ConsoleSession, query: &MessageQuery, first: &v1::ListRetainedResponse) -> Html {
     if first.messages.is_empty() && first.next.is_empty() {
         return parts::empty("No retained message matches this filter.", "");
     }
@@ -87,7 +87,7 @@ fn tree(browser: &ConsoleSession, query: &MessageQuery, first: &v1::ListRetained
     }
 }
 
-pub(super) fn table(tenant: &str, found: &v1::ListRetainedResponse) -> Markup {
+pub(super) fn table(tenant: &str, found: &v1::ListRetainedResponse) -> Html {
     let rows = found.messages.iter().map(|wire| {
         let message = RetainedMessage::new(tenant.to_owned(), wire.clone(), found.time_ms);
         let address = link::with("/retained/message", &[("tenant", tenant), ("topic", &message.topic)]);
@@ -102,7 +102,7 @@ pub(super) fn table(tenant: &str, found: &v1::ListRetainedResponse) -> Markup {
     parts::table(TITLE, ["Topic", "Payload", "Size", "QoS", "Published"], rows)
 }
 
-fn withheld() -> Markup {
+fn withheld() -> Html {
     html! { p .warning { (parts::prose("Payloads are hidden because `message_access` is `withhold`.")) } }
 }
 

@@ -156,8 +156,8 @@ async fn suspended(
     }
     let request = v1::ListCertificatesRequest {
         tenant,
-        device: arguments.device.as_ref().map(ToString::to_string).unwrap_or_default(),
-        authority: arguments.authority.as_ref().map(ToString::to_string).unwrap_or_default(),
+        device: arguments.device.as_ref().map_or_default(ToString::to_string),
+        authority: arguments.authority.as_ref().map_or_default(ToString::to_string),
         state: v1::State::Suspended.into(),
         ..Default::default()
     };

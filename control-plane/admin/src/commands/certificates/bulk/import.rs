@@ -218,7 +218,7 @@ impl CertificateImporter {
         let entry = |one: &&ListedCertificate| Entry {
             certificate: one.der.clone().into(),
             intermediates: one.intermediates.iter().map(|der| der.clone().into()).collect(),
-            device: one.device.as_ref().map(ToString::to_string).unwrap_or_default(),
+            device: one.device.as_ref().map_or_default(ToString::to_string),
         };
         let with_state = |one: &&ListedCertificate| v1::import_with_states_request::Entry {
             certificate: Some(entry(one)),

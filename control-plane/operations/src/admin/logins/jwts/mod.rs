@@ -92,7 +92,7 @@ impl AdminOperations {
         let applied = self.dry_run_operation(&self.read(permit).await?, permit, operation)?;
         let changed = applied.result?.changed > 0;
         let mut warnings = Vec::new();
-        let filters = applied.event.as_ref().map(denied_session_filters).unwrap_or_default();
+        let filters = applied.event.as_ref().map_or_default(denied_session_filters);
         let sessions = self.count_for_dry_run(permit, filters, &mut warnings).await;
         Ok(v1::JwtChangeResponse { revision: 0, changed, sessions, warnings })
     }

@@ -181,7 +181,7 @@ fn text(field: &'static str, text: &str) -> Result<String, Error> {
 }
 
 fn mapping_message(SsoMapping { tenant, group, role }: SsoMapping) -> v1::SsoMapping {
-    let tenant = tenant.as_ref().map(ToString::to_string).unwrap_or_default();
+    let tenant = tenant.as_ref().map_or_default(ToString::to_string);
     v1::SsoMapping { tenant, group, role: role.code().into() }
 }
 

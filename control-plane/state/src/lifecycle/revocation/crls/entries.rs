@@ -276,7 +276,7 @@ fn audit(
         Some(RevocationReason::CertificateHold) => "on hold",
         Some(_) => "revoked",
     };
-    let reason = entry.revocation().map(|reason| format!("; reason {reason}")).unwrap_or_default();
+    let reason = entry.revocation().map_or_default(|reason| format!("; reason {reason}"));
     transaction
         .audit(subject)
         .target(target)

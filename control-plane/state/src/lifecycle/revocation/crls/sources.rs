@@ -33,7 +33,7 @@ pub(super) fn configure(
     let new = CrlSource::new(tenant, name, config, transaction.revision, transaction.time)?;
     let compares_ids = transaction.uses(Feature::DerivedDenials)?;
     let old = crls::source(transaction, tenant, name)?;
-    let before = old.as_ref().map(|old| describe(&old.config)).unwrap_or_default();
+    let before = old.as_ref().map_or_default(|old| describe(&old.config));
     let mut source = match old {
         None => add(transaction, new)?,
         Some(old) if old.config == *config => return Ok(OperationResult::one_if(false)),
@@ -102,8 +102,7 @@ fn index_keys(source: &CrlSource) -> [Vec<u8>; 2] {
 fn describe(config: &CrlSourceConfig) -> String {
     let urls: Vec<_> =
         config.url.iter().chain(&config.delta_url).filter_map(|url| url.split('?').next()).collect();
-    let lockout =
-        config.lockout_after_ms.map(|grace| format!(", lockout after {grace} ms")).unwrap_or_default();
+    let lockout = config.lockout_after_ms.map_or_default(|grace| format!(", lockout after {grace} ms"));
     match urls.is_empty() {
         true => format!("uploaded{lockout}"),
         false => format!("every {} ms{lockout}, from {}", config.interval_ms, urls.join(" and ")),
@@ -158,7 +157,7 @@ pub(super) fn reset(
 }
 
 fn current_list(source: &CrlSource) -> String {
-    source.delta.or(source.full).map(|list| list.to_string()).unwrap_or_default()
+    source.delta.or(source.full).map_or_default(|list| list.to_string())
 }
 
 pub(super) fn remove(
@@ -281,7 +280,7 @@ pub(crate) fn await_reload_of(
     mut source: CrlSource,
 ) -> Result<(), ReadError> {
     source.awaited.get_or_insert_default();
-    source.expect(source.newest.map(|list| list.version()).unwrap_or_default());
+    source.expect(source.newest.map_or_default(|list| list.version()));
     save(transaction, &source)
 }
 
