@@ -78,6 +78,8 @@ fn lead_in(before: &str) -> Html {
 fn page_for(client: &v1::ClientName, command: &str) -> Option<Page> {
     let command = command.strip_prefix("revoqctl ")?;
     let (command, named) = command.rsplit_once(" --tenant ").unwrap_or((command, ""));
+    // Advice for several tenants has a placeholder.
+    let named = if named == "NAME" { "" } else { named };
     let tenant = if named.is_empty() { &client.tenant } else { named };
     let words: Vec<_> = command.split(' ').collect();
     if let ["setting", verb @ ("set" | "add"), key, value] = words[..] {
@@ -179,5 +181,12 @@ mod tests {
         let expected =
             format!("The audit log shows who. Open the {link}, or <code>revoqctl &lt;b&gt;</code>.");
         assert_eq!(shown.into_string(), expected);
+    }
+
+    #[test]
+    fn a_placeholder_is_not_part_of_a_link() {
+        let shown =
+            render("run `revoqctl policy apply own-topics --tenant NAME`", &Default::default(), &|_| true);
+        assert_eq!(shown.into_string(), "open the <a href=\"/policies\">policy page</a>");
     }
 }
