@@ -92,10 +92,21 @@ async fn every_line_of_a_json_log_is_an_object_even_a_fatal_error() -> Result<()
     let fleet = ProcessFleet::start(config).await?;
     let mut without_name = tokio::process::Command::new(revoq_tests::process::binary("revoq-control")?);
     let failed = revoq_tests::process::run_with(without_name.env("REVOQ_CONTROL_LOG_FORMAT", "json")).await?;
+    let mut logs = vec![failed.err];
+    for (program, variable) in [("revoq-control", "REVOQ_CONTROL_LOG"), ("revoq-broker", "REVOQ_BROKER_LOG")]
+    {
+        let mut command = tokio::process::Command::new(revoq_tests::process::binary(program)?);
+        command.env(variable, "a=b=[").env(format!("{variable}_FORMAT"), "json");
+        let output = command.output().await?;
+        let log = String::from_utf8(output.stderr)?;
+        ensure!(output.status.code() == Some(2) && log.contains(variable), "{}: {log}", output.status);
+        logs.push(log);
+    }
     for process in [fleet.broker_process(0), fleet.replica_process(0)] {
         process.terminate(Duration::from_secs(60)).await?;
+        logs.push(process.log());
     }
-    for log in [fleet.replica_process(0).log(), fleet.broker_process(0).log(), failed.err] {
+    for log in logs {
         ensure!(!log.is_empty() && !log.contains("unknown environment variable"), "{log}");
         for line in log.lines() {
             let event: serde_json::Value =

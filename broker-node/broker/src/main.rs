@@ -21,8 +21,15 @@ fn main() -> ExitCode {
         eprintln!("revoq-broker: cannot handle SIGHUP: {error}");
         return ExitCode::FAILURE;
     }
-    if let Err(error) = start_log() {
-        eprintln!("revoq-broker: {error}");
+    let format = match logging::Format::from_variable("REVOQ_BROKER_LOG_FORMAT") {
+        Ok(format) => format,
+        Err(error) => {
+            eprintln!("revoq-broker: {error}");
+            return ExitCode::from(2);
+        }
+    };
+    if let Err(error) = logging::init(&std::env::var(LOG).unwrap_or_default(), format) {
+        tracing::error!("{LOG}: {error}");
         return ExitCode::from(2);
     }
     let command = match CommandLine::load(std::env::args_os()) {
@@ -48,11 +55,6 @@ fn main() -> ExitCode {
             }
         }
     }
-}
-
-fn start_log() -> Result<(), String> {
-    let format = logging::Format::from_variable("REVOQ_BROKER_LOG_FORMAT")?;
-    logging::init(&std::env::var(LOG).unwrap_or_default(), format).map_err(|error| format!("{LOG}: {error}"))
 }
 
 fn check(config: &ExtendedConfig) -> anyhow::Result<()> {

@@ -25,30 +25,32 @@ fn main() -> ExitCode {
     }
     let args = ExtendedArgs::try_parse()
         .unwrap_or_else(|error| revoq_process::version::exit(&error, revoq_process::commit!()));
-    let format = match start_log(&args) {
+    let format = match Format::from_variable("REVOQ_CONTROL_LOG_FORMAT") {
         Ok(format) => format,
         Err(error) => {
-            eprintln!("revoq-control: {error:#}");
-            return ExitCode::FAILURE;
+            report(Format::Text, &error);
+            return ExitCode::from(2);
         }
     };
+    if let Err(error) = logging::init(&args.base.log_filter(), format) {
+        report(format, &format!("--log or REVOQ_CONTROL_LOG: {error}"));
+        return ExitCode::from(2);
+    }
     match run(&args) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
-            match format {
-                Format::Text => eprintln!("revoq-control: {error:#}"),
-                Format::Json => tracing::error!("{error:#}"),
-            }
+            report(format, &format!("{error:#}"));
             let known = error.downcast_ref::<revoq_control::Error>();
             known.map_or(ExitCode::FAILURE, |error| ExitCode::from(error.exit_code()))
         }
     }
 }
 
-fn start_log(args: &ExtendedArgs) -> Result<Format> {
-    let format = Format::from_variable("REVOQ_CONTROL_LOG_FORMAT").map_err(anyhow::Error::msg)?;
-    logging::init(&args.base.log_filter(), format).context("--log")?;
-    Ok(format)
+fn report(format: Format, error: &str) {
+    match format {
+        Format::Text => eprintln!("revoq-control: {error}"),
+        Format::Json => tracing::error!("{error}"),
+    }
 }
 
 fn run(args: &ExtendedArgs) -> Result<()> {

@@ -51,12 +51,15 @@ impl Format {
 /// Logs the events that match `filter` to standard error.
 ///
 /// # Errors
-/// Fails if `filter` is not valid [`EnvFilter`] syntax.
+/// Fails if `filter` is not valid [`EnvFilter`] syntax. Errors are logged even then, so the caller can log this one.
 ///
 /// # Panics
 /// Panics if it is called twice.
 pub fn init(filter: &str, format: Format) -> Result<(), Error> {
-    let filter = parse(filter)?;
+    let (filter, result) = match parse(filter) {
+        Ok(filter) => (filter, Ok(())),
+        Err(error) => (EnvFilter::new(BASE_FILTER), Err(error)),
+    };
     let has_color =
         stderr().is_terminal() && std::env::var_os("NO_COLOR").is_none_or(|value| value.is_empty());
     let subscriber = tracing_subscriber::fmt().with_env_filter(filter).with_writer(stderr);
@@ -66,7 +69,7 @@ pub fn init(filter: &str, format: Format) -> Result<(), Error> {
         Format::Text => subscriber.with_ansi(has_color).init(),
         Format::Json => subscriber.with_ansi(false).json().flatten_event(true).with_span_list(false).init(),
     }
-    Ok(())
+    result
 }
 
 fn parse(filter: &str) -> Result<EnvFilter, Error> {
