@@ -92,7 +92,7 @@ fn chosen_seeds() -> Option<Vec<u64>> {
 fn seeds() -> Vec<u64> {
     // The later seeds reach rare states after a restore, or with wrong clocks.
     chosen_seeds().unwrap_or_else(|| {
-        (0..80).chain([346, 367, 379, 535, 786, 1_440, 480_335_572, 555_120_271]).collect()
+        (0..80).chain([346, 367, 379, 535, 786, 1_440, 480_335_572, 555_120_271, 860_909_085]).collect()
     })
 }
 

@@ -32,6 +32,8 @@ pub(super) struct ReferenceSource {
     /// denies everything until it is reloaded.
     pub(super) has_restored_import: bool,
     pub(super) awaits_reload: bool,
+    /// The newest list at the last restore. It ends the wait even if the import of a later one has begun.
+    pub(super) awaited: usize,
     /// When the last full list becomes stale.
     pub(super) next_update: Option<Millis>,
     pub(super) is_locked_out: bool,

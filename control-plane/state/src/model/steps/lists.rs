@@ -79,6 +79,7 @@ impl ModelTestRun {
         self.cluster.commit(id.operation(CrlStep::Reset {})).expect("the source exists");
         let source = self.reference.source(id);
         source.newest = source.newest.map(|_| 0);
+        source.awaited = 0;
         self.lists.issuers.entry(id).or_default().published.clear();
         self.lists.imports.retain(|(of, ..)| *of != id);
         self.lists.delayed.retain(|(of, ..)| *of != id);
@@ -243,10 +244,10 @@ impl ModelTestRun {
         // After a restore, a delta list may extend the full list of the backup.
         source.next_update = stored.expect("the source exists").full.and_then(|full| full.next_update);
         source.is_locked_out = source.next_update.is_some_and(|due| self.cluster.time > due);
+        source.awaits_reload &= published.number < source.awaited;
         if source.newest != Some(published.number) {
             return Ok(());
         }
-        source.awaits_reload = false;
         let mut lifted = published.list.entries().iter().filter(|entry| entry.reason.is_none());
         if (header.base.is_none() && source.entries != published.truth)
             || lifted.any(|entry| source.entries.get(&entry.serial.unsigned()) == Some(&HOLD))
@@ -268,6 +269,7 @@ impl ModelTestRun {
             let stored = crls::expect_source(store, &tenant_name(id.tenant), &id.name())
                 .expect("sources are replayed");
             source.awaits_reload = source.newest.is_some() || source.created <= self.backup.1.step;
+            source.awaited = source.newest.unwrap_or_default();
             source.has_restored_import = stored.pending.is_some();
             source.entries.clear();
             let mut after = None;
