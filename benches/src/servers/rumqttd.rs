@@ -18,8 +18,8 @@ pub(super) async fn start(authority: &BenchAuthority) -> Result<Result<ServerPro
     let beside = this.ancestors().map(|directory| directory.join(INSTALLED)).find(|binary| binary.is_file());
     let binary = beside.unwrap_or_else(|| PathBuf::from("rumqttd"));
     let Some(version) = first_line(&binary, &["--version"]).await? else {
-        let command = "cargo install rumqttd --features verify-client-cert --root target/rivals";
-        return Ok(Err(format!("not installed: {command}")));
+        let advice = "build it with its feature verify-client-cert, and put it in PATH";
+        return Ok(Err(format!("not installed: {advice}")));
     };
     let [tcp, tls, console] = free_addresses()?;
     let path = authority.directory.join("rumqttd.toml");
