@@ -55,6 +55,21 @@ impl StyleChecker {
     }
 }
 
+/// Whether the type is a tuple, also behind a reference or in an `Option`. The elements of a collection may be tuples.
+fn is_tuple(of: &syn::Type) -> bool {
+    match of {
+        syn::Type::Tuple(tuple) => tuple.elems.len() > 1,
+        syn::Type::Reference(reference) => is_tuple(&reference.elem),
+        syn::Type::Path(path) => path.path.segments.iter().any(|segment| match &segment.arguments {
+            syn::PathArguments::AngleBracketed(generics) if segment.ident == "Option" => {
+                matches!(generics.args.first(), Some(syn::GenericArgument::Type(inner)) if is_tuple(inner))
+            }
+            _ => false,
+        }),
+        _ => false,
+    }
+}
+
 impl<'ast> Visit<'ast> for StyleChecker {
     fn visit_item_fn(&mut self, item: &'ast syn::ItemFn) {
         self.check_function(&item.sig, &item.block);
@@ -67,7 +82,7 @@ impl<'ast> Visit<'ast> for StyleChecker {
     fn visit_signature(&mut self, signature: &'ast syn::Signature) {
         for parameter in &signature.inputs {
             if let syn::FnArg::Typed(typed) = parameter
-                && matches!(&*typed.ty, syn::Type::Tuple(tuple) if tuple.elems.len() > 1)
+                && is_tuple(&typed.ty)
             {
                 self.report(parameter, "a tuple parameter: use separate parameters, or a named struct");
             }

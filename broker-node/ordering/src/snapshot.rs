@@ -135,8 +135,8 @@ impl FilterCursor {
     }
 
     /// Whether a message at this position is delivered as a live message, because it follows the snapshot.
-    fn is_live(&self, at: Position, (position, message): &(Position, Arc<Message>)) -> bool {
-        *position > self.queue_start.filter(|_| message.qos() > QoS::AtMostOnce).unwrap_or(at)
+    fn is_live(&self, at: Position, position: Position, message: &Message) -> bool {
+        position > self.queue_start.filter(|_| message.qos() > QoS::AtMostOnce).unwrap_or(at)
     }
 }
 
@@ -190,8 +190,10 @@ impl Snapshot {
             cursor.is_recorded |= !messages.is_empty() || next.is_some();
             let bytes = messages.iter().map(|(_, message)| message.size()).sum();
             cursor.page_memory = QueuedMemoryTracker::unshared_cost(messages.len(), bytes);
-            let retained: Vec<_> =
-                messages.into_iter().filter(|message| !cursor.is_live(at, message)).collect();
+            let retained: Vec<_> = messages
+                .into_iter()
+                .filter(|(position, message)| !cursor.is_live(at, *position, message))
+                .collect();
             cursor.loaded.extend(retained.into_iter().map(|(_, message)| message));
             cursor.is_read = next.is_none();
             cursor.after = next;

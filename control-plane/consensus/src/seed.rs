@@ -97,7 +97,8 @@ impl Seed {
     pub fn set_origin(&self, index: u64, digest: digest::Digest) -> Result<(), Error> {
         let applied = Some(LogId::new_term_index(TERM, index));
         let state_meta = StateMachineMetadata { applied, digest, changes_floor: index };
-        Ok(put(&self.store, Vec::new(), Some((&state_meta, &Membership::default())))?)
+        let metadata = SeedMetadata { state_meta, membership: Membership::default() };
+        Ok(put(&self.store, Vec::new(), Some(&metadata))?)
     }
 
     /// Returns the rows written so far.
@@ -114,7 +115,7 @@ impl Seed {
         // Other replicas receive this digest in the snapshot.
         let digest = digest::advance(&digest::Digest::default(), index, &writes, None);
         let state_meta = StateMachineMetadata { applied: Some(log_id), digest, changes_floor: index };
-        put(&self.store, writes, Some((&state_meta, &membership)))?;
+        put(&self.store, writes, Some(&SeedMetadata { state_meta, membership }))?;
         let mut log = LogStore::open(self.store)?;
         log.save_vote(&Vote::new(TERM, node)).await?;
         log.purge(log_id).await?;
@@ -122,11 +123,13 @@ impl Seed {
     }
 }
 
-fn put(
-    store: &GroupStore,
-    writes: Vec<Write>,
-    metadata: Option<(&StateMachineMetadata, &Membership)>,
-) -> io::Result<()> {
+/// Written together with the last rows.
+struct SeedMetadata {
+    state_meta: StateMachineMetadata,
+    membership: Membership,
+}
+
+fn put(store: &GroupStore, writes: Vec<Write>, metadata: Option<&SeedMetadata>) -> io::Result<()> {
     store.with_state(|db, family| {
         let mut batch = WriteBatch::default();
         for write in writes {
@@ -135,7 +138,7 @@ fn put(
                 Write::Delete(key) | Write::DeleteOnce(key) => batch.delete_cf(family, row_key(&key)),
             }
         }
-        if let Some((state_meta, membership)) = metadata {
+        if let Some(SeedMetadata { state_meta, membership }) = metadata {
             put_state_meta(&mut batch, family, state_meta)?;
             put_membership(&mut batch, family, membership)?;
         }

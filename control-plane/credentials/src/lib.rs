@@ -46,8 +46,8 @@ pub use login::{
     Verifier, check_iterations,
 };
 pub use names::{
-    AdministratorName, AuthorityName, CrlSourceName, DeviceName, JwtIssuerName, LabelKey, LabelValue, Labels,
-    NameError, NodeName, PolicyName, TenantName, Username,
+    AdministratorName, AuthorityName, CrlSourceName, DeviceName, JwtIssuerName, Label, LabelKey, LabelValue,
+    Labels, NameError, NodeName, PolicyName, TenantName, Username,
 };
 pub use outcome::{Outcome, Refusal};
 pub use policy::{

@@ -63,6 +63,7 @@ pub use command::{Command, ExternalKeyStep, Operation};
 pub use counts::ClusterRowCounts;
 pub use error::Error;
 pub use logins::{BridgeDevice, NewPassword, NewToken};
+pub use policies::command::PolicyAttachment;
 pub use policies::runs::{ConfigurationRun, OVERTAKEN_RUN};
 pub use recovery::{RecalledCertificate, ReplayProgress, RestoreState};
 pub use transaction::RevisionTime;

@@ -5,8 +5,8 @@ use std::str::FromStr;
 use bytes::Bytes;
 use revoq_credentials::limits::LABELS_PER_DEVICE_MAX;
 use revoq_credentials::{
-    CertificateId, Fingerprint, LabelKey, LabelValue, Labels, Millis, NameError, NodeKind, RevocationReason,
-    Role, Serial, State, Transition,
+    CertificateId, Fingerprint, Label, LabelKey, LabelValue, Labels, Millis, NameError, NodeKind,
+    RevocationReason, Role, Serial, State, Transition,
 };
 
 use super::ConvertError;
@@ -95,6 +95,20 @@ pub fn labels(field: &'static str, wire: &[v1::Label]) -> Result<Labels, Convert
 /// Returns the rule that the key or value violates.
 pub fn label(wire: &v1::Label) -> Result<(LabelKey, LabelValue), ConvertError> {
     Ok((parse("label.key", &wire.key)?, parse("label.value", &wire.value)?))
+}
+
+/// Parses the label by which a request filters devices, if it has one.
+///
+/// # Errors
+/// Returns the rule that the key or value violates.
+pub fn optional_label(wire: Option<&v1::Label>) -> Result<Option<Label>, ConvertError> {
+    Ok(wire.map(label).transpose()?.map(|(key, value)| Label { key, value }))
+}
+
+impl From<&Label> for v1::Label {
+    fn from(label: &Label) -> v1::Label {
+        to_label(&label.key, &label.value)
+    }
 }
 
 /// Converts a label to protobuf.

@@ -8,7 +8,8 @@ use crate::backup::{NO_UNKNOWN_BROKERS, destroy_all_replicas, restore, single_re
 /// Connects a new client, and returns the numbers in its event.
 async fn numbers(
     fleet: &ProcessFleet,
-    (monitor, pump): &(DeviceWithCertificate, DeviceWithCertificate),
+    monitor: &DeviceWithCertificate,
+    pump: &DeviceWithCertificate,
     id: &str,
 ) -> Result<[Option<u64>; 2]> {
     set_events(fleet, &["on", "--tenant=default", "--wait"]).await?;
@@ -27,16 +28,16 @@ async fn numbers(
 async fn sequences_rise_through_every_restore() -> Result<()> {
     let settings = vec![("sessions", "replicated")];
     let fleet = ProcessFleet::start(FleetConfig { settings, ..single_replica_plan() }).await?;
-    let devices = prepare(&fleet).await?;
+    let (monitor, pump) = prepare(&fleet).await?;
     run(&fleet, "cluster backup plain.backup").await?;
     run(&fleet, "cluster backup --messages messages.backup").await?;
-    let mut before = numbers(&fleet, &devices, "first").await?;
+    let mut before = numbers(&fleet, &monitor, &pump, "first").await?;
     for (round, backup) in ["plain.backup", "messages.backup", "plain.backup"].into_iter().enumerate() {
         destroy_all_replicas(&fleet).await?;
         let context = restore(&fleet, &fleet.directory().join(backup)).await?;
         run(&fleet, &format!("{context} audit replay --finish")).await?;
         run(&fleet, NO_UNKNOWN_BROKERS).await?;
-        let after = numbers(&fleet, &devices, &format!("round{round}")).await?;
+        let after = numbers(&fleet, &monitor, &pump, &format!("round{round}")).await?;
         ensure!(after[0] > before[0] && after[1] > before[1], "{backup}: {after:?} follows {before:?}");
         before = after;
     }

@@ -5,10 +5,10 @@
 use std::rc::Rc;
 
 use revoq_lease::FenceStatus;
-use revoq_state::{NewCertificate, Operation};
+use revoq_state::Operation;
 
 use super::devices::SimulatedDevice;
-use super::inventory::{AdminInventory, handshake_identity};
+use super::inventory::{AdminInventory, HeldCertificate, handshake_identity};
 use super::operations::OperationGenerator;
 use crate::clock::{MILLISECOND, SECOND, SimulatedTime};
 use crate::engine::{SimulationEngine, SimulationEvent};
@@ -34,16 +34,8 @@ pub(crate) struct AdminClient {
 #[derive(Debug)]
 enum AdminClientState {
     Idle,
-    Changing {
-        operation: u64,
-        asked: u8,
-        what: Rc<Operation>,
-        certificate: Option<Box<(usize, NewCertificate)>>,
-    },
-    Fencing {
-        revision: u64,
-        call: u64,
-    },
+    Changing { operation: u64, asked: u8, what: Rc<Operation>, certificate: Option<Box<HeldCertificate>> },
+    Fencing { revision: u64, call: u64 },
 }
 
 impl AdminClient {
@@ -117,7 +109,7 @@ impl AdminClient {
         engine: &mut SimulationEngine,
         inventory: &mut AdminInventory,
         what: Operation,
-        certificate: Option<(usize, NewCertificate)>,
+        certificate: Option<HeldCertificate>,
     ) {
         inventory.certificates.extend(certificate.clone());
         let operation = engine.next_id();
@@ -207,10 +199,8 @@ impl AdminClient {
         if !matches!(known, ObservedOutcome::Done(_)) {
             self.preferred = (self.preferred + 1) % engine.plan.replicas;
         }
-        if let (ObservedOutcome::Done(_), Some((device, new))) =
-            (known, certificate.map(|certificate| *certificate))
-        {
-            devices[device].credentials.push(handshake_identity(&new));
+        if let (ObservedOutcome::Done(_), Some(held)) = (known, certificate) {
+            devices[held.holder].credentials.push(handshake_identity(&held.certificate));
         }
         match known {
             ObservedOutcome::Done(outcome) if engine.rng.percent(65) => {

@@ -10,7 +10,7 @@ use revoq_rows::MemoryStore;
 use revoq_state::{Cluster, Command, JoinToken, NewNode, Operation, apply};
 
 use super::devices::SimulatedDevice;
-use super::inventory::{AdminInventory, DAY_MS, authority, handshake_identity, name};
+use super::inventory::{AdminInventory, DAY_MS, HeldCertificate, authority, handshake_identity, name};
 use crate::engine::SimulationEngine;
 use crate::raft::{LogPosition, RaftMembership};
 use crate::replica::StateSnapshot;
@@ -163,7 +163,7 @@ fn make_devices(
         }
         builder.run(Operation::AddCertificate { certificate: Box::new(new.clone()) });
         devices.push(SimulatedDevice::with(handshake_identity(&new)));
-        inventory.certificates.push((number, new));
+        inventory.certificates.push(HeldCertificate { holder: number, certificate: new });
     }
     (devices, leaves)
 }

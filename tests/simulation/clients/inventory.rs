@@ -10,11 +10,18 @@ use crate::broker::HandshakeIdentity;
 
 pub(crate) const DAY_MS: u64 = 86_400_000;
 
+/// A certificate, with the index of the device that holds its key.
+#[derive(Debug, Clone)]
+pub(crate) struct HeldCertificate {
+    pub(crate) holder: usize,
+    pub(crate) certificate: NewCertificate,
+}
+
 /// The objects that administrators know about, including ones that were deleted or never created.
 #[derive(Debug, Default)]
 pub(crate) struct AdminInventory {
-    /// Every certificate that was ever requested, with the index of the device that holds its key.
-    pub(crate) certificates: Vec<(usize, NewCertificate)>,
+    /// Every certificate that was ever requested.
+    pub(crate) certificates: Vec<HeldCertificate>,
     pub(crate) tenants: Vec<TenantName>,
     /// The tenant and name of each authority.
     pub(crate) authorities: Vec<(TenantName, String)>,

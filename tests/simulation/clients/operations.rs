@@ -6,7 +6,7 @@ use revoq_credentials::{
 use revoq_state::{NewCertificate, Operation};
 
 use super::initial_cluster::START_TIME;
-use super::inventory::{AdminInventory, DAY_MS, authority, name};
+use super::inventory::{AdminInventory, DAY_MS, HeldCertificate, authority, name};
 use crate::plan::{GRACES, LEASES, ScenarioPlan};
 use crate::rng::SeededRng;
 
@@ -20,7 +20,7 @@ pub(crate) struct OperationGenerator<'a> {
 
 impl OperationGenerator<'_> {
     /// Returns the next operation. If it adds a certificate, also returns that certificate and its device.
-    pub(crate) fn next(&mut self) -> (Operation, Option<(usize, NewCertificate)>) {
+    pub(crate) fn next(&mut self) -> (Operation, Option<HeldCertificate>) {
         let terms = if self.plan.terms_change { 8 } else { 0 };
         match self.rng.weighted(&[62, 8, 8, terms, 4, 2, 2, 3, 2]) {
             0 => (self.transition(), None),
@@ -57,7 +57,7 @@ impl OperationGenerator<'_> {
 
     fn selector(&mut self) -> Selector {
         let place = self.rng.index(self.inventory.certificates.len());
-        let of = self.inventory.certificates[place].1.clone();
+        let of = self.inventory.certificates[place].certificate.clone();
         match self.rng.weighted(&[22, 14, 8, 22, 9, 10, 5, 6]) {
             0 => Selector::Id(of.id),
             1 => Selector::Fingerprint(of.fingerprint),
@@ -90,9 +90,9 @@ impl OperationGenerator<'_> {
 
     /// Issues or registers a certificate. A registration may reuse an earlier certificate, which may have
     /// been deleted.
-    fn certificate(&mut self, issue: bool) -> (Operation, Option<(usize, NewCertificate)>) {
+    fn certificate(&mut self, issue: bool) -> (Operation, Option<HeldCertificate>) {
         let place = self.rng.index(self.inventory.certificates.len());
-        let (device, of) = self.inventory.certificates[place].clone();
+        let HeldCertificate { holder, certificate: of } = self.inventory.certificates[place].clone();
         let tenant = of.tenant.to_string();
         let owner = of.device.to_string();
         let again = !issue && of.authority.is_none() && self.rng.percent(60);
@@ -101,7 +101,7 @@ impl OperationGenerator<'_> {
             id.0[..4].copy_from_slice(&self.inventory.number().to_be_bytes());
             // Sometimes assign the certificate to another device, possibly in another tenant.
             let other = self.rng.index(self.inventory.certificates.len());
-            let other = self.inventory.certificates[other].1.clone();
+            let other = self.inventory.certificates[other].certificate.clone();
             let moved = self.rng.percent(30);
             let (tenant, device) = if moved { (other.tenant, other.device) } else { (of.tenant, of.device) };
             NewCertificate { id, tenant, device, ..of }
@@ -110,7 +110,7 @@ impl OperationGenerator<'_> {
             self.inventory.certificate(&tenant, &owner, issue.then_some(authority), START_TIME)
         };
         let operation = Operation::AddCertificate { certificate: Box::new(new.clone()) };
-        (operation, Some((device, new)))
+        (operation, Some(HeldCertificate { holder, certificate: new }))
     }
 
     fn terms(&mut self) -> Operation {

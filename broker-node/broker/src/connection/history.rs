@@ -11,7 +11,7 @@ use revoq_session::{LimitCounters, Message, PacketTraffic};
 use super::{AcceptedClient, MqttServer};
 use crate::access::ClientRights;
 use crate::clock;
-use crate::history::{ClientEvent, ClosedConnection, Count, EventKind, Explanation};
+use crate::history::{ClientEvent, ClosedConnection, Count, EndedConnection, EventKind, Explanation};
 use crate::registry::ConnectionEntry;
 
 /// Only connections shorter than this are signs of flapping, or of a fight over a client ID.
@@ -104,7 +104,8 @@ impl MqttServer {
             since: activity.since,
             last_received: activity.last_received.max(activity.since),
         };
-        self.access.history.record_with(&entry.identity(), now, event, Some((closed, &counts)));
+        let ended = EndedConnection { closed, counts: &counts };
+        self.access.history.record_with(&entry.identity(), now, event, Some(ended));
     }
 
     #[cold]

@@ -36,6 +36,12 @@ const MIB: usize = 1024 * 1024;
 /// The most changed clients per shard between two censuses. Its rotation finds the others later.
 const CHANGED_MAX: usize = 1_024;
 
+/// What a connection adds to its client's record when it ends.
+pub(crate) struct EndedConnection<'a> {
+    pub(crate) closed: ClosedConnection,
+    pub(crate) counts: &'a ClientMeter,
+}
+
 /// A connection's client, as far as it is known.
 #[derive(Clone, Copy)]
 pub(crate) struct ClientIdentity<'a> {
@@ -88,13 +94,13 @@ impl ClientHistory {
         self.record_with(client, now, event, None);
     }
 
-    /// Like [`ClientHistory::record`], but also adds a connection that has ended, with its counts.
+    /// Like [`ClientHistory::record`], but also adds a connection that has ended.
     pub(crate) fn record_with(
         &self,
         client: &ClientIdentity<'_>,
         now: u64,
         event: ClientEvent<'_>,
-        ended: Option<(ClosedConnection, &ClientMeter)>,
+        ended: Option<EndedConnection<'_>>,
     ) {
         let event = ClientEvent { topic: &self.display_topic(event.topic), ..event };
         self.traces.add(client, now, "decision", &|| (describe(event), Bytes::new()));
@@ -105,7 +111,7 @@ impl ClientHistory {
             || client.name(),
             |record| {
                 record.add(now, event, client.client_id, client.address);
-                let Some((closed, counts)) = ended else { return };
+                let Some(EndedConnection { closed, counts }) = ended else { return };
                 record.meter.merge(counts);
                 if client.device.is_some() {
                     record.closed.add(closed);

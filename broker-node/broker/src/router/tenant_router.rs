@@ -35,7 +35,7 @@ use crate::registry::{ConnectionEntry, WakeBatch, WakeQueue};
 
 thread_local! {
     /// A scratch buffer, reused between messages.
-    static MATCHES: RefCell<Vec<(usize, SubscriptionParameters)>> = const { RefCell::new(Vec::new()) };
+    static MATCHES: RefCell<Vec<SubscriptionMatch>> = const { RefCell::new(Vec::new()) };
 }
 
 /// Holds one tenant's subscriptions and routes its messages.
@@ -489,19 +489,21 @@ impl TenantRouter {
         let position_guard = (position != Position::START).then(|| retained_position_guard(position));
         MATCHES.with_borrow_mut(|matches| {
             matches.clear();
-            inner.table.matches(message.topic(), |target, terms| matches.push((target, *terms)));
+            inner.table.matches(message.topic(), |target, terms| {
+                matches.push(SubscriptionMatch { target, terms: *terms });
+            });
             // A client's overlapping filters yield one delivery per stream and per name under which it sees
             // the topic.
-            matches.sort_unstable_by_key(delivery_key);
+            matches.sort_unstable_by_key(SubscriptionMatch::delivery_key);
             let mut delivered = 0;
             let mut wakeups = self.context.wakeups.batch();
-            for same_copy in matches.chunk_by(|a, b| delivery_key(a) == delivery_key(b)) {
-                let own = publisher == Some(same_copy[0].0);
-                let Some(target) = inner.targets.get(same_copy[0].0) else { continue };
+            for same_copy in matches.chunk_by(|a, b| a.delivery_key() == b.delivery_key()) {
+                let own = publisher == Some(same_copy[0].target);
+                let Some(target) = inner.targets.get(same_copy[0].target) else { continue };
                 let delivery = match target {
                     DeliveryTarget::Replicated(_) if message.qos() > QoS::AtMostOnce => {
                         let is_stored = |terms: &SubscriptionParameters| terms.options.qos > QoS::AtMostOnce;
-                        merge(message, same_copy.iter().filter(|(_, terms)| !is_stored(terms)), own)
+                        merge(message, same_copy.iter().filter(|found| !is_stored(&found.terms)), own)
                     }
                     _ => merge(message, same_copy, own),
                 };
@@ -727,18 +729,26 @@ impl DeliveryTarget {
     }
 }
 
-/// The key that groups subscriptions that share one copy of a message.
-fn delivery_key((target, terms): &(usize, SubscriptionParameters)) -> (usize, StreamId, bool) {
-    (*target, terms.stream, terms.is_mapped)
+/// A subscription that matches a message's topic.
+struct SubscriptionMatch {
+    target: usize,
+    terms: SubscriptionParameters,
+}
+
+impl SubscriptionMatch {
+    /// The key that groups subscriptions that share one copy of a message.
+    fn delivery_key(&self) -> (usize, StreamId, bool) {
+        (self.target, self.terms.stream, self.terms.is_mapped)
+    }
 }
 
 fn merge<'a>(
     message: &Arc<Message>,
-    terms: impl IntoIterator<Item = &'a (usize, SubscriptionParameters)>,
+    matches: impl IntoIterator<Item = &'a SubscriptionMatch>,
     own: bool,
 ) -> Option<Delivery> {
     let mut merged: Option<Delivery> = None;
-    for (_, terms) in terms {
+    for SubscriptionMatch { terms, .. } in matches {
         match &mut merged {
             Some(delivery) => delivery.merge(terms, own),
             None => merged = Delivery::new(message, terms, own),

@@ -59,6 +59,12 @@ pub(crate) struct FiredWill {
     message: Arc<Message>,
 }
 
+/// The result of a lookup. The will may have another principal by the time it arrives.
+struct FoundDetails {
+    principal: Principal,
+    details: Arc<ClientDetails>,
+}
+
 /// Why a will cannot be decided yet.
 enum WillPostponeReason {
     Lease,
@@ -229,19 +235,15 @@ impl WillDispatcher {
         if may_lack_labels(&self.access.view.load(), &principal, &details) {
             return self.drop_postponed(key);
         }
-        self.decide_postponed(key, Some((&principal, details)));
+        self.decide_postponed(key, Some(FoundDetails { principal, details }));
     }
 
     /// Returns the principal whose details are needed, if any are.
-    fn decide_postponed(
-        &self,
-        key: &WillKey,
-        found: Option<(&Principal, Arc<ClientDetails>)>,
-    ) -> Option<Principal> {
+    fn decide_postponed(&self, key: &WillKey, found: Option<FoundDetails>) -> Option<Principal> {
         let mut postponed = self.postponed.lock();
         let will = postponed.get_mut(key)?;
-        if let Some((_, details)) = found.filter(|(principal, _)| **principal == will.principal) {
-            will.rights.set_details(details);
+        if let Some(found) = found.filter(|found| found.principal == will.principal) {
+            will.rights.set_details(found.details);
         }
         match self.decide(will) {
             Ok(()) => _ = postponed.remove(key),

@@ -3,8 +3,8 @@ use std::time::Duration;
 
 use clap::Args;
 use revoq_credentials::{
-    AuthorityName, CertificateId, DeviceName, Fingerprint, LabelKey, LabelValue, Millis, ParsedSerialNumber,
-    Selector, TenantName,
+    AuthorityName, CertificateId, DeviceName, Fingerprint, Label, Millis, ParsedSerialNumber, Selector,
+    TenantName,
 };
 
 use crate::app::CommandContext;
@@ -94,7 +94,7 @@ pub struct BulkSelectorArgs {
     pub device: Option<DeviceName>,
     /// Select the credentials of devices with this label
     #[arg(long, value_name = "KEY=VALUE", value_parser = parse::label)]
-    pub label: Option<(LabelKey, LabelValue)>,
+    pub label: Option<Label>,
     /// Select this authority, including every certificate it issued; with --issued-before, select only its
     /// certificates
     #[arg(long)]
@@ -153,7 +153,7 @@ impl BulkSelectorArgs {
         let tenant = || tenant.clone();
         let mut choices = Vec::new();
         choices.extend(self.device.clone().map(|name| Selector::Device { tenant: tenant(), name }));
-        choices.extend(self.label.clone().map(|(key, value)| Selector::Label {
+        choices.extend(self.label.clone().map(|Label { key, value }| Selector::Label {
             tenant: tenant(),
             key,
             value,

@@ -1,15 +1,15 @@
 //! Parses labels: `KEY=VALUE`, or `KEY` alone.
-use revoq_credentials::{LabelKey, LabelValue, NameError, Template};
+use revoq_credentials::{Label, LabelKey, LabelValue, NameError, Template};
 
 /// Parses a device label. The key ends at the first `=`.
 ///
 /// # Errors
 /// Returns an error message for clap.
-pub fn label(text: &str) -> Result<(LabelKey, LabelValue), String> {
+pub fn label(text: &str) -> Result<Label, String> {
     let (key, value) = text.split_once('=').ok_or("expected KEY=VALUE, for example site=berlin")?;
     let key = key.parse::<LabelKey>().map_err(|e| e.to_string())?;
     let value = value.parse::<LabelValue>().map_err(|e| e.to_string())?;
-    Ok((key, value))
+    Ok(Label { key, value })
 }
 
 /// Parses a label whose value is a template of certificate fields.
@@ -28,7 +28,7 @@ pub fn label_template(text: &str) -> Result<(LabelKey, Template), String> {
 /// Returns an error message for clap.
 pub fn label_or_key(text: &str) -> Result<(LabelKey, Option<LabelValue>), String> {
     if text.contains('=') {
-        return label(text).map(|(key, value)| (key, Some(value)));
+        return label(text).map(|Label { key, value }| (key, Some(value)));
     }
     text.parse().map(|key| (key, None)).map_err(|error: NameError| error.to_string())
 }
@@ -39,9 +39,9 @@ mod tests {
 
     #[test]
     fn labels_need_a_valid_key_and_value() {
-        let (key, value) = label("site=berlin-3").expect("valid");
+        let Label { key, value } = label("site=berlin-3").expect("valid");
         assert_eq!((key.as_ref(), value.as_ref()), ("site", "berlin-3"));
-        assert_eq!(label("site=").expect("an empty value is valid").1.as_ref(), "");
+        assert_eq!(label("site=").expect("an empty value is valid").value.as_ref(), "");
         assert!(label("site").expect_err("no =").contains("KEY=VALUE"));
         for bad in ["=x", "a b=c", "a=b=c", "a=b/c"] {
             label(bad).expect_err(bad);

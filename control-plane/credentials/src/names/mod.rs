@@ -13,6 +13,15 @@ pub use device_name::DeviceName;
 pub use label_value::LabelValue;
 pub use username::Username;
 
+/// One label of a device.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Label {
+    /// The key, such as `site`.
+    pub key: LabelKey,
+    /// The value, which may be empty.
+    pub value: LabelValue,
+}
+
 /// Labels of a device; at most [`LABELS_PER_DEVICE_MAX`](crate::limits::LABELS_PER_DEVICE_MAX).
 pub type Labels = BTreeMap<LabelKey, LabelValue>;
 

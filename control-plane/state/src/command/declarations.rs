@@ -183,7 +183,7 @@ declare! {
     Self::ApplyPolicy { tenant, policy, attachment, beside } =>
         "policy.apply", format!("policy {tenant}/{}", policy.name),
         [
-            Policies, attachment.iter().chain(beside.iter().map(|(_, to)| to)).find_map(for_attached_label),
+            Policies, attachment.iter().chain(beside.iter().map(|it| &it.attachment)).find_map(for_attached_label),
             policy.feature(), policy.has_anonymous_condition().then_some(AnonymousCondition),
             policy.has_limits().then_some(Format5)
         ],

@@ -29,6 +29,7 @@ use crate::cluster::{
     MessageAccessChange, NewNode, Seat, SettingChange, SignInStep, SwitchChange,
 };
 use crate::logins::{JwtStep, NewPassword, NewToken};
+use crate::policies::command::PolicyAttachment;
 use crate::policies::runs::ConfigurationRun;
 use crate::recovery;
 use crate::recovery::{RecalledCertificate, RecoveryStep, ReplayProgress};
@@ -417,7 +418,7 @@ pub enum Operation {
         attachment: Option<Attachment>,
         /// Another policy to attach atomically, so that no client is left with neither policy.
         #[n(3)]
-        beside: Option<(PolicyName, Attachment)>,
+        beside: Option<PolicyAttachment>,
     },
     /// Attaches or detaches a policy.
     #[n(20)]

@@ -139,7 +139,10 @@ impl Promises {
     }
 
     fn nothing_of_a_denied_device_works(&self, index: usize, seen: Observation) -> Result<(), &'static str> {
-        forbid(seen.works && self.bans_on(index).iter().any(is_of_device), "a denied device still works")
+        forbid(
+            seen.works && self.bans_on(index).iter().any(|&(basis, ban)| is_of_device(basis, ban)),
+            "a denied device still works",
+        )
     }
 
     fn a_denial_reaches_everything_below_it(
@@ -177,8 +180,8 @@ impl Promises {
     }
 }
 
-pub(super) fn is_of_device(denial: &(Basis, Ban)) -> bool {
-    matches!(denial, (Basis::Device(_), _) | (_, Ban::DeletedWithDevice))
+pub(super) fn is_of_device(basis: Basis, ban: Ban) -> bool {
+    matches!(basis, Basis::Device(_)) || ban == Ban::DeletedWithDevice
 }
 
 fn forbid(is_broken: bool, promise: &'static str) -> Result<(), &'static str> {

@@ -5,6 +5,7 @@ use revoq_credentials::{
 };
 use revoq_rows::ReadError;
 
+use super::command::PolicyAttachment;
 use super::{keys, query};
 use crate::error::Error;
 use crate::limits::{
@@ -20,7 +21,7 @@ pub(crate) fn apply(
     tenant: &TenantName,
     policy: &Policy,
     attachment: Option<&Attachment>,
-    beside: Option<&(PolicyName, Attachment)>,
+    beside: Option<&PolicyAttachment>,
 ) -> Result<OperationResult, Error> {
     tenants::apply::expect_usable(transaction, tenant)?;
     let before = query::policy(transaction, tenant, &policy.name)?;
@@ -33,7 +34,7 @@ pub(crate) fn apply(
     if let Some(attachment) = attachment {
         changed |= attach(transaction, tenant, &policy.name, attachment)?;
     }
-    if let Some((other, attachment)) = beside {
+    if let Some(PolicyAttachment { policy: other, attachment }) = beside {
         expect_policy(transaction, tenant, other)?;
         if attach(transaction, tenant, other, attachment)? {
             changed = true;

@@ -1,6 +1,7 @@
 //! Policies, their attachments, and topic maps.
 
 pub(crate) mod apply;
+pub(crate) mod command;
 pub(crate) mod keys;
 pub(crate) mod query;
 pub(crate) mod runs;

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use revoq_credentials::ids::PageToken;
-use revoq_credentials::{Device, DeviceName, LabelKey, LabelValue, State, Status, Tenant, TenantName};
+use revoq_credentials::{Device, DeviceName, Label, LabelKey, State, Status, Tenant, TenantName};
 use revoq_rows::{ReadError, Reader, decode_row};
 
 use super::keys;
@@ -58,11 +58,11 @@ pub fn device(
 pub fn list_devices(
     reader: &dyn Reader,
     tenant: &TenantName,
-    label: Option<(&LabelKey, &LabelValue)>,
+    label: Option<&Label>,
     size: usize,
     token: Option<&PageToken>,
 ) -> Result<Page<Device>, ReadError> {
-    let Some((key, value)) = label else {
+    let Some(Label { key, value }) = label else {
         return page::list(reader, keys::devices(tenant), size, token, |key, bytes| {
             decode_row(key, bytes).map(Some)
         });
@@ -129,7 +129,7 @@ pub struct DeviceSearch<'a> {
     /// A part of the name, in any case.
     pub text: &'a str,
     /// A label that the devices have.
-    pub label: Option<(&'a LabelKey, &'a LabelValue)>,
+    pub label: Option<&'a Label>,
     /// The state of the devices.
     pub state: Option<State>,
     /// Only the devices with these names.
@@ -156,7 +156,7 @@ impl DeviceSearch<'_> {
         let text = self.text.to_lowercase();
         batch.items.retain(|device| {
             self.state.is_none_or(|state| device.status.state == state)
-                && self.label.is_none_or(|(key, value)| device.labels.get(key) == Some(value))
+                && self.label.is_none_or(|Label { key, value }| device.labels.get(key) == Some(value))
                 && device.name.as_str().to_lowercase().contains(text.as_str())
         });
         Ok(batch)

@@ -95,12 +95,11 @@ fn tenants_devices_and_authorities() {
         plane.run(create_device("t1", &format!("d{number}"), &[("site", site)])).expect("creates");
     }
     plane.run(create_device("t1", "d", &[("site", "north-2")])).expect("creates");
-    let key: LabelKey = name("site");
-    let value: LabelValue = name("north");
+    let north = Label { key: name("site"), value: name("north") };
     let devices = |label| {
         all(|token| query::list_devices(&plane.store, &name("t1"), label, 2, token).expect("reads")).len()
     };
-    assert_eq!((devices(None), devices(Some((&key, &value)))), (6, 3));
+    assert_eq!((devices(None), devices(Some(&north))), (6, 3));
 
     for authority in ["a", "b", "c"] {
         plane.run(create_authority("t1", authority)).expect("creates");
@@ -195,7 +194,14 @@ fn the_rows_read_for_a_page_do_not_depend_on_the_fleet() {
     assert_eq!(reader.1.take(), 100);
     query::devices_named(&reader, &tenant, "d", 50).expect("reads");
     assert_eq!(reader.1.take(), 50);
-    query::list_devices(&reader, &tenant, Some((&name("site"), &name("north"))), 100, None).expect("reads");
+    query::list_devices(
+        &reader,
+        &tenant,
+        Some(&Label { key: name("site"), value: name("north") }),
+        100,
+        None,
+    )
+    .expect("reads");
     query::devices_named(&reader, &tenant, "absent", 50).expect("reads");
     assert_eq!(reader.1.take(), 0);
 

@@ -55,20 +55,21 @@ struct Party {
     channels: Vec<Channel>,
     console: HttpClient,
     rest: HttpClient,
-    /// The certificate and key of a tenant's administrator.
-    identity: Option<(String, String)>,
+    /// Only for a tenant's administrator.
+    identity: Option<PemIdentity>,
     /// Enough connections to one replica for all the calls that it admits.
     streams: Vec<Channel>,
 }
 
+struct PemIdentity {
+    certificate: String,
+    key: String,
+}
+
 /// Returns a channel with its own connection.
-fn connect(
-    lab: &InProcessTestCluster,
-    replica: usize,
-    identity: Option<&(String, String)>,
-) -> Result<Channel> {
+fn connect(lab: &InProcessTestCluster, replica: usize, identity: Option<&PemIdentity>) -> Result<Channel> {
     match identity {
-        Some((certificate, key)) => lab.channel_as(replica, certificate, key),
+        Some(PemIdentity { certificate, key }) => lab.channel_as(replica, certificate, key),
         None => lab.channel(replica),
     }
 }
@@ -89,7 +90,7 @@ impl Party {
             let request = message!(IssueAdministratorRequest, name: "olga", within: within);
             let issued: v1::IssueAdministratorResponse = call(lab, "Administrators.Issue", request).await?;
             let key = pem::encode(pem::PRIVATE_KEY, &issued.private_key);
-            identity = Some((pem::encode_certificates(&issued.certificates), key));
+            identity = Some(PemIdentity { certificate: pem::encode_certificates(&issued.certificates), key });
             for (replica, channel) in channels.iter_mut().enumerate() {
                 *channel = connect(lab, replica, identity.as_ref())?;
                 let list = async || Ok(call_on::<()>(channel.clone(), "Administrators.List", ()).await.ok());

@@ -19,6 +19,13 @@ use crate::messages::test_message::id_of_encoded;
 /// How long after a flush has timed out its messages may still arrive.
 const LATE_DELIVERY_MAX: SimulatedTime = 2 * SECOND;
 
+/// The command that caused an effect.
+#[derive(Clone, Copy)]
+struct AnsweredCommand<'a> {
+    command: &'a LogCommand<'a>,
+    outcome: Outcome,
+}
+
 #[derive(Debug, Default)]
 pub(super) struct HandoverInvariant {
     publishes: CommittedPublishes,
@@ -69,7 +76,9 @@ impl HandoverInvariant {
         for (index, effect) in applied.effects.iter().enumerate() {
             let answer = applied.effects[index..].iter().find_map(|effect| match effect {
                 Effect::Answer { to, number, outcome, .. } => {
-                    Some((&commands.iter().find(|(by, other, _)| (by, other) == (to, number))?.2, *outcome))
+                    let (_, _, command) =
+                        commands.iter().find(|(by, other, _)| (by, other) == (to, number))?;
+                    Some(AnsweredCommand { command, outcome: *outcome })
                 }
                 _ => None,
             });
@@ -94,21 +103,27 @@ impl HandoverInvariant {
         Ok(())
     }
 
-    /// Tracks the connections. `answer` is the command that caused the effect, with its outcome.
-    fn follow(&mut self, effect: &Effect, answer: Option<(&LogCommand<'_>, Outcome)>) {
-        match (effect, answer) {
-            (Effect::Answer { .. }, Some((LogCommand::Claim(command), Outcome::Claimed { claim, .. }))) => {
+    /// Tracks the connections.
+    fn follow(&mut self, effect: &Effect, answer: Option<AnsweredCommand<'_>>) {
+        let command = answer.map(|answer| answer.command);
+        let outcome = answer.map(|answer| answer.outcome);
+        match (effect, command, outcome) {
+            (
+                Effect::Answer { .. },
+                Some(LogCommand::Claim(command)),
+                Some(Outcome::Claimed { claim, .. }),
+            ) => {
                 self.claims.extend(command.will.map(|will| (id_of_encoded(will.message), Some(claim))));
             }
-            (Effect::TakenOver { claim, .. }, Some((LogCommand::Claim(_), _))) => {
+            (Effect::TakenOver { claim, .. }, Some(LogCommand::Claim(_)), _) => {
                 _ = self.taken_over.insert(*claim);
             }
-            (Effect::Parted(claim), _) => {
+            (Effect::Parted(claim), ..) => {
                 let is_reported =
-                    self.taken_over.remove(claim) && matches!(answer, Some((LogCommand::Detach(_), _)));
+                    self.taken_over.remove(claim) && matches!(command, Some(LogCommand::Detach(_)));
                 self.ended.entry(*claim).or_insert(is_reported);
             }
-            (Effect::Answer { .. }, Some((LogCommand::Detach(detach), Outcome::Done))) => {
+            (Effect::Answer { .. }, Some(LogCommand::Detach(detach)), Some(Outcome::Done)) => {
                 self.ended.entry(detach.claim).or_insert(true);
             }
             _ => {}

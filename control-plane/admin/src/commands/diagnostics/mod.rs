@@ -6,8 +6,7 @@ pub mod trace;
 use std::time::Duration;
 
 use clap::Args;
-use revoq_credentials::{DeviceName, LabelKey, LabelValue};
-use revoq_proto::convert::values::to_label;
+use revoq_credentials::{DeviceName, Label};
 use revoq_proto::current as v1;
 use revoq_proto::current::diagnostics_client::DiagnosticsClient;
 use revoq_proto::released_text;
@@ -100,7 +99,7 @@ pub(super) async fn diagnose(app: &mut CommandContext<'_>, arguments: DiagnoseAr
 
 pub(super) async fn list_presence(
     app: &mut CommandContext<'_>,
-    label: Option<(LabelKey, LabelValue)>,
+    label: Option<Label>,
     conditions: PresenceArgs,
     limit: LimitArg,
 ) -> Result<(), Error> {
@@ -108,7 +107,7 @@ pub(super) async fn list_presence(
     let limit = limit.limit.unwrap_or(usize::MAX);
     let mut request = v1::ListPresenceRequest {
         tenant: app.tenant().await?.to_string(),
-        label: label.map(|(key, value)| to_label(&key, &value)),
+        label: label.as_ref().map(v1::Label::from),
         state: conditions.state.map_or(v1::State::Unspecified, v1::State::from).into(),
         presence: conditions.presence().unwrap_or_default().to_owned(),
         offline_ms: ttl_ms(conditions.offline_for),

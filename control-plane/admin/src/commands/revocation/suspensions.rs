@@ -1,7 +1,6 @@
 //! Suspends and reactivates the devices of a filter, and undoes suspensions.
 use clap::Args;
-use revoq_credentials::{DeviceName, LabelKey, LabelValue, Selector, Transition};
-use revoq_proto::convert::values::to_label;
+use revoq_credentials::{DeviceName, Label, Selector, Transition};
 use revoq_proto::v1;
 use revoq_proto::v1::change_suspensions_request::Action;
 use revoq_proto::v1::suspensions_client::SuspensionsClient;
@@ -24,7 +23,7 @@ pub struct DeviceSelectionArgs {
     pub name: Option<DeviceName>,
     /// Select only devices with this label
     #[arg(long, value_name = "KEY=VALUE", value_parser = parse::label)]
-    pub label: Option<(LabelKey, LabelValue)>,
+    pub label: Option<Label>,
     /// Select only devices whose name contains this text, in any case
     #[arg(long, value_name = "TEXT", value_parser = clap::builder::NonEmptyStringValueParser::new())]
     pub name_contains: Option<String>,
@@ -55,7 +54,7 @@ impl DeviceSelectionArgs {
         let filter = v1::DeviceFilter {
             names: Vec::new(),
             all: self.all,
-            label: self.label.as_ref().map(|(key, value)| to_label(key, value)),
+            label: self.label.as_ref().map(v1::Label::from),
             name_contains: self.name_contains.clone().unwrap_or_default(),
             state: self.conditions.state.map_or(v1::State::Unspecified, v1::State::from).into(),
             presence: self.conditions.presence().unwrap_or_default().to_owned(),

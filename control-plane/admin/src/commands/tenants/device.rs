@@ -1,7 +1,6 @@
 //! `revoqctl device`: devices, which own credentials.
 use clap::{Args, Subcommand};
-use revoq_credentials::{DeviceName, LabelKey, LabelValue, Selector, Transition};
-use revoq_proto::convert::values::to_label;
+use revoq_credentials::{DeviceName, Label, LabelKey, Selector, Transition};
 use revoq_proto::diagnostics::ALL_FINDING_KINDS;
 use revoq_proto::v1;
 use revoq_proto::v1::devices_client::DevicesClient;
@@ -33,7 +32,7 @@ pub enum DeviceCommand {
         name: DeviceNameArgs,
         /// A label to select the device by; repeatable
         #[arg(long = "label", value_name = "KEY=VALUE", value_parser = parse::label)]
-        labels: Vec<(LabelKey, LabelValue)>,
+        labels: Vec<Label>,
         /// Whether the device may exist.
         #[command(flatten)]
         repeat: RepeatArgs,
@@ -46,7 +45,7 @@ pub enum DeviceCommand {
     List {
         /// List only devices with this label
         #[arg(long, value_name = "KEY=VALUE", value_parser = parse::label)]
-        label: Option<(LabelKey, LabelValue)>,
+        label: Option<Label>,
         /// The conditions on state and presence.
         #[command(flatten)]
         conditions: PresenceArgs,
@@ -111,7 +110,7 @@ pub struct SetLabelsArgs {
     pub name: DeviceName,
     /// The labels to add or replace; other labels stay
     #[arg(value_name = "KEY=VALUE", value_parser = parse::label, required_unless_present = "remove")]
-    pub set: Vec<(LabelKey, LabelValue)>,
+    pub set: Vec<Label>,
     /// Remove the label with this key; repeatable
     #[arg(long, value_name = "KEY")]
     pub remove: Vec<LabelKey>,
@@ -152,13 +151,13 @@ pub async fn run(app: &mut CommandContext<'_>, command: DeviceCommand) -> Result
 async fn create(
     app: &mut CommandContext<'_>,
     name: &DeviceNameArgs,
-    labels: &[(LabelKey, LabelValue)],
+    labels: &[Label],
     repeat: RepeatArgs,
 ) -> Result<(), Error> {
     let request = v1::CreateDeviceRequest {
         tenant: app.tenant().await?.to_string(),
         name: name.name.to_string(),
-        labels: labels.iter().map(|(key, value)| to_label(key, value)).collect(),
+        labels: labels.iter().map(v1::Label::from).collect(),
     };
     if repeat.if_not_exists {
         let name = v1::DeviceName { tenant: request.tenant.clone(), name: request.name.clone() };
@@ -180,7 +179,7 @@ async fn set_labels(app: &mut CommandContext<'_>, arguments: &SetLabelsArgs) -> 
     let request = v1::SetLabelsRequest {
         tenant: app.tenant().await?.to_string(),
         name: arguments.name.to_string(),
-        set: arguments.set.iter().map(|(key, value)| to_label(key, value)).collect(),
+        set: arguments.set.iter().map(v1::Label::from).collect(),
         remove: arguments.remove.iter().map(ToString::to_string).collect(),
     };
     let api = app.api()?;
@@ -192,14 +191,10 @@ async fn set_labels(app: &mut CommandContext<'_>, arguments: &SetLabelsArgs) -> 
     changed::show(app, &api, change, arguments.wait, text).await
 }
 
-async fn list(
-    app: &mut CommandContext<'_>,
-    label: Option<(LabelKey, LabelValue)>,
-    limit: LimitArg,
-) -> Result<(), Error> {
+async fn list(app: &mut CommandContext<'_>, label: Option<Label>, limit: LimitArg) -> Result<(), Error> {
     let api = app.api()?;
     let tenant = app.tenant().await?.to_string();
-    let label = label.map(|(key, value)| to_label(&key, &value));
+    let label = label.as_ref().map(v1::Label::from);
     let fetch = async |page_size, page_token| {
         let request =
             v1::ListDevicesRequest { tenant: tenant.clone(), label: label.clone(), page_size, page_token };

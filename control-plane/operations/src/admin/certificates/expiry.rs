@@ -51,7 +51,7 @@ pub(crate) fn status(kind: CertificateKind, summary: ExpirySummary) -> v1::Certi
     }
 }
 
-pub(crate) fn warning((kind, summary): &(CertificateKind, ExpirySummary)) -> Option<String> {
+pub(crate) fn warning(kind: CertificateKind, summary: &ExpirySummary) -> Option<String> {
     let (not_after, holder) = summary.first.as_ref()?;
     let more = match summary.expiring + summary.expired {
         0 => return None,

@@ -85,7 +85,7 @@ impl AdminOperations {
         warnings.extend(super::certificates::shared_devices::warnings(&reader, caller.scope(), self.now())?);
         warnings.extend(warnings::of_spared_successors(&reader, caller.scope())?);
         warnings.extend(self.state.clock_warnings());
-        warnings.extend(summaries.iter().filter_map(expiry::warning));
+        warnings.extend(summaries.iter().filter_map(|(kind, summary)| expiry::warning(*kind, summary)));
         let mut nodes = replicas(&query::nodes(&reader)?, &survey.credentials, &group);
         nodes.extend(brokers);
         for node in &mut nodes {

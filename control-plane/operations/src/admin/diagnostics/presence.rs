@@ -4,7 +4,7 @@ use revoq_api::{AdminAction, AuthenticatedCaller, DeviceCriteria};
 use revoq_credentials::{Device, DeviceCredential, Selector, TenantName};
 use revoq_message_log::query as log;
 use revoq_proto::convert::parse;
-use revoq_proto::convert::values::label;
+use revoq_proto::convert::values::optional_label;
 use revoq_proto::current as v1;
 use revoq_proto::released_text;
 use revoq_replica::Error;
@@ -23,18 +23,19 @@ impl AdminOperations {
         caller: &AuthenticatedCaller,
         request: v1::ListPresenceRequest,
     ) -> Result<v1::ListPresenceResponse, Error> {
-        self.search_presence(caller, request, None).await
+        self.search_presence(caller, request, None, DeviceOrder::Name).await
     }
 
-    /// With a `search`, examines only the devices in the requested state that meet its criteria, in its order.
+    /// With `criteria`, examines only the devices in the requested state that meet them, in this `order`.
     pub(crate) async fn search_presence(
         &self,
         caller: &AuthenticatedCaller,
         request: v1::ListPresenceRequest,
-        search: Option<(DeviceCriteria, DeviceOrder)>,
+        criteria: Option<DeviceCriteria>,
+        order: DeviceOrder,
     ) -> Result<v1::ListPresenceResponse, Error> {
         let tenant: TenantName = parse("tenant", &request.tenant)?;
-        let label = request.label.as_ref().map(label).transpose()?;
+        let label = optional_label(request.label.as_ref())?;
         let state = pages::optional_state(request.state)?;
         let paging = PageRequest::parse(request.page_size, &request.page_token)?;
         let wanted = wanted_presences(&request)?;
@@ -42,20 +43,22 @@ impl AdminOperations {
             self.read_visible(caller, AdminAction::ListPresence, &request.tenant).await?;
         let owner = tenant.clone();
         let (reader, _cancel_on_drop) = CancellableReader::new(reader);
-        let (mut page, reader) =
-            run_blocking(move || {
-                let label = label.as_ref().map(|(key, value)| (key, value));
-                let token = paging.token.as_ref();
-                let search = search.as_ref().map(|(DeviceCriteria { text, among, .. }, order)| {
-                    DeviceSearch { text, label, state, among: among.as_deref(), order: *order }
-                });
-                let page = pages::read_page(paging.rows, |rows| match search {
-                    Some(search) => query::search_devices(&reader, &owner, search, rows, token),
-                    None => query::list_devices(&reader, &owner, label, rows, token),
-                })?;
-                Ok((page, reader.inner))
-            })
-            .await?;
+        let (mut page, reader) = run_blocking(move || {
+            let token = paging.token.as_ref();
+            let search = criteria.as_ref().map(|DeviceCriteria { text, among, .. }| DeviceSearch {
+                text,
+                label: label.as_ref(),
+                state,
+                among: among.as_deref(),
+                order,
+            });
+            let page = pages::read_page(paging.rows, |rows| match search {
+                Some(search) => query::search_devices(&reader, &owner, search, rows, token),
+                None => query::list_devices(&reader, &owner, label.as_ref(), rows, token),
+            })?;
+            Ok((page, reader.inner))
+        })
+        .await?;
         page.items.retain(|device| state.is_none_or(|state| device.status.state == state));
         let (keys, names): (Vec<_>, Vec<_>) =
             page.items.iter().map(|device| (key_of(device), device.name.clone())).unzip();

@@ -18,7 +18,7 @@ use revoq_proto::convert::{ConvertError, parse};
 use revoq_proto::v1;
 use revoq_proto::v1::list_policies_response::Listed;
 use revoq_replica::Error;
-use revoq_state::{Operation, query};
+use revoq_state::{Operation, PolicyAttachment, query};
 use tracing::warn;
 
 use super::AdminOperations;
@@ -208,7 +208,7 @@ impl PolicyOperation {
     }
 }
 
-fn beside(wire: v1::apply_policy_request::Beside) -> Result<(PolicyName, Attachment), ConvertError> {
+fn beside(wire: v1::apply_policy_request::Beside) -> Result<PolicyAttachment, ConvertError> {
     let clients = wire.clients.ok_or(ConvertError::missing("clients"))?;
-    Ok((parse("policy", &wire.policy)?, clients.try_into()?))
+    Ok(PolicyAttachment { policy: parse("policy", &wire.policy)?, attachment: clients.try_into()? })
 }

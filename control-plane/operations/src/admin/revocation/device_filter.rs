@@ -6,7 +6,7 @@ use revoq_credentials::ids::PageToken;
 use revoq_credentials::limits::PAGE_SIZE_MAX;
 use revoq_credentials::{Device, DeviceName, TenantName};
 use revoq_proto::convert::parse;
-use revoq_proto::convert::values::label;
+use revoq_proto::convert::values::optional_label;
 use revoq_proto::v1;
 use revoq_replica::Error;
 use revoq_replica::blocking::run_blocking;
@@ -44,10 +44,9 @@ impl AdminOperations {
         } else if filter.presence.is_empty() && filter.offline_ms == 0 {
             let reader = self.read(permit).await?;
             let tenant = tenant.clone();
-            let label = filter.label.as_ref().map(label).transpose()?;
+            let label = optional_label(filter.label.as_ref())?;
             run_blocking(move || {
-                let label = label.as_ref().map(|(key, value)| (key, value));
-                Ok(query::list_devices(&reader, &tenant, label, PAGE_SIZE_MAX, token.as_ref())?)
+                Ok(query::list_devices(&reader, &tenant, label.as_ref(), PAGE_SIZE_MAX, token.as_ref())?)
             })
             .await?
         } else {

@@ -3,7 +3,7 @@
 use revoq_api::{AdminAction, AuthenticatedCaller};
 use revoq_credentials::limits::LABELS_PER_DEVICE_MAX;
 use revoq_credentials::{Device, Status, TenantName};
-use revoq_proto::convert::values::label;
+use revoq_proto::convert::values::optional_label;
 use revoq_proto::convert::{labels, parse};
 use revoq_proto::v1;
 use revoq_replica::Error;
@@ -61,11 +61,10 @@ impl AdminOperations {
         request: v1::ListDevicesRequest,
     ) -> Result<v1::ListDevicesResponse, Error> {
         let tenant = parse("tenant", &request.tenant)?;
-        let label = request.label.as_ref().map(label).transpose()?;
+        let label = optional_label(request.label.as_ref())?;
         let paging = PageRequest::parse(request.page_size, &request.page_token)?;
         let reader = self.read_existing_tenant(caller, AdminAction::ListDevices, &tenant).await?;
-        let label = label.as_ref().map(|(key, value)| (key, value));
-        let read = |rows| query::list_devices(&reader, &tenant, label, rows, paging.token.as_ref());
+        let read = |rows| query::list_devices(&reader, &tenant, label.as_ref(), rows, paging.token.as_ref());
         let page = pages::read_page(paging.rows, read)?;
         let devices = page.items.iter().map(Into::into).collect();
         Ok(v1::ListDevicesResponse {

@@ -3,7 +3,7 @@
 use revoq_api::{DeviceCriteria, Total};
 use revoq_credentials::ids::PageToken;
 use revoq_credentials::{State, TenantName};
-use revoq_proto::convert::values::label;
+use revoq_proto::convert::values::optional_label;
 use revoq_proto::v1;
 use revoq_replica::Error;
 use revoq_rows::{ReadError, Reader};
@@ -21,13 +21,18 @@ pub(super) fn devices(
     request: &v1::ListPresenceRequest,
     DeviceCriteria { text, among, .. }: &DeviceCriteria,
 ) -> Result<Total, Error> {
-    let label = request.label.as_ref().map(label).transpose()?;
+    let label = optional_label(request.label.as_ref())?;
     let state = pages::optional_state(request.state)?;
     if label.is_none() && state.is_none() && text.is_empty() && among.is_none() {
         return Ok(Total::Exactly(query::tenant_counts(reader, tenant)?.devices));
     }
-    let label = label.as_ref().map(|(key, value)| (key, value));
-    let search = DeviceSearch { text, label, state, among: among.as_deref(), order: DeviceOrder::Name };
+    let search = DeviceSearch {
+        text,
+        label: label.as_ref(),
+        state,
+        among: among.as_deref(),
+        order: DeviceOrder::Name,
+    };
     Ok(count(|token| search.next_matches(reader, tenant, token))?)
 }
 

@@ -58,7 +58,7 @@ pub async fn verify(
     }
     let (archive, catalog) = source.list().await?;
     let plan = source.plan(&catalog, None)?;
-    let (point, rows) = trial.run(Some((&archive, &plan))).await?;
+    let (point, rows) = trial.run(Some(PlannedRestore { archive: &archive, plan: &plan })).await?;
     if let Some(name) = catalog.damaged.first() {
         return Err(
             source.unusable(format!("the newest backup restores {point}, but {name} is damaged: delete it"))
@@ -77,7 +77,8 @@ pub async fn verify(
         let reason = format!("{name} needs an earlier secret in `restore_secret`, or is damaged");
         return Ok(Verification { point, compared: Err(reason) });
     }
-    let (other_point, other_rows) = trial.run(Some((&archive, &earlier))).await.map_err(|error| {
+    let earlier = PlannedRestore { archive: &archive, plan: &earlier };
+    let (other_point, other_rows) = trial.run(Some(earlier)).await.map_err(|error| {
         source
             .unusable(format!("the newest backup restores {point}, but the one before it does not: {error}"))
     })?;
@@ -102,6 +103,12 @@ fn earlier_plan(catalog: &Catalog, plan: &Plan) -> Result<Plan, String> {
     Ok(Plan { base, segments, cluster: plan.cluster })
 }
 
+/// A plan, and the archive that holds its objects.
+struct PlannedRestore<'a> {
+    archive: &'a Archive,
+    plan: &'a Plan,
+}
+
 struct TrialRestore<'a> {
     source: &'a RestoreSource,
     temporary: &'a Path,
@@ -110,13 +117,15 @@ struct TrialRestore<'a> {
 
 impl TrialRestore<'_> {
     /// Also returns the hash of the rows.
-    async fn run(&self, plan: Option<(&Archive, &Plan)>) -> Result<(RestorePoint, Vec<u8>), Error> {
+    async fn run(&self, plan: Option<PlannedRestore<'_>>) -> Result<(RestorePoint, Vec<u8>), Error> {
         let path = self.temporary.join(format!("revoq-verify-{:016x}", rand::random::<u64>()));
         let scratch = ScratchStore::create(path, self.memory)
             .map_err(|error| Error::Precondition(format!("{error}; set TMPDIR to a writable directory")))?;
         let trial = async {
             let state = match plan {
-                Some((archive, plan)) => rebuild_plan(self.source, archive, plan, &scratch.store).await?,
+                Some(PlannedRestore { archive, plan }) => {
+                    rebuild_plan(self.source, archive, plan, &scratch.store).await?
+                }
                 None => rebuild(self.source, &scratch.store).await?,
             };
             inspect(state).await

@@ -44,6 +44,12 @@ pub(super) struct Identity {
     pub(super) state: Option<State>,
 }
 
+/// The device name and labels under which a rule is about to register a certificate.
+struct OwnIdentity<'a> {
+    name: &'a DeviceName,
+    labels: &'a Labels,
+}
+
 impl LostRegistration {
     fn of(
         reader: &dyn Reader,
@@ -52,11 +58,12 @@ impl LostRegistration {
         registration: Option<&Registration>,
         LostPeriod { gap, time }: LostPeriod,
         der: &[u8],
-        own: Option<(DeviceName, Labels)>,
+        own: Option<OwnIdentity<'_>>,
     ) -> Result<LostRegistration, ReadError> {
         let authorities = authorities_above(authority, registration);
         let companions = registration.into_iter().flat_map(|of| &of.companions).map(|one| &*one.der);
         let path = past_rules::path(reader, tenant, authorities, companions.chain([der]))?;
+        let own = own.map(|own| (own.name.clone(), own.labels.clone()));
         let derived = path.rules.iter().filter_map(|rule| rule.describe(der).ok()).chain(own);
         let identities = identities(reader, tenant, gap, derived)?;
         Ok(LostRegistration { gap, time, identities, path, der: der.to_vec() })
@@ -68,7 +75,7 @@ impl LostRegistration {
         period: LostPeriod,
     ) -> Result<LostRegistration, ReadError> {
         let registration = new.registration.as_ref();
-        let own = new.taken.as_ref().map(|taken| (new.device.clone(), taken.labels.clone()));
+        let own = new.taken.as_ref().map(|taken| OwnIdentity { name: &new.device, labels: &taken.labels });
         LostRegistration::of(reader, &new.tenant, new.authority.as_ref(), registration, period, &new.der, own)
     }
 

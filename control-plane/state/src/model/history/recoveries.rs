@@ -62,7 +62,7 @@ impl History {
         self.promises.confirmed.bans.retain(|denial| match *denial {
             (Basis::Credential(index), Ban::Superseded) => !matches!(clients[index].holds, Held::Jwt(_)),
             (Basis::Ca(_), Ban::Compromised | Ban::Superseded) => true,
-            _ => is_of_device(denial),
+            (basis, ban) => is_of_device(basis, ban),
         });
     }
 
@@ -112,7 +112,7 @@ impl History {
             self.promises
                 .confirmed
                 .bans
-                .retain(|denial| confirmed.bans.contains(denial) || is_of_device(denial));
+                .retain(|&(basis, ban)| confirmed.bans.contains(&(basis, ban)) || is_of_device(basis, ban));
             self.promises.confirmed.issuers = confirmed.issuers;
         }
         self.begin_epoch();
