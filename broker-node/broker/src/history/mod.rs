@@ -36,7 +36,7 @@ const MIB: usize = 1024 * 1024;
 /// The most changed clients per shard between two censuses. Its rotation finds the others later.
 const CHANGED_MAX: usize = 1_024;
 
-/// What a connection adds to its client's record when it ends.
+/// A closed connection and its final counters.
 pub(crate) struct EndedConnection<'a> {
     pub(crate) closed: ClosedConnection,
     pub(crate) counts: &'a ClientMeter,
