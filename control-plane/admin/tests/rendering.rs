@@ -145,6 +145,14 @@ fn transitions(output: &mut RenderedOutput) {
     output.list("fence", fence.nodes);
 }
 
+#[test]
+fn the_revision_of_an_unreachable_replica_is_unknown() {
+    let replica = v1::NodeStatus { status: "unreachable".to_owned(), ..Default::default() };
+    let status =
+        ClusterStatusView::from(v1::ClusterStatusResponse { nodes: vec![replica], ..Default::default() });
+    assert!(status.nodes[0].fields().contains(&("revision", "unknown".to_owned())));
+}
+
 fn cluster(output: &mut RenderedOutput) {
     let node = |node, kind: v1::NodeKind, status: &str| v1::NodeStatus {
         node,

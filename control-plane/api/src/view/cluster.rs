@@ -227,6 +227,12 @@ impl ClusterNodeView {
             drained: wire.drained_ms.into(),
         })
     }
+
+    /// Returns the revision, or "unknown" for an unreachable replica, whose `revision` is 0.
+    #[must_use]
+    pub fn revision_text(&self) -> String {
+        if self.status == NodeState::Unreachable { "unknown".to_owned() } else { self.revision.to_string() }
+    }
 }
 
 impl Tabular for ClusterNodeView {
@@ -244,7 +250,7 @@ impl Tabular for ClusterNodeView {
         fields! { self:
             node, name, kind,
             "status" => format!("{}{drain}", self.status),
-            revision,
+            "revision" => self.revision_text(),
             "sessions" => sessions,
             address, joined, lease_until,
             "no_link_to" => abbreviate_names(&self.no_link_to),

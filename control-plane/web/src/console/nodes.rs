@@ -39,7 +39,7 @@ pub(super) async fn page(browser: ConsoleSession) -> HtmlResult {
         ]
     });
     let voting = replicas.iter().map(|node| {
-        let revision = parts::cell(node.revision);
+        let revision = parts::cell(node.revision_text());
         [parts::cell(&node.name), state(node), revision, parts::cell(&node.address), parts::time(node.joined)]
     });
     let members = status.members().into_iter().map(|member| {
