@@ -146,10 +146,14 @@ const scenarios = {
     return { stays };
   },
 
-  async read(browser, [path]) {
+  async read(browser, paths) {
     const page = await signedIn(browser);
-    await page.goto(new URL(path, link).href);
-    return { text: await text(page, "main") };
+    const texts = [];
+    for (const path of paths) {
+      await page.goto(new URL(path, link).href);
+      texts.push(await text(page, "main"));
+    }
+    return { texts };
   },
 
   // Checks pages in each of the views, which are given as `SCHEME:WIDTH,…`.

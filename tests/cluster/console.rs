@@ -192,6 +192,45 @@ async fn requiring_certificates_cuts_the_clients_that_the_preview_listed() -> Re
     Ok(())
 }
 
+/// U+202E reverses the text that follows it.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn pages_escape_control_characters_that_a_client_sends() -> Result<()> {
+    let lab = InProcessTestCluster::start(1, 1).await?;
+    lab.set("client_certificate", "optional").await?;
+    std::fs::write(lab.directory().join("cluster.pem"), lab.revoqctl_ok(&["cluster", "root"]).await?)?;
+    let port = lab.address(0, ListenerKind::Tls)?.port().to_string();
+    let mut command = Command::new("mosquitto_sub");
+    command.args(["-h", "localhost", "-p", &port, "--cafile", "cluster.pem"]).current_dir(lab.directory());
+    command.args(["-c", "-q", "1", "-i", "pump\u{202e}7", "-t", "site/\u{202e}2"]);
+    let mut client = command.kill_on_drop(true).spawn()?;
+    let wait_for = async |path: &str| {
+        wait::until("the page shows the subscription", TIMEOUT, async || {
+            let seen = browse(&lab, "read", &[path]).await?;
+            Ok(text(&seen, "/texts/0")?.contains("site/").then_some(()))
+        })
+        .await
+    };
+    let check = async |paths: &[&str]| {
+        let seen = browse(&lab, "read", paths).await?;
+        for (n, path) in paths.iter().enumerate() {
+            let page = text(&seen, &format!("/texts/{n}"))?;
+            ensure!(page.contains(r"pump\u{202e}7") && !page.contains('\u{202e}'), "{path}: {page:?}");
+        }
+        Ok(())
+    };
+    let own_page = "/client?id=pump%E2%80%AE7";
+    let diagnosis = "/diagnosis?id=pump%E2%80%AE7";
+    let subscribers = "/subscribers?topic=site/%E2%80%AE2";
+    let preview = "/settings/client_certificate?value=required";
+    wait_for("/clients").await?;
+    check(&[own_page, diagnosis, subscribers, preview, "/clients", "/find?q=pump"]).await?;
+    client.kill().await?;
+    wait_for("/sessions").await?;
+    check(&[own_page, diagnosis, subscribers, "/sessions"]).await?;
+    lab.cluster.shutdown().await;
+    Ok(())
+}
+
 /// The device names would become markup or a spreadsheet formula if they were not escaped.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn pages_pass_axe_and_escape_names() -> Result<()> {
@@ -224,7 +263,7 @@ async fn pages_pass_axe_and_escape_names() -> Result<()> {
         "/access",
     ];
     let found = browse(&lab, "read", &["/find?q=pump-7-0"]).await?;
-    ensure!(text(&found, "/text")?.contains("Connected clients"), "{found:#}");
+    ensure!(text(&found, "/texts/0")?.contains("Connected clients"), "{found:#}");
     let views = ["light:1280", "dark:390", "light:390", "dark:1280"];
     let views = if is_long() { &views[..] } else { &views[..2] };
     let seen = browse(&lab, "look", &[&[views.join(",").as_str()], &paths[..]].concat()).await?;

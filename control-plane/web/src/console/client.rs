@@ -71,7 +71,7 @@ impl ClientBacklog {
         let shown = self.subscriptions.iter().take(limit);
         let more = self.subscriptions_count.saturating_sub(shown.len() as u64);
         html! {
-            @for (filter, _) in shown { div { code { (filter) } } }
+            @for (filter, _) in shown { div { code { (parts::untrusted(filter)) } } }
             @if self.subscriptions_count == 0 { span .hint { "none" } }
             @if more > 0 { span .hint { (parts::grouped(more)) " more" } }
         }
@@ -163,10 +163,12 @@ fn details(live: Option<&v1::SessionActivity>, stored: Option<&v1::KeptSession>)
     let mut facts = vec![("Queued messages", backlog.queued()), ("Dropped messages", backlog.dropped())];
     if let Some(stored) = stored.filter(|stored| stored.messages > 0) {
         facts.push(("Oldest message", parts::time(stored.oldest_ms.into())));
-        facts.push(("Cause", parts::cell(sentence(&stored.why))));
+        facts.push(("Cause", parts::untrusted(&sentence(&stored.why))));
     }
-    let rows =
-        backlog.subscriptions.iter().map(|(filter, qos)| [html! { code { (filter) } }, parts::cell(qos)]);
+    let rows = backlog
+        .subscriptions
+        .iter()
+        .map(|(filter, qos)| [html! { code { (parts::untrusted(filter)) } }, parts::cell(qos)]);
     let shown = rows.len() as u64;
     let all = backlog.subscriptions_count;
     html! {
@@ -186,7 +188,7 @@ pub(super) fn name(browser: &ConsoleSession, client: &v1::ClientName) -> Html {
     let v1::ClientName { tenant, device, client_id } = client;
     html! {
         @if browser.is_cluster_wide() { span .tenant { (tenant) "/" } }
-        @if device.is_empty() { a href=(link::diagnosis(tenant, client_id)) { (client_id) } " " span .hint { "anonymous" } }
+        @if device.is_empty() { a href=(link::diagnosis(tenant, client_id)) { (parts::untrusted(client_id)) } " " span .hint { "anonymous" } }
         @else { (parts::device(tenant, device)) }
     }
 }
@@ -203,7 +205,7 @@ pub(super) fn gaps(found: &InspectedClients) -> Html {
 pub(super) fn disconnect_button(browser: &ConsoleSession, row: usize, session: &v1::Session) -> Html {
     let v1::Session { tenant, client_id, .. } = session;
     let question = html! {
-        "Every client with the identifier " strong { (client_id) } " in tenant " (tenant) " will be disconnected. "
+        "Every client with the identifier " strong { (parts::untrusted(client_id)) } " in tenant " (tenant) " will be disconnected. "
         "It can reconnect immediately. To prevent that, suspend its device."
     };
     let action = link::with("/client/disconnect", &[("tenant", tenant), ("id", client_id)]);

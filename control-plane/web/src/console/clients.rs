@@ -89,7 +89,7 @@ fn connected(browser: &ConsoleSession, found: &InspectedClients) -> Html {
             backlog.as_ref().map_or_else(|| parts::cell("unknown"), render)
         };
         [
-            html! { a href=(link::client(&session.tenant, &session.client_id)) { (session.client_id) } },
+            parts::client(&session.tenant, &session.client_id),
             client::device(&session.tenant, &session.device),
             parts::cell(&session.address),
             parts::cell(&session.node_name),
@@ -133,14 +133,14 @@ async fn queues(browser: &ConsoleSession, tenant: &str) -> Result<Html, Problem>
     let queues = browser.api().list_queues(browser.caller(), request).await?.queues;
     let rows = queues.iter().map(|queue| {
         let readers = match &queue.client_id {
-            Some(id) => html! { a href=(link::client(tenant, id)) { (id) } },
+            Some(id) => parts::client(tenant, id),
             None => parts::number(queue.subscribers),
         };
         let [messages, bytes, evicted, rejected] =
             [queue.messages, queue.bytes, queue.evicted, queue.rejected]
                 .map(|count| parts::cell(parts::grouped(count)));
         [
-            html! { code { (queue.filter) } },
+            html! { code { (parts::untrusted(&queue.filter)) } },
             readers,
             parts::cell(&queue.state),
             messages,

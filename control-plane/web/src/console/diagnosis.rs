@@ -114,7 +114,7 @@ fn connections(found: &v1::Diagnosis) -> Html {
             .find(|of| of.client_id == session.client_id && of.node == session.node);
         let [subscriptions, queued, dropped] = backlog(session.activity.as_ref(), stored);
         Some([
-            html! { a href=(link::client(&session.tenant, &session.client_id)) { (session.client_id) } },
+            parts::client(&session.tenant, &session.client_id),
             parts::cell(&session.node_name),
             html! { (session.address) div .hint { "MQTT " (session.protocol) ", " (session.transport) } },
             ago(session.connected_ms),
@@ -146,11 +146,11 @@ fn persistent_sessions(sessions: &[v1::KeptSession]) -> Html {
     let rows = sessions.iter().map(|session| {
         let [subscriptions, queued, dropped] = backlog(None, Some(session));
         [
-            html! { a href=(link::client(&session.tenant, &session.client_id)) { (session.client_id) } },
+            parts::client(&session.tenant, &session.client_id),
             parts::optional((session.node == 0).then(|| parts::time(session.away_ms.into()))),
             parts::time(session.ends_ms.into()),
             subscriptions,
-            html! { (queued) @if session.messages > 0 { div .hint { (session.why) } } },
+            html! { (queued) @if session.messages > 0 { div .hint { (parts::untrusted(&session.why)) } } },
             dropped,
         ]
     });
@@ -174,7 +174,7 @@ fn history(browser: &ConsoleSession, found: &v1::Diagnosis) -> Html {
         let cause = html! {
             @if event.kind == "refused" { (remedy::advice(browser, &client, &event.reason)) }
             @else { (event.reason.replace('_', " ")) }
-            @if !event.topic.is_empty() { " " code { (event.topic) } }
+            @if !event.topic.is_empty() { " " code { (parts::untrusted(&event.topic)) } }
             @if !event.detail.is_empty() { div .hint { (remedy::advice(browser, &client, &event.detail)) } }
         };
         [
@@ -182,7 +182,7 @@ fn history(browser: &ConsoleSession, found: &v1::Diagnosis) -> Html {
             html! { (event.kind) @if event.duration_ms > 0 { div .hint { "after " (time_span(event.duration_ms)) } } },
             cause,
             html! { (parts::grouped(event.count)) @if event.count > 1 { div .hint { "first " (parts::ago(event.first_ms.into(), now)) } } },
-            parts::cell(&event.client_id),
+            parts::untrusted(&event.client_id),
             parts::cell(&event.address),
             parts::cell(&event.node_name),
         ]

@@ -5,7 +5,7 @@ use revoq_api::AdminAction;
 
 use super::response::{HtmlResult, html_response};
 use super::signed_in::ConsoleSession;
-use super::tenant_switcher;
+use super::{parts, tenant_switcher};
 
 /// The pages in the menu.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -158,7 +158,7 @@ fn document(title: &str, top: Html, content: Html, bottom: Html) -> Html {
                 meta charset="utf-8";
                 meta name="viewport" content="width=device-width";
                 meta name="color-scheme" content="light dark";
-                title { (title) " · Revoq" }
+                title { (parts::untrusted(title)) " · Revoq" }
                 link rel="icon" href="data:,";
                 link rel="stylesheet" href="/console.css";
                 script src="/idiomorph.js" defer {}
@@ -168,7 +168,7 @@ fn document(title: &str, top: Html, content: Html, bottom: Html) -> Html {
                 a .skip href="#main" { "Skip to content" }
                 (top)
                 main #main {
-                    h1 { (title) }
+                    h1 { (parts::untrusted(title)) }
                     div #interrupted aria-live="polite" hidden { "Live updates are interrupted, so this page may be out of date." }
                     div #paused aria-live="polite" hidden { "Live updates are paused while text is selected." }
                     (content)

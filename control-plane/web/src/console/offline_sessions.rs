@@ -63,7 +63,7 @@ fn table(sessions: &[v1::KeptSession], is_selectable: bool) -> Html {
         let backlog = ClientBacklog::new(None, Some(one)).unwrap_or_default();
         [
             html! { @if is_selectable { (selection::row_checkbox("session", &reference(one), &one.client_id)) } },
-            html! { a href=(link::client(&one.tenant, &one.client_id)) { (one.client_id) } },
+            parts::client(&one.tenant, &one.client_id),
             client::device(&one.tenant, &one.device),
             parts::time(one.away_ms.into()),
             if one.ends_ms == 0 { parts::cell("never") } else { parts::time(one.ends_ms.into()) },
@@ -149,7 +149,7 @@ async fn purge(
     let mut failures = Vec::new();
     let mut is_available = true;
     for request in requests {
-        let client = parts::cell(&request.client_id);
+        let client = parts::untrusted(&request.client_id);
         if !is_available {
             failures.push([client, parts::cell("Not attempted.")]);
             continue;

@@ -2,7 +2,7 @@
 
 use maud::{Html, ToHtml, html};
 use revoq_api::Total;
-use revoq_api::view::{Timestamp, plural, time_span};
+use revoq_api::view::{Timestamp, plural, printable, time_span};
 
 use super::{link, remedy, times};
 
@@ -116,6 +116,7 @@ pub(super) fn command(text: &str) -> Html {
 /// No button that confirms a change ever has the initial focus, so a repeated Enter cannot press it.
 #[expect(clippy::needless_pass_by_value, reason = "callers pass temporaries")]
 pub(super) fn confirm(id: &str, label: &str, subject: &str, question: Html, action: &str) -> Html {
+    let subject = printable(subject);
     html! {
         button type="button" commandfor=(id) command="show-modal" aria-label={ (label) " " (subject) } { (label) }
         dialog id=(id) aria-label={ (label) " " (subject) } {
@@ -190,6 +191,17 @@ pub(super) fn device(tenant: &str, name: &str) -> Html {
 /// Like [`device`], for a list that can span tenants.
 pub(super) fn device_with_tenant(tenant: &str, name: &str) -> Html {
     html! { span .tenant { (tenant) "/" } (device(tenant, name)) }
+}
+
+/// Renders a link to the page of a client identifier.
+pub(super) fn client(tenant: &str, client_id: &str) -> Html {
+    html! { a href=(link::client(tenant, client_id)) { (untrusted(client_id)) } }
+}
+
+/// Renders text that a client has chosen, such as its identifier or a topic. Control characters are escaped, because
+/// they are invisible or reorder the text around them.
+pub(super) fn untrusted(text: &str) -> Html {
+    cell(printable(text))
 }
 
 /// Renders a description list of names and values, without those that are empty.

@@ -51,7 +51,7 @@ pub(super) fn table(browser: &ConsoleSession, refusals: &[Refusal]) -> Html {
     let rows = rows.iter().map(|Row { clients, latest }| {
         let who = match (latest.device.as_str(), latest.client_id.as_str()) {
             ("", "") => parts::cell(&latest.address),
-            ("", client_id) => parts::cell(client_id),
+            ("", client_id) => parts::untrusted(client_id),
             (device, _) => parts::device_with_tenant(&latest.tenant, device),
         };
         [

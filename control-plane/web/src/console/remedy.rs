@@ -4,6 +4,7 @@
 
 use maud::{Html, html};
 use revoq_api::AdminAction;
+use revoq_api::view::printable;
 use revoq_proto::v1;
 
 use super::change::CredentialTransitionKind::Reactivate;
@@ -51,7 +52,8 @@ pub(super) fn warnings(browser: &ConsoleSession, tenant: &str, warnings: &[Strin
 }
 
 fn render(text: &str, client: &v1::ClientName, may_open: &dyn Fn(&Page) -> bool) -> Html {
-    let text = text.replace(TENANT_FLAG_NOTE, "");
+    // A message can quote a client identifier or a topic.
+    let text = Vec::from_iter(text.replace(TENANT_FLAG_NOTE, "").lines().map(printable)).join("\n");
     let parts: Vec<_> = text.split('`').collect();
     html! {
         @for pair in parts.chunks(2) {

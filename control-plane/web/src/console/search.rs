@@ -178,7 +178,7 @@ fn results(
                 ul {
                     @for session in &sessions.items {
                         li {
-                            a href=(link::client(&session.tenant, &session.client_id)) { (session.client_id) }
+                            (parts::client(&session.tenant, &session.client_id))
                             " from " (session.address) " on " (session.node_name) ", "
                             @match &session.device {
                                 Some(device) => (parts::device_with_tenant(&session.tenant, device)),

@@ -253,7 +253,7 @@ pub(super) fn checkbox(browser: &ConsoleSession, name: &str, awaits_approval: bo
 
 /// Renders the checkbox of a row in any list.
 pub(super) fn row_checkbox(field: &str, value: &str, name: &str) -> Html {
-    html! { input type="checkbox" name=(field) value=(value) aria-label={ "Select " (name) }; (skip_link()) }
+    html! { input type="checkbox" name=(field) value=(value) aria-label={ "Select " (parts::untrusted(name)) }; (skip_link()) }
 }
 
 pub(super) fn select_all() -> Html {

@@ -140,7 +140,7 @@ fn render_sessions(sessions: &[Session], total: u64) -> Html {
         let device =
             html! { @if let Some(name) = device { (parts::device_with_tenant(&session.tenant, name)) } };
         [
-            parts::cell(&session.client_id),
+            parts::untrusted(&session.client_id),
             device,
             parts::cell(&session.node_name),
             parts::cell(&session.address),

@@ -7,7 +7,7 @@ use serde::Deserialize;
 use super::layout::MenuItem;
 use super::response::{ConsoleQueryExtractor, HtmlResult};
 use super::signed_in::ConsoleSession;
-use super::{Problem, client, link, parts, tenant_switcher};
+use super::{Problem, client, parts, tenant_switcher};
 
 const ROWS: u32 = 100;
 
@@ -44,10 +44,10 @@ async fn list(browser: &ConsoleSession, tenant: &str, topic: &str) -> Result<Htm
     let found = browser.api().list_subscribers(browser.caller(), request).await?;
     let rows = found.subscribers.iter().map(|one| {
         [
-            html! { a href=(link::client(tenant, &one.client_id)) { (one.client_id) } },
+            parts::client(tenant, &one.client_id),
             client::device(tenant, &one.device),
             html! { @if one.node_name.is_empty() { span .hint { "offline" } } @else { (one.node_name) } },
-            html! { @for of in &one.subscriptions { div { code { (of.filter) } ", QoS " (of.qos) } } },
+            html! { @for of in &one.subscriptions { div { code { (parts::untrusted(&of.filter)) } ", QoS " (of.qos) } } },
         ]
     });
     Ok(html! {
