@@ -157,8 +157,9 @@ fn histories_keep_the_promises() {
         "Unverifiable",
         "remove JWT key",
     ];
-    // The added seeds deny a device whose rows a recovery loses, and a root whose intermediate it loses.
-    run_histories(Script::new, seeds().into_iter().chain([83, 101, 1_760]), unreached);
+    // The added seeds deny a device whose rows a recovery loses, a root whose intermediate it loses, and a JWT whose
+    // issuer it loses.
+    run_histories(Script::new, seeds().into_iter().chain([83, 101, 1_760, 414_637_449]), unreached);
 }
 
 #[test]

@@ -18,6 +18,7 @@ pub(super) struct Client {
     pub(super) holds: Held,
     /// A client whose certificate has lost its row stays offline for a while, so that denials precede its return.
     pub(super) is_offline: bool,
+    /// For a JWT, a use that a recovery lost does not count.
     pub(super) has_worked: bool,
     pub(super) session: Option<Principal>,
 }

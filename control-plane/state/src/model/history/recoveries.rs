@@ -1,11 +1,13 @@
 //! Steps that upgrade, restore and recover the cluster, and what each of them may forget.
 
-use super::History;
 use super::certificates::OWN;
 use super::clients::{Client, Held};
+use super::{History, tenant};
 use crate::Operation;
+use crate::logins::query::jwt;
 use crate::model::cluster::{ModelCluster, READ_SUCCEEDS};
 use crate::model::promises::{Ban, Basis, Confirmed, Promises, is_of_device};
+use crate::model::steps::name;
 use crate::recovery::{epoch, reports};
 use revoq_credentials::{AffectedPrincipals, Feature};
 
@@ -128,6 +130,10 @@ impl History {
         self.absent = Some((stale, std::mem::take(&mut self.cluster.events)));
         self.sweep(&[AffectedPrincipals::All]);
         for (client, origin) in self.clients.iter_mut().zip(&mut self.promises.credentials) {
+            if matches!(client.holds, Held::Jwt(_)) {
+                let identity = jwt::identity(&self.cluster.store, &tenant(), &name("d", origin.device));
+                client.has_worked &= identity.expect(READ_SUCCEEDS).is_some_and(|of| of.first_used.is_some());
+            }
             if !matches!(client.holds, Held::Certificate(OWN.., _)) {
                 // A broker node ends the sessions that rely on a lookup in another epoch.
                 client.session = None;
