@@ -20,6 +20,8 @@ const TIMEOUT = 60_000;
 const MARKUP = "<img src=x>&\"'";
 // The only commands that these pages may suggest. The console cannot do what they do.
 const OTHER_COMMANDS = /revoqctl (certificate import|(webhook|bridge) backlog.*)/g;
+// Commands, flags, backticks and times that are not local. A random secret must not match.
+const NOT_FOR_BROWSERS = /revoqctl|(?<![\w-])--[a-z]|`|\d UTC|:\d\d(\.\d+)?Z/;
 
 const [scenario, link, port] = process.argv.slice(2);
 const clients = [];
@@ -61,7 +63,7 @@ async function switchTo(tenant) {
 async function inspect(name, tenant = "acme") {
   assert.match(await text("#tenant"), new RegExp(tenant), name);
   assert.equal(await page.locator("main img").count(), 0, `${name} does not escape markup`);
-  assert.doesNotMatch((await text()).replace(OTHER_COMMANDS, ""), /revoqctl|--[a-z]|`|\d UTC|\dZ/, name);
+  assert.doesNotMatch((await text()).replace(OTHER_COMMANDS, ""), NOT_FOR_BROWSERS, name);
   const clipped = await page.$$eval(".wide", (all) => all.filter((one) => one.scrollWidth > one.clientWidth).map((one) => one.ariaLabel));
   assert.deepEqual(clipped, [], `${name} clips a table`);
   const desktop = page.viewportSize();
