@@ -129,6 +129,26 @@ fn functions_are_short_without_packing_values_into_tuples() {
 }
 
 #[test]
+fn the_style_check_reports_each_kind_of_violation() {
+    let repeated = |statements| format!("fn f() {{ {} }}", "g();".repeat(statements));
+    let cases = [
+        ("fn f(pair: (u8, u8)) {}", 1),
+        ("impl S { fn f(&self, pair: &(u8, u8)) {} }", 1),
+        ("trait T { fn f(pair: Option<&(u8, u8)>); }", 1),
+        ("fn f() { let (a, b) = (1, 2); }", 1),
+        ("fn f() { (a, b) = (1, 2); }", 1),
+        (&repeated(FUNCTION_STATEMENTS_MAX + 1), 1),
+        (&repeated(FUNCTION_STATEMENTS_MAX), 0),
+        ("fn f(pairs: &[(u8, u8)]) { let (a, b) = g(); }", 0),
+    ];
+    for (source, expected) in cases {
+        let mut checker = StyleChecker::default();
+        checker.visit_file(&syn::parse_file(source).expect("the case is Rust"));
+        assert_eq!(checker.problems.len(), expected, "{source}: {:?}", checker.problems);
+    }
+}
+
+#[test]
 fn no_unfinished_work_is_marked() {
     // Each marker is split in two, so that this file does not match.
     let leftovers = [
