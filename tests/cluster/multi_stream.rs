@@ -135,17 +135,21 @@ async fn a_suspension_cuts_every_stream_and_tickets_do_not_bypass_it() -> Result
     Ok(())
 }
 
-/// Sends PINGREQ, and returns the number of messages that arrive before PINGRESP.
+/// Receives the messages that were routed to `witness` before this call, and returns their number.
 async fn count_received(witness: &mut MqttTestClient) -> Result<usize> {
-    witness.send(&Packet::PingReq).await?;
     let mut count = 0;
-    loop {
-        match witness.receive().await? {
-            Packet::PingResp => return Ok(count),
-            Packet::Publish(_) => count += 1,
-            other => anyhow::bail!("{other:?}"),
+    // The first PINGRESP may overtake a message that is still in the connection's mailbox.
+    for _ in 0..2 {
+        witness.send(&Packet::PingReq).await?;
+        loop {
+            match witness.receive().await? {
+                Packet::PingResp => break,
+                Packet::Publish(_) => count += 1,
+                other => anyhow::bail!("{other:?}"),
+            }
         }
     }
+    Ok(count)
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

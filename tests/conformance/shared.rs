@@ -3,7 +3,7 @@
 use std::num::NonZeroU16;
 
 use anyhow::{Context, Result, ensure};
-use revoq_mqtt::{Packet, PacketId, QoS, ReasonCode, SubscribeOptions, SubscriptionId, Version};
+use revoq_mqtt::{Packet, PacketId, Publish, QoS, ReasonCode, SubscribeOptions, SubscriptionId, Version};
 use revoq_tests::raw::RawMqttClient;
 
 use crate::context::{QOS, TestCaseContext, message, message_at};
@@ -43,25 +43,34 @@ async fn share_names_and_filters(context: TestCaseContext) -> Result<()> {
     Ok(())
 }
 
-/// Returns how many messages each member received, and checks that the total is `count`.
-async fn counts(members: &mut [RawMqttClient], count: usize) -> Result<Vec<usize>> {
-    let mut got = Vec::new();
-    for member in members.iter_mut() {
-        member.settled().await?;
-        // PINGRESP follows all pending messages.
+/// Returns the messages that were routed to `member` before this call. Does not acknowledge them.
+async fn routed(member: &mut RawMqttClient) -> Result<Vec<Publish>> {
+    member.settled().await?;
+    let mut messages = Vec::new();
+    // A connection takes its messages before it reads its socket, so the first PINGRESP may overtake a message
+    // that was routed in between. The second cannot.
+    for _ in 0..2 {
         member.send([0xC0, 0]).await?;
-        let mut taken = 0;
         loop {
             match member.packet().await? {
-                Packet::Publish(publish) => {
-                    member.acknowledge(&publish).await?;
-                    taken += 1;
-                }
+                Packet::Publish(publish) => messages.push(publish),
                 Packet::PingResp => break,
                 _ => return Err(member.failed("PUBLISH or PINGRESP was expected")),
             }
         }
-        got.push(taken);
+    }
+    Ok(messages)
+}
+
+/// Returns how many messages each member received, and checks that the total is `count`.
+async fn counts(members: &mut [RawMqttClient], count: usize) -> Result<Vec<usize>> {
+    let mut got = Vec::new();
+    for member in members.iter_mut() {
+        let messages = routed(member).await?;
+        for publish in &messages {
+            member.acknowledge(publish).await?;
+        }
+        got.push(messages.len());
     }
     ensure!(got.iter().sum::<usize>() == count, "received {got:?}, expected {count} in total");
     Ok(got)
@@ -118,17 +127,9 @@ async fn each_member_has_its_own_qos(context: TestCaseContext) -> Result<()> {
     }
     let mut all = 0;
     for (granted, member) in &mut group {
-        member.settled().await?;
-        member.send([0xC0, 0]).await?;
-        loop {
-            match member.packet().await? {
-                Packet::Publish(publish) => {
-                    ensure!(publish.qos == *granted, member.failed("expected the granted QoS"));
-                    all += 1;
-                }
-                Packet::PingResp => break,
-                _ => return Err(member.failed("PUBLISH or PINGRESP was expected")),
-            }
+        for publish in routed(member).await? {
+            ensure!(publish.qos == *granted, member.failed("expected the granted QoS"));
+            all += 1;
         }
     }
     ensure!(all == 12, "received {all} messages, expected 12");
