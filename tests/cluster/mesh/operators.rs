@@ -33,10 +33,12 @@ async fn sessions_on_all_nodes_are_listed_and_disconnected_with_their_subscripti
     }
     ensure!(items.len() == NODES, "{sessions:#}");
     ensure!(publish(&mut publisher, &news).await? == ReasonCode::Success, "the message has no subscribers");
+    for subscriber in &mut subscribers {
+        subscriber.next_message().await?;
+    }
 
     fixture.lab.revoqctl_ok(&["session", "disconnect", "--device", "device"]).await?;
-    for mut subscriber in subscribers {
-        subscriber.next_message().await?;
+    for subscriber in subscribers {
         let end = subscriber.ended().await?;
         ensure!(matches!(end, SessionEnd::Disconnect(_)), "{end:?}");
     }
