@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 
 use futures_util::future::join_all;
 use revoq_tests::process::system_library;
-use revoq_tests::{FleetConfig, ProcessFleet, fleet};
+use revoq_tests::{FleetConfig, ProcessFleet, access, fleet};
 use tempfile::TempDir;
 
 use super::*;
@@ -131,8 +131,9 @@ async fn only_signatures_wait_for_a_signer_that_hangs() -> Result<()> {
     expect_status(&lab, 0, "valve", None).await?;
 
     fs::write(file("hang"), "")?;
-    // More than may wait.
-    let flood = join_all((0..600).map(|_| lab.issue_by("factory", "fan")));
+    // More than may wait. They share a connection, because as many handshakes would time out on a busy machine.
+    let channel = lab.channel(0)?;
+    let flood = join_all((0..600).map(|_| access::issue(channel.clone(), "default", "factory", "fan")));
     let meanwhile = async {
         until("the signer hangs", TIMEOUT, || async { Ok(lines(&file("sleepers")).pop()) }).await?;
         expect_status(&lab, 0, "valve", None).await?;
@@ -144,13 +145,10 @@ async fn only_signatures_wait_for_a_signer_that_hangs() -> Result<()> {
     };
     let (flood, meanwhile) = tokio::join!(flood, meanwhile);
     meanwhile?;
-    let errors: Vec<_> =
-        flood.into_iter().filter_map(|issued| Some(format!("{:#}", issued.err()?))).collect();
-    ensure!(
-        errors.len() == 600 && errors.iter().all(|error| error.contains("cannot sign")),
-        "{:?}",
-        errors.first()
-    );
+    for issued in flood {
+        let error = format!("{:#}", issued.err().context("a certificate was issued without the signer")?);
+        ensure!(error.contains("cannot sign"), "{error}");
+    }
     expect_warning(&lab, Some("does not respond")).await?;
     fail(&lab, &format!("curl -sSf {}/crl/default/factory.crl", url(&lab, 0)?), "503").await?;
     let ocsp = format!(
