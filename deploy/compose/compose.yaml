@@ -2,7 +2,7 @@
 name: revoq
 
 x-program: &program
-  image: ${REVOQ_IMAGE:-revoq:0.7.0}
+  image: ${REVOQ_IMAGE:-revoq:0.8.0}
   read_only: true
   cap_drop: [ALL]
   security_opt: ["no-new-privileges:true"]
