@@ -7,10 +7,10 @@ export NODE_COMPILE_CACHE=$PWD/target/node/compiled
 
 # The commit of each release, oldest first.
 # shellcheck disable=SC2034
-released_commits=(0965c52 17c233c f75ae69 39d3677 dd83b72 676094e)
+released_commits=(0965c52 17c233c f75ae69 39d3677 dd83b72 676094e a86b8dde)
 # The release from which a rolling upgrade starts, and its newest feature.
 # shellcheck disable=SC2034
-previous_release=${released_commits[-1]} previous_feature=format-6
+previous_release=${released_commits[-1]} previous_feature=format-7
 
 # Prints the feature that this tree adds to the previous release, if any.
 new_feature() {

@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Result, ensure};
 use async_recursion::async_recursion as boxed;
+use revoq_credentials::Feature;
 use tokio::process::Command;
 
 use crate::process::run_with;
@@ -25,9 +26,16 @@ pub const FOURTH: &str = "39d3677";
 pub const FIFTH: &str = "dd83b72";
 /// The sixth release, 0.6.0.
 pub const SIXTH: &str = "676094e";
+/// The seventh release, 0.7.0.
+pub const SEVENTH: &str = "a86b8dde";
 
 /// The release from which a rolling upgrade starts.
-pub const PREVIOUS: &str = SIXTH;
+pub const PREVIOUS: &str = SEVENTH;
+/// Whether the current binaries add a feature to [`PREVIOUS`]. Without one, the upgrade is final from the start, and
+/// can always be rolled back.
+pub const ADDS_FEATURE: bool = !matches!(Feature::LATEST, Feature::Format7);
+/// The newest release that lacks [`Feature::LATEST`].
+pub const BEFORE_LATEST_FEATURE: &str = if ADDS_FEATURE { PREVIOUS } else { SIXTH };
 
 /// The binaries of a release.
 pub struct UnpackedRelease {

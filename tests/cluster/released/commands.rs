@@ -5,7 +5,7 @@ use rcgen::RevocationReason;
 use revoq_credentials::pem;
 use revoq_mqtt::Version;
 use revoq_tests::external::ExternalAuthority;
-use revoq_tests::released::{FIFTH, FIRST, FOURTH, SECOND, SIXTH, THIRD, UnpackedRelease};
+use revoq_tests::released::{FIFTH, FIRST, FOURTH, SECOND, SEVENTH, SIXTH, THIRD, UnpackedRelease};
 use revoq_tests::{LeafCertificate, MqttTestClient, ProcessFleet};
 
 use super::current;
@@ -126,6 +126,25 @@ pub(super) const SINCE_SIXTH: Commands = Commands {
     ],
 };
 
+pub(super) const SINCE_SEVENTH: Commands = Commands {
+    changes: &[
+        "setting set quota_devices 100",
+        "setting set quota_devices 5000 --tenant acme",
+        "setting set quota_change_rate 600 --tenant acme",
+        "setting set quota_message_rate 2000 --tenant acme",
+        "setting set quota_byte_rate 10MiB --tenant acme",
+        "setting set suspended_clients close --tenant acme",
+        "tenant usage acme",
+        "device create crane-1 --label site=harbour",
+        "device create crane-2 --label site=harbour",
+        "device suspend --name-contains crane",
+        "device reactivate --label site=harbour --yes",
+        "device suspend crane-1",
+        "device suspend --label site=harbour --wait",
+    ],
+    lists: &["device list --label site=harbour --state suspended"],
+};
+
 /// A file for `revoqctl apply`.
 const DECLARED: &str = r#"
 [tenants.declared.logins.backend]
@@ -243,4 +262,11 @@ async fn revoqctl_of_the_fifth_release_administers_a_current_cluster() -> Result
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn revoqctl_of_the_sixth_release_administers_a_current_cluster() -> Result<()> {
     administer(SIXTH, &[SINCE_FIRST, SINCE_SECOND, SINCE_THIRD, SINCE_FOURTH, SINCE_FIFTH, SINCE_SIXTH]).await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn revoqctl_of_the_seventh_release_administers_a_current_cluster() -> Result<()> {
+    let commands =
+        [SINCE_FIRST, SINCE_SECOND, SINCE_THIRD, SINCE_FOURTH, SINCE_FIFTH, SINCE_SIXTH, SINCE_SEVENTH];
+    administer(SEVENTH, &commands).await
 }

@@ -5,17 +5,18 @@ use revoq_credentials::Feature;
 use revoq_local::{Layout, Ports};
 use revoq_tests::external::ExternalAuthority;
 use revoq_tests::process::binary;
-use revoq_tests::released::{FIFTH, FIRST, FOURTH, PREVIOUS, SECOND, SIXTH, THIRD, UnpackedRelease};
+use revoq_tests::released::{FIFTH, FIRST, FOURTH, PREVIOUS, SECOND, SEVENTH, SIXTH, THIRD, UnpackedRelease};
 use revoq_tests::{FleetConfig, MqttTestClient, ProcessFleet, packets, until};
 use serde_json::Value;
 
 use super::commands::{
-    Commands, SINCE_FIFTH, SINCE_FIRST, SINCE_FOURTH, SINCE_SECOND, SINCE_SIXTH, SINCE_THIRD,
+    Commands, SINCE_FIFTH, SINCE_FIRST, SINCE_FOURTH, SINCE_SECOND, SINCE_SEVENTH, SINCE_SIXTH, SINCE_THIRD,
     expect_admission, leaf, populate, words,
 };
 use super::{TIMEOUT, current, start_released};
 use crate::backup::NO_UNKNOWN_BROKERS;
 use crate::backup::epochs::restore_without_log;
+use crate::revoqctl::{json, succeed};
 
 /// Fields with human-readable text, which may be reworded between releases.
 const PROSE_FIELDS: [&str; 1] = ["description"];
@@ -125,28 +126,54 @@ async fn the_data_of_the_second_release_opens_without_loss_and_is_migrated() -> 
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_data_of_the_third_release_opens_without_loss() -> Result<()> {
-    populate_and_upgrade(THIRD, &[SINCE_FIRST, SINCE_SECOND, SINCE_THIRD]).await
+    populate_and_upgrade(THIRD, &[SINCE_FIRST, SINCE_SECOND, SINCE_THIRD]).await.map(drop)
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_data_of_the_fourth_release_opens_without_loss() -> Result<()> {
-    populate_and_upgrade(FOURTH, &[SINCE_FIRST, SINCE_SECOND, SINCE_THIRD, SINCE_FOURTH]).await
+    populate_and_upgrade(FOURTH, &[SINCE_FIRST, SINCE_SECOND, SINCE_THIRD, SINCE_FOURTH]).await.map(drop)
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_data_of_the_fifth_release_opens_without_loss() -> Result<()> {
-    populate_and_upgrade(FIFTH, &[SINCE_FIRST, SINCE_SECOND, SINCE_THIRD, SINCE_FOURTH, SINCE_FIFTH]).await
+    populate_and_upgrade(FIFTH, &[SINCE_FIRST, SINCE_SECOND, SINCE_THIRD, SINCE_FOURTH, SINCE_FIFTH])
+        .await
+        .map(drop)
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_data_of_the_sixth_release_opens_without_loss() -> Result<()> {
     let commands = [SINCE_FIRST, SINCE_SECOND, SINCE_THIRD, SINCE_FOURTH, SINCE_FIFTH, SINCE_SIXTH];
-    populate_and_upgrade(SIXTH, &commands).await
+    populate_and_upgrade(SIXTH, &commands).await.map(drop)
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_data_of_the_seventh_release_opens_without_loss() -> Result<()> {
+    let commands =
+        [SINCE_FIRST, SINCE_SECOND, SINCE_THIRD, SINCE_FOURTH, SINCE_FIFTH, SINCE_SIXTH, SINCE_SEVENTH];
+    let fleet = &populate_and_upgrade(SEVENTH, &commands).await?;
+
+    // No list shows which change holds a suspension, but an undo depends on it.
+    let log = json(fleet, "audit list --all").await?;
+    let mut entries = log["items"].as_array().context("no entries")?.iter();
+    let by_label =
+        entries.rfind(|entry| entry["subject"] == "device default/crane-2").context("no suspension")?;
+    succeed(fleet, &format!("device reactivate --undo {}", by_label["revision"])).await?;
+    for (device, state) in [("crane-1", "suspended"), ("crane-2", "active")] {
+        let shown = json(fleet, &format!("device show {device}")).await?;
+        ensure!(shown["state"] == state, "{shown:#}");
+    }
+    Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_backup_of_the_fifth_release_is_restored_with_its_messages() -> Result<()> {
     back_up_and_restore(FIFTH).await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_backup_of_the_sixth_release_is_restored_with_its_messages() -> Result<()> {
+    back_up_and_restore(SIXTH).await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -173,7 +200,7 @@ async fn back_up_and_restore(commit: &str) -> Result<()> {
     expect_admission(&fleet).await
 }
 
-async fn populate_and_upgrade(commit: &str, commands: &[Commands]) -> Result<()> {
+async fn populate_and_upgrade(commit: &str, commands: &[Commands]) -> Result<ProcessFleet> {
     let release = UnpackedRelease::find(commit)?;
     let fleet = start_released(&release, current(3)).await?;
     fleet.wait_message_log().await?;
@@ -185,7 +212,8 @@ async fn populate_and_upgrade(commit: &str, commands: &[Commands]) -> Result<()>
     })
     .await?;
     upgrade_without_loss(&release, &fleet, commands).await?;
-    expect_queued(&fleet).await
+    expect_queued(&fleet).await?;
+    Ok(fleet)
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

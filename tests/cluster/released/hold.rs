@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use anyhow::{Result, ensure};
 use revoq_credentials::Feature;
-use revoq_tests::released::{FOURTH, PREVIOUS, UnpackedRelease};
+use revoq_tests::released::{BEFORE_LATEST_FEATURE, FOURTH, UnpackedRelease};
 use revoq_tests::{FleetConfig, LeafCertificate, NodeProcess, ProcessFleet, packets, until};
 use tokio::time::sleep;
 
@@ -60,7 +60,7 @@ async fn expect_named(fleet: &ProcessFleet) -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn nodes_without_the_latest_feature_postpone_it_and_exit_once_it_is_in_use() -> Result<()> {
-    let release = UnpackedRelease::find(PREVIOUS)?;
+    let release = UnpackedRelease::find(BEFORE_LATEST_FEATURE)?;
     let binaries = release.binaries(0..1, 1..2);
     let fleet = &ProcessFleet::start(FleetConfig { binaries, ..FleetConfig::sized(1, 2) }).await?;
     let replica = fleet.replica_process(0);

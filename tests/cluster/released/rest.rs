@@ -4,7 +4,7 @@ use anyhow::{Context, Result, ensure};
 use revoq_tests::ProcessFleet;
 use revoq_tests::external::ExternalAuthority;
 use revoq_tests::process::{OutputFollower, run_with};
-use revoq_tests::released::{FIFTH, FOURTH, SECOND, SIXTH, THIRD, UnpackedRelease};
+use revoq_tests::released::{FIFTH, FOURTH, SECOND, SEVENTH, SIXTH, THIRD, UnpackedRelease};
 use serde_json::Value;
 
 use super::commands::words;
@@ -23,25 +23,33 @@ const FOURTH_CALLS: &str = include_str!("fourth_calls.txt");
 const FIFTH_CALLS: &str = include_str!("fifth_calls.txt");
 /// The same for the sixth release.
 const SIXTH_CALLS: &str = include_str!("sixth_calls.txt");
+/// The same for the seventh release. `{latest}` is the revision in the previous response.
+const SEVENTH_CALLS: &str = include_str!("seventh_calls.txt");
 const PARAMETERS: [(&str, &str); 4] =
     [("{name}", "example"), ("{username}", "example"), ("{key}", "stale_grace"), ("{revision}", "1")];
 
 struct ScriptedClient<'a> {
     rest: RestClient<'a>,
     id: String,
+    revision: String,
 }
 
 impl<'a> ScriptedClient<'a> {
     async fn new(release: &UnpackedRelease, fleet: &'a ProcessFleet) -> Result<ScriptedClient<'a>> {
         let token = release.revoqctl_ok(fleet, &words("access create test --role administrator")).await?;
         let link = release.revoqctl_ok(fleet, &["console"]).await?;
-        Ok(ScriptedClient { rest: RestClient::new(fleet, &link, &token)?, id: String::new() })
+        Ok(ScriptedClient {
+            rest: RestClient::new(fleet, &link, &token)?,
+            id: String::new(),
+            revision: String::new(),
+        })
     }
 
     /// Makes a call that must succeed, and returns the status and body. An event stream has no body here.
     async fn call(&mut self, line: &str) -> Result<(u16, Value)> {
         let pem = Value::from(ExternalAuthority::root("Example")?.pem()).to_string();
-        let parameters = PARAMETERS.into_iter().chain([("{id}", &*self.id), ("{pem}", &*pem)]);
+        let variable = [("{id}", &*self.id), ("{latest}", &*self.revision), ("{pem}", &*pem)];
+        let parameters = PARAMETERS.into_iter().chain(variable);
         let line = parameters.fold(line.to_owned(), |line, (name, value)| line.replace(name, value));
         let parts: Vec<_> = line.splitn(3, ' ').collect();
         let mut curl = self.rest.curl(parts[0], parts[1].trim_start_matches('/'));
@@ -62,6 +70,7 @@ impl<'a> ScriptedClient<'a> {
         if let Some(id) = body["items"][0]["id"].as_str() {
             id.clone_into(&mut self.id);
         }
+        self.revision = body["revision"].to_string();
         Ok((head.split(' ').nth(1).context("the response has no status")?.parse()?, body))
     }
 }
@@ -108,6 +117,12 @@ async fn routes_of_the_fifth_release_respond_as_they_did() -> Result<()> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn routes_of_the_sixth_release_respond_as_they_did() -> Result<()> {
     compare(SIXTH, &[CALLS, THIRD_CALLS, FOURTH_CALLS, FIFTH_CALLS, SIXTH_CALLS].concat()).await.map(drop)
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn routes_of_the_seventh_release_respond_as_they_did() -> Result<()> {
+    let calls = [CALLS, THIRD_CALLS, FOURTH_CALLS, FIFTH_CALLS, SIXTH_CALLS, SEVENTH_CALLS];
+    compare(SEVENTH, &calls.concat()).await.map(drop)
 }
 
 /// Makes the calls to a release and to the current binaries. Returns the method and path of the release's

@@ -9,7 +9,7 @@ use async_recursion::async_recursion as boxed;
 use futures_util::future::try_join_all;
 use revoq_tests::external::ExternalAuthority;
 use revoq_tests::process::binary;
-use revoq_tests::released::{PREVIOUS, UnpackedRelease};
+use revoq_tests::released::{ADDS_FEATURE, PREVIOUS, UnpackedRelease};
 use revoq_tests::{FleetConfig, LeafCertificate, MqttTestClient, ProcessFleet, packets, until};
 use tokio::sync::watch;
 use tokio::time::sleep;
@@ -160,7 +160,11 @@ impl MixedCluster {
             self.start_replica(n, binary("revoq-control")?, variables).await?;
         }
         self.restart_broker(1, binary("revoq-broker")?).await?;
-        expect_postponed(&self.fleet, "on hold").await
+        if ADDS_FEATURE {
+            expect_postponed(&self.fleet, "on hold").await
+        } else {
+            expect_final(&self.fleet).await
+        }
     }
 
     async fn roll_back(&self) -> Result<()> {

@@ -1,6 +1,6 @@
 //! Upgrades in which every process is stopped, and the safeguards of the migration to format 4.
 
-use revoq_tests::released::{FIFTH, FIRST, SECOND, SIXTH, THIRD};
+use revoq_tests::released::{FIFTH, FIRST, SECOND, SEVENTH, SIXTH, THIRD};
 use serde_json::Value;
 
 use super::*;
@@ -71,7 +71,7 @@ async fn reapply_log(commit: &str) -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_log_of_a_killed_replica_of_each_release_results_in_the_same_digest() -> Result<()> {
-    for commit in [FIRST, SECOND, THIRD, FOURTH, FIFTH, SIXTH] {
+    for commit in [FIRST, SECOND, THIRD, FOURTH, FIFTH, SIXTH, SEVENTH] {
         reapply_log(commit).await.context(commit)?;
     }
     Ok(())
