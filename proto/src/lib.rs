@@ -12,18 +12,15 @@
 //! - [`repeat`]: error metadata for a repeated state transition.
 //! - [`secret`]: authentication with a shared secret.
 //!
-//! [`pem`] and [`scram`] come from `revoq-credentials`, and [`memory`] and [`open_files`] from `revoq-resources`. Their
-//! paths in this crate are released, and remain available.
+//! [`pem`] and [`scram`] come from `revoq-credentials`, and [`memory`] and [`open_files`] from `revoq-resources`.
 //!
 //! The default feature `grpc` provides the generated clients and servers, and the modules `client`, `codec`,
 //! `context`, `repeat` and `secret`. Without it, the crate does not depend on tonic.
 //!
 //! # Compatibility
 //!
-//! The Rust types for the messages, enums and services of release 0.5.0 never grow, so they lack the fields that are numbered
-//! from 1000. Later ones can gain fields, variants and methods in any
-//! release. Build such a message with `..Default::default()`, match it with `..` and such an enum with `_`, and do not
-//! implement the server trait of such a service.
+//! This crate's Rust API can change in any release. In [`v1`], the messages of release 0.5.0 lack the fields that are
+//! numbered from 1000.
 
 pub mod backup;
 #[doc(hidden)]
