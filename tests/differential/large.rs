@@ -7,6 +7,8 @@ use rand::{RngExt as _, SeedableRng as _};
 use crate::script::{LONG_S, MqttTestScript, OVERLAPPING_TOPICS, POOLED_TOPIC};
 
 const GROUPS_MAX: usize = 300;
+/// The limit of shared subscriptions in one session.
+const GROUPS_PER_MEMBER_MAX: usize = 100;
 /// The cost of `sync` grows with the square of the number of clients.
 const MEMBERS_MAX: usize = 40;
 /// Concurrent scripts share the limit of 256 filter shapes in the persistent sessions of a tenant.
@@ -43,12 +45,16 @@ struct LargeScript {
 impl LargeScript {
     fn groups(&mut self, groups_max: usize, members_max: usize) {
         let groups = self.count(groups_max);
-        let members = self.count(members_max);
+        let members = self.count(members_max).max(groups.div_ceil(GROUPS_PER_MEMBER_MAX - 1));
         for member in 0..members {
             let client = format!("member{member}");
             self.connect(&client);
+            let is_assigned = |group: &usize| *group == 1 || group % members == member;
+            let mut room = GROUPS_PER_MEMBER_MAX - (1..=groups).filter(is_assigned).count();
             for group in 1..=groups {
-                if group == 1 || group % members == member || self.random.random_bool(0.2) {
+                let is_extra = !is_assigned(&group) && room > 0 && self.random.random_bool(0.2);
+                room -= usize::from(is_extra);
+                if is_assigned(&group) || is_extra {
                     self.subscribe(&client, &format!("$share/group{group}/{POOLED_TOPIC}"), group);
                 }
             }

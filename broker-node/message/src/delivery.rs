@@ -157,12 +157,13 @@ impl Delivery {
     /// the highest QoS ([MQTT-3.3.4-2]) and all subscription identifiers ([MQTT-3.3.4-4]).
     #[inline]
     pub fn merge(&mut self, terms: &SubscriptionParameters, own: bool) {
-        if let Some(other) = Delivery::new(&self.message, terms, own) {
-            self.qos = self.qos.max(other.qos);
-            self.retain |= other.retain;
-            if let Some(extras) = other.extras {
-                self.extras.get_or_insert_default().subscription_ids.extend(extras.subscription_ids);
-            }
+        if own && terms.options.no_local {
+            return;
+        }
+        self.qos = self.qos.max(self.message.qos().min(terms.options.qos));
+        self.retain |= self.message.retain() && terms.options.retain_as_published;
+        if let Some(id) = terms.id {
+            self.extras.get_or_insert_default().subscription_ids.push(id);
         }
     }
 

@@ -62,6 +62,9 @@ pub enum Error {
     /// The client published to a topic with too many levels.
     #[error("more than {0} topic levels")]
     TopicTooDeep(usize),
+    /// The client sent a SUBSCRIBE or UNSUBSCRIBE with far more filters than a session can have.
+    #[error("more than {0} topic filters in one packet; send them in several packets")]
+    TooManyFilters(usize),
     /// The client published a QoS 0 payload that is declared as UTF-8 but is not valid UTF-8.
     #[error("the payload is not UTF-8")]
     PayloadFormat,
@@ -119,7 +122,7 @@ impl Error {
             Error::RetainNotSupported => ReasonCode::RetainNotSupported,
             Error::TopicTooDeep(_) => ReasonCode::TopicNameInvalid,
             Error::PayloadFormat => ReasonCode::PayloadFormatInvalid,
-            Error::QueueFull { .. } => ReasonCode::QuotaExceeded,
+            Error::QueueFull { .. } | Error::TooManyFilters(_) => ReasonCode::QuotaExceeded,
             Error::ClientPacketSize { .. } => ReasonCode::PacketTooLarge,
             Error::Driver(_) | Error::Encode(_) => ReasonCode::ImplementationSpecificError,
         }

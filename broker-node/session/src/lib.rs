@@ -12,6 +12,7 @@ mod budget;
 mod capture;
 mod config;
 mod error;
+mod filters;
 mod maps;
 mod outbound;
 mod output;

@@ -45,7 +45,7 @@ pub struct LimitCounters {
     pub paused: u64,
     /// Those of the pauses that waited for a [turn](crate::PublishTurns).
     pub paused_for_turn: u64,
-    /// Filters rejected because the session has too many, or because they have too many levels.
+    /// Filters rejected because the session or their packet has too many, or because they have too many levels.
     pub filters_refused: u64,
 }
 

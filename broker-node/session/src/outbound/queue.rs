@@ -8,6 +8,8 @@ use crate::{Config, Delivery, MonotonicMillis, QueuedMemoryTracker};
 
 /// The capacity to which a queue shrinks when it is empty.
 const IDLE_CAPACITY: usize = 32;
+/// The number of messages per millisecond that are checked for expiry, on average, while a queue stays full.
+const EXPIRY_CHECKS_PER_MS: usize = 100;
 
 /// Messages that are waiting for the send window or for room in the write buffer.
 ///
@@ -25,6 +27,8 @@ pub(crate) struct OutboundQueue {
     next: u64,
     /// Whether a QoS 1 or 2 message may have an expiry interval. If not, a full queue skips the expiry scan.
     may_expire: bool,
+    /// The earliest time of the next expiry scan.
+    scan_at: MonotonicMillis,
     /// Whether `at_least_once` may hold a downgraded message. If not, a reservation skips the scan for one.
     may_be_downgraded: bool,
 }
@@ -33,6 +37,8 @@ pub(crate) struct OutboundQueue {
 #[derive(Debug, Default)]
 struct QueueUsage {
     bytes: usize,
+    /// The part of `bytes` that is queued at QoS 1 or 2.
+    guaranteed_bytes: usize,
     /// The backlog to which the messages are charged. `None` while the client is offline.
     backlog: Option<QueuedMemoryTracker>,
 }
@@ -40,7 +46,9 @@ struct QueueUsage {
 impl QueueUsage {
     #[inline]
     fn add(&mut self, delivery: &Delivery) {
-        self.bytes += delivery.message().size();
+        let size = delivery.message().size();
+        self.bytes += size;
+        self.guaranteed_bytes += if delivery.qos() > QoS::AtMostOnce { size } else { 0 };
         if let Some(backlog) = &self.backlog {
             backlog.charge(delivery.message());
         }
@@ -48,7 +56,9 @@ impl QueueUsage {
 
     #[inline]
     fn remove(&mut self, delivery: &Delivery) {
-        self.bytes -= delivery.message().size();
+        let size = delivery.message().size();
+        self.bytes -= size;
+        self.guaranteed_bytes -= if delivery.qos() > QoS::AtMostOnce { size } else { 0 };
         if let Some(backlog) = &self.backlog {
             backlog.release(delivery.message());
         }
@@ -147,12 +157,14 @@ impl OutboundQueue {
         while self.drop_oldest() {}
     }
 
-    /// Drops expired messages ([MQTT-3.3.2-5]), and returns their number.
+    /// Drops expired messages ([MQTT-3.3.2-5]), and returns their number. Does nothing if a long queue was scanned
+    /// recently, because otherwise each message that finds it full would cost a scan.
     pub(crate) fn drop_expired(&mut self, now: MonotonicMillis) -> usize {
-        if !std::mem::take(&mut self.may_expire) {
+        if now < self.scan_at || !std::mem::take(&mut self.may_expire) {
             return 0;
         }
         let before = self.guaranteed();
+        self.scan_at = now + (before / EXPIRY_CHECKS_PER_MS) as u64;
         let mut may_stay = |QueuedDelivery { delivery, .. }: &QueuedDelivery| {
             if delivery.message().is_expired(now) {
                 self.usage.remove(delivery);
@@ -189,12 +201,8 @@ impl OutboundQueue {
         if !config.backlog.has_room_for_stored() {
             return false;
         }
-        if self.has_room(size, config) {
-            return true;
-        }
-        let dropped: usize = self.at_most_once.iter().map(|queued| queued.delivery.message().size()).sum();
         self.guaranteed() < config.queue_max
-            && (self.usage.bytes - dropped).saturating_add(size) <= config.queue_bytes_max
+            && self.usage.guaranteed_bytes.saturating_add(size) <= config.queue_bytes_max
     }
 
     /// Whether the queue would be at most half full with this message, and the node is not short of memory.

@@ -290,7 +290,7 @@ impl AdmissionCandidate {
             will: self.will.and_then(|will| map_will(&core.outbound.topic_maps, will)),
             will_delay_s: self.will_delay_s,
             acks: state.acks,
-            subscriptions: state.subscriptions,
+            subscriptions: state.subscriptions.into(),
             streams_opened: state.streams_opened,
             ..ConnectedState::new(self.version, assigned.unwrap_or(self.client_id), core.now)
         }

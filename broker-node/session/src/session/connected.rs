@@ -1,9 +1,8 @@
 //! The connected state: timers and packet dispatch.
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use revoq_mqtt::{Ack, ClientId, Disconnect, Packet, PacketType, ReasonCode, TopicFilter, Version};
+use revoq_mqtt::{Ack, ClientId, Disconnect, Packet, PacketType, ReasonCode, Version};
 
 use super::SessionCore;
 use super::authenticate::EnhancedAuthState;
@@ -12,6 +11,7 @@ use super::subscribe::PendingSubscriptionRequests;
 use super::throttle::Throttle;
 use crate::acks::AckQueue;
 use crate::aliases::InboundAliases;
+use crate::filters::SessionFilters;
 use crate::{CloseCause, Config, Error, Message, MonotonicMillis};
 
 #[derive(Debug)]
@@ -41,7 +41,7 @@ pub(super) struct ConnectedState {
     /// Allocated only for a client with a publish rate.
     pub(super) throttle: Option<Box<Throttle>>,
     pub(super) requests: PendingSubscriptionRequests,
-    pub(super) subscriptions: BTreeSet<TopicFilter>,
+    pub(super) subscriptions: SessionFilters,
     /// Allocated when the first data stream opens.
     pub(super) streams: Option<Box<DataStreams>>,
     /// The number of data streams opened in the session so far.
@@ -67,7 +67,7 @@ impl ConnectedState {
             acks: AckQueue::default(),
             throttle: None,
             requests: PendingSubscriptionRequests::default(),
-            subscriptions: BTreeSet::new(),
+            subscriptions: SessionFilters::default(),
             streams: None,
             streams_opened: 0,
         }

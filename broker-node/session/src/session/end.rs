@@ -37,7 +37,7 @@ impl ConnectedState {
         Box::new(SessionState {
             expiry_s: self.session_expiry_s,
             streams_opened: self.streams_opened,
-            subscriptions: self.subscriptions,
+            subscriptions: self.subscriptions.into(),
             acks: self.acks,
             stream_acks,
             in_flight,

@@ -19,6 +19,7 @@ use revoq_mqtt::{
     PACKET_SIZE_MAX, PacketId, PacketType, Peek, ReasonCode, TopicFilter, Version, decode, peek,
 };
 
+use crate::filters::check_filter_count;
 use crate::outbound::OutboundState;
 use crate::{
     AdmissionDecision, CloseCause, CloseReason, Config, Delivery, Error, LimitCounters, Message,
@@ -510,7 +511,7 @@ impl Session {
             ConnectionState::Connected(connected) => Some(connected),
             _ => None,
         };
-        connected.into_iter().flat_map(|connected| &connected.subscriptions)
+        connected.into_iter().flat_map(|connected| connected.subscriptions.iter())
     }
 
     /// Returns the counters accumulated since the last call, and resets them.
@@ -600,6 +601,10 @@ impl Session {
             }
             ConnectionState::Connected(connected) => {
                 let bytes = frame.len();
+                if let Err(error) = check_filter_count(&frame, connected.version, &self.core.config) {
+                    self.core.outbound.count_refused_filter();
+                    return Err(CloseCause::Failed(error));
+                }
                 let packet =
                     decode(frame, connected.version).map_err(|error| CloseCause::Failed(error.into()))?;
                 connected.check_allowed_on_stream(&packet)?;

@@ -78,8 +78,8 @@ impl ConnectedState {
         let mut outcomes = Vec::with_capacity(subscriptions.len());
         let mut filters = Vec::with_capacity(subscriptions.len());
         for Subscription { filter, mut options } in subscriptions {
-            if let Some(reason) = self.rejection_reason(&filter, subscription_id.is_some(), &core.config) {
-                if matches!(reason, ReasonCode::QuotaExceeded | ReasonCode::TopicFilterInvalid) {
+            if let Some(reason) = rejection_reason(&filter, subscription_id.is_some(), &core.config) {
+                if reason == ReasonCode::TopicFilterInvalid {
                     core.outbound.count_refused_filter();
                 }
                 outcomes.push(SubscribeFilterOutcome::Refused(reason));
@@ -93,8 +93,12 @@ impl ConnectedState {
                     continue;
                 }
             };
-            let fresh = self.subscriptions.insert(filter.clone()).then(|| filter.clone());
-            outcomes.push(SubscribeFilterOutcome::Delegated { fresh });
+            let Some(is_new) = self.subscriptions.try_insert(&filter, &core.config) else {
+                core.outbound.count_refused_filter();
+                outcomes.push(SubscribeFilterOutcome::Refused(ReasonCode::QuotaExceeded));
+                continue;
+            };
+            outcomes.push(SubscribeFilterOutcome::Delegated { fresh: is_new.then(|| filter.clone()) });
             options.qos = options.qos.min(core.config.qos_max);
             options.retain_as_published |= self.is_bridge;
             // No Local is undefined for shared subscriptions ([MQTT-3.8.3-4]).
@@ -169,24 +173,6 @@ impl ConnectedState {
         }
     }
 
-    /// Returns the reason to reject a filter without consulting the driver, if any.
-    fn rejection_reason(&self, filter: &TopicFilter, has_id: bool, config: &Config) -> Option<ReasonCode> {
-        if has_id && !config.subscription_id_available {
-            return Some(ReasonCode::SubscriptionIdentifiersNotSupported);
-        }
-        if filter.has_wildcard() && !config.wildcard_subscription_available {
-            return Some(ReasonCode::WildcardSubscriptionsNotSupported);
-        }
-        if filter.is_shared() && !config.shared_subscription_available {
-            return Some(ReasonCode::SharedSubscriptionsNotSupported);
-        }
-        if filter.levels().count() > config.topic_levels_max {
-            return Some(ReasonCode::TopicFilterInvalid);
-        }
-        let full = self.subscriptions.len() >= config.subscriptions_max;
-        (full && !self.subscriptions.contains(filter)).then_some(ReasonCode::QuotaExceeded)
-    }
-
     /// Merges the session's own rejections and the driver's results into one SUBACK.
     fn send_suback(
         &mut self,
@@ -213,4 +199,18 @@ impl ConnectedState {
         let properties = AckProperties::default();
         core.outbound.write_response(&Packet::SubAck(SubAck { packet_id, reasons, properties }))
     }
+}
+
+/// Returns the reason to reject a filter without consulting the driver, if any.
+fn rejection_reason(filter: &TopicFilter, has_id: bool, config: &Config) -> Option<ReasonCode> {
+    if has_id && !config.subscription_id_available {
+        return Some(ReasonCode::SubscriptionIdentifiersNotSupported);
+    }
+    if filter.has_wildcard() && !config.wildcard_subscription_available {
+        return Some(ReasonCode::WildcardSubscriptionsNotSupported);
+    }
+    if filter.is_shared() && !config.shared_subscription_available {
+        return Some(ReasonCode::SharedSubscriptionsNotSupported);
+    }
+    (filter.levels().count() > config.topic_levels_max).then_some(ReasonCode::TopicFilterInvalid)
 }

@@ -215,6 +215,7 @@ fn each_error_has_its_reason_code() {
         (Error::QosNotSupported { maximum: QoS::AtLeastOnce }, ReasonCode::QosNotSupported),
         (Error::RetainNotSupported, ReasonCode::RetainNotSupported),
         (Error::TopicTooDeep(1), ReasonCode::TopicNameInvalid),
+        (Error::TooManyFilters(1), ReasonCode::QuotaExceeded),
         (Error::SubscriptionIdFromClient, ReasonCode::ProtocolError),
         (Error::SessionExpirySet, ReasonCode::ProtocolError),
         (Error::QueueFull { messages: 1, bytes: 1 }, ReasonCode::QuotaExceeded),

@@ -2,6 +2,7 @@
 //! input.
 
 mod budget;
+mod cost;
 mod cuts;
 mod driver;
 mod faults;
