@@ -63,9 +63,14 @@ impl<R, S> EffectQueue<R, S> {
             self.kind = kind;
             return Some(request);
         }
+        self.enqueue(kind, size, request);
+        None
+    }
+
+    /// Queues a request even if it could start now.
+    pub fn enqueue(&mut self, kind: EffectKind, size: usize, request: R) {
         self.bytes += size;
         self.waiting.push_back((kind, size, request));
-        None
     }
 
     /// Returns the next queued request, if it may start now.

@@ -23,4 +23,10 @@ pub use effects::{EffectKind, EffectQueue};
 pub use merger::{DeliverySink, SnapshotMerger};
 pub use progress::{Checkpoint, SnapshotProgress};
 pub use snapshot::{FilterPage, RequestId, RetainedSource, SnapshotPage, SnapshotRead};
-pub use subscription::{Subscription, retained_position, retained_position_guard};
+pub use subscription::{Subscription, SubscriptionList, retained_position, retained_position_guard};
+#[cfg(test)]
+use tests::count_steps;
+
+/// Counts the subscriptions and cursors that an operation visits, for the tests of its cost.
+#[cfg(not(test))]
+fn count_steps(_: usize) {}

@@ -12,7 +12,7 @@
 //! If the log is unavailable, or too many live messages are held, they *overtake* the snapshot. The snapshot
 //! then omits the topics on which the client has received a live message.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use revoq_message::{Delivery, StreamId, SubscriptionParameters};
 use revoq_message_log::Position;
@@ -21,8 +21,11 @@ use revoq_routing::stable_hash;
 use revoq_session::{Config, QueuedMemoryTracker};
 
 use crate::snapshot::{FilterCursor, Snapshot, SnapshotPhase};
-use crate::subscription::{self, retained_position, was_subscribed};
-use crate::{RequestId, RetainedSource, SnapshotPage, SnapshotProgress, SnapshotRead, Subscription};
+use crate::subscription::{retained_position, was_subscribed};
+use crate::{
+    RequestId, RetainedSource, SnapshotPage, SnapshotProgress, SnapshotRead, Subscription, SubscriptionList,
+    count_steps,
+};
 
 /// The maximum number of topics that are remembered for overtaken snapshots. The snapshots are then read
 /// again from the current state, and the topics are forgotten.
@@ -93,7 +96,8 @@ impl HeldMessages {
 }
 
 impl SnapshotMerger {
-    /// Starts a request. All of its filters are on one stream.
+    /// Starts a request. All of its filters are on one stream. Some steps take time for each pair of them, so
+    /// the driver divides a large SUBSCRIBE into several requests.
     pub fn begin_request(&mut self) -> RequestId {
         self.last_request.0 += 1;
         self.last_request
@@ -139,26 +143,34 @@ impl SnapshotMerger {
         snapshot
     }
 
-    /// Stops the snapshots of a filter that the client has removed.
-    pub fn remove(&mut self, filter: &TopicFilter) {
-        self.remove_from(filter, |_, _| true);
-    }
-
-    /// Stops the acknowledged snapshots of a filter whose retained messages are requested again, unless they
-    /// have been read completely.
-    pub fn restart(&mut self, filter: &TopicFilter) {
-        self.remove_from(filter, |phase, cursor| phase == SnapshotPhase::Delivering && !cursor.is_read);
-    }
-
-    fn remove_from(
-        &mut self,
-        filter: &TopicFilter,
-        is_selected: impl Fn(SnapshotPhase, &FilterCursor) -> bool,
-    ) {
-        for Snapshot { cursors, phase, .. } in &mut self.snapshots {
-            cursors.retain(|cursor| cursor.filter != *filter || !is_selected(*phase, cursor));
+    /// Stops the snapshots of filters that the client has removed.
+    pub fn remove<'a>(&mut self, filters: impl IntoIterator<Item = &'a TopicFilter>) {
+        let filters = BTreeSet::from_iter(filters);
+        if filters.is_empty() {
+            return;
         }
-        self.progress.forget(filter);
+        for snapshot in &mut self.snapshots {
+            count_steps(snapshot.cursors.len());
+            snapshot.cursors.retain(|cursor| !filters.contains(&cursor.filter));
+        }
+        self.progress.forget(&filters);
+        self.merge_empty();
+    }
+
+    /// Stops the acknowledged snapshots of filters whose retained messages are requested again, unless they
+    /// have been read completely.
+    pub fn restart<'a>(&mut self, filters: impl IntoIterator<Item = &'a TopicFilter>) {
+        let filters = BTreeSet::from_iter(filters);
+        if filters.is_empty() {
+            return;
+        }
+        for snapshot in
+            self.snapshots.iter_mut().filter(|snapshot| snapshot.phase == SnapshotPhase::Delivering)
+        {
+            count_steps(snapshot.cursors.len());
+            snapshot.cursors.retain(|cursor| cursor.is_read || !filters.contains(&cursor.filter));
+        }
+        self.progress.forget(&filters);
         self.merge_empty();
     }
 
@@ -204,9 +216,8 @@ impl SnapshotMerger {
         }
     }
 
-    /// Returns whether SUBACK may be sent now, and if so lets the request's messages follow it. After that,
-    /// no message that is published can be part of the snapshot.
-    pub fn acknowledge(&mut self, request: RequestId) -> bool {
+    /// Returns whether the request's snapshot is fixed: no message that is published from now on can be part of it.
+    pub fn settle(&mut self, request: RequestId) -> bool {
         let is_fixed = |snapshot: &Snapshot| {
             snapshot.at.is_some() || snapshot.is_overtaken || snapshot.cursors.is_empty()
         };
@@ -214,9 +225,18 @@ impl SnapshotMerger {
             return false;
         }
         for snapshot in self.of_request(request) {
-            snapshot.phase = SnapshotPhase::Delivering;
             snapshot.cursors.retain(|cursor| !cursor.is_read || cursor.is_recorded);
         }
+        true
+    }
+
+    /// Returns whether SUBACK may be sent now, because the request is [settled](SnapshotMerger::settle). If so,
+    /// lets the request's messages follow it.
+    pub fn acknowledge(&mut self, request: RequestId) -> bool {
+        if !self.settle(request) {
+            return false;
+        }
+        self.of_request(request).for_each(|snapshot| snapshot.phase = SnapshotPhase::Delivering);
         self.merge_empty();
         true
     }
@@ -241,7 +261,7 @@ impl SnapshotMerger {
         &mut self,
         read: &SnapshotRead,
         page: SnapshotPage,
-        subscriptions: &mut [Subscription],
+        subscriptions: &mut SubscriptionList,
     ) {
         let is_from_log = read.source == RetainedSource::Log;
         self.is_reading_log &= !is_from_log;
@@ -252,7 +272,7 @@ impl SnapshotMerger {
             |snapshot: &Snapshot| snapshot.request == read.request && snapshot.is_from_log() == is_from_log;
         let Some(index) = self.snapshots.iter().position(is_read) else { return };
         let ahead = self.snapshots[..index].iter().flat_map(|snapshot| &snapshot.cursors);
-        let loaded = ahead.flat_map(|cursor| &cursor.loaded);
+        let loaded = ahead.inspect(|_| count_steps(1)).flat_map(|cursor| &cursor.loaded);
         let is_far_ahead =
             loaded.map(|message| QueuedMemoryTracker::unshared_cost(1, message.size())).sum::<usize>()
                 > LOADED_BYTES_MAX;
@@ -264,7 +284,7 @@ impl SnapshotMerger {
             snapshot.unload();
         }
         if is_first && is_from_log && !snapshot.is_overtaken {
-            subscription::start(subscriptions, |request| request == read.request, at);
+            snapshot.cursors.iter().for_each(|cursor| subscriptions.start(&cursor.filter, read.request, at));
             self.latest_start = self.latest_start.max(at);
             self.separate_earlier(index, at, subscriptions);
         }
@@ -400,8 +420,8 @@ impl SnapshotMerger {
     }
 
     /// Stops waiting for the current snapshots. Returns the held messages, which must be delivered now.
-    pub fn overtake(&mut self, subscriptions: &mut [Subscription]) -> Vec<Delivery> {
-        subscription::start(subscriptions, |_| true, Position::START);
+    pub fn overtake(&mut self, subscriptions: &mut SubscriptionList) -> Vec<Delivery> {
+        subscriptions.start_all();
         let mut released = Vec::new();
         for snapshot in &mut self.snapshots {
             snapshot.is_overtaken = true;

@@ -4,7 +4,7 @@
 //! the next connection continues the snapshot. The cursor passes a message once the client has acknowledged
 //! it, or once the log has a copy from which to resend it.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use revoq_message::Delivery;
 use revoq_message_log::Position;
@@ -109,10 +109,10 @@ impl SnapshotProgress {
         }
     }
 
-    /// Reports no more checkpoints for the messages that a filter has delivered so far.
-    pub(crate) fn forget(&mut self, filter: &TopicFilter) {
+    /// Reports no more checkpoints for the messages that these filters have delivered so far.
+    pub(crate) fn forget(&mut self, filters: &BTreeSet<&TopicFilter>) {
         self.marks.retain(|_, mark| {
-            mark.checkpoint.take_if(|checkpoint| checkpoint.filter == *filter);
+            mark.checkpoint.take_if(|checkpoint| filters.contains(&checkpoint.filter));
             mark.checkpoint.is_some() || !mark.is_finished()
         });
     }
@@ -151,9 +151,10 @@ impl SnapshotProgress {
         });
         // A session that ends releases the identifiers of unsent QoS 2 messages. The cursor has passed these
         // messages, so the next connection must send them from their copies.
-        progress.completed.retain(|completed| {
-            !self.marks.values().any(|mark| matches!(mark.state, MarkState::Copied(id) if id == *completed))
-        });
+        if !progress.completed.is_empty() {
+            let copied: BTreeSet<PacketId> = self.marks.values().filter_map(Mark::copied).collect();
+            progress.completed.retain(|completed| !copied.contains(completed));
+        }
     }
 
     /// Whether [`SnapshotProgress::take_checkpoints`] has anything to return.
@@ -188,6 +189,10 @@ impl SnapshotProgress {
 impl Mark {
     fn is_finished(&self) -> bool {
         matches!(self.state, MarkState::Finished)
+    }
+
+    fn copied(&self) -> Option<PacketId> {
+        if let MarkState::Copied(packet_id) = self.state { Some(packet_id) } else { None }
     }
 
     fn filter(&self) -> Option<&TopicFilter> {

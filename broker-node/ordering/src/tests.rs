@@ -1,5 +1,6 @@
 //! Tests of the merger and the progress of its snapshots. The simulation covers them under failures.
 
+use std::cell::Cell;
 use std::sync::Arc;
 
 use revoq_message_log::Position;
@@ -8,11 +9,19 @@ use revoq_session::{Config, Delivery, DeliveryProgress, Message, MonotonicMillis
 
 use super::*;
 
+thread_local! {
+    static STEPS: Cell<usize> = const { Cell::new(0) };
+}
+
+pub(crate) fn count_steps(steps: usize) {
+    STEPS.set(STEPS.get() + steps);
+}
+
 /// A merger with one client, whose subscriptions all have the filter `#`.
 #[derive(Default)]
 struct TestClient {
     merger: SnapshotMerger,
-    subscriptions: Vec<Subscription>,
+    subscriptions: SubscriptionList,
     config: Config,
     session: TestSession,
 }
@@ -70,7 +79,7 @@ fn stored(topic: &str, position: u64) -> (Position, Arc<Message>) {
 impl TestClient {
     fn subscribe(&mut self) -> RequestId {
         let request = self.merger.begin_request();
-        self.merger.restart(&filter());
+        self.merger.restart([&filter()]);
         self.merger.add(RetainedSource::Log, filter(), terms());
         if self.subscriptions.is_empty() {
             self.subscriptions.push(Subscription::new(filter(), terms(), Some(request)));
@@ -241,4 +250,72 @@ fn a_page_behind_the_queue_holds_no_memory_and_keeps_its_place() {
     client.merger.admit(deferred);
     client.page(vec![stored("a", 9)], None);
     assert_eq!(client.received(), "a=9 b=11");
+}
+
+impl TestClient {
+    /// Handles a SUBSCRIBE that no retained message matches, in requests of 100 filters.
+    fn subscribe_to_all(&mut self, filters: &[TopicFilter]) {
+        let mut requests = Vec::new();
+        for part in filters.chunks(100) {
+            let request = self.merger.begin_request();
+            self.merger.restart(part);
+            for filter in part {
+                self.merger.add(RetainedSource::Log, filter.clone(), terms());
+                if self.subscriptions.replace_terms(filter, terms()).is_none() {
+                    self.subscriptions.push(Subscription::new(filter.clone(), terms(), Some(request)));
+                }
+            }
+            requests.push(request);
+        }
+        for request in &requests {
+            self.merger.begin_reading(*request);
+            assert!(!self.merger.settle(*request));
+            let read = self.merger.next_read().expect("a page is needed");
+            let empty = |filter: &TopicFilter| FilterPage {
+                filter: filter.clone(),
+                messages: Vec::new(),
+                next: None,
+            };
+            let page = SnapshotPage { at: Position(10), filters: read.filters.iter().map(empty).collect() };
+            self.merger.handle_page(&read, page, &mut self.subscriptions);
+            assert!(self.merger.settle(*request));
+        }
+        assert!(requests.into_iter().all(|request| self.merger.acknowledge(request)));
+        assert!(self.merger.is_empty());
+    }
+}
+
+#[test]
+fn subscribing_and_unsubscribing_take_steps_in_proportion_to_the_filters() {
+    let steps = |count: usize, distinct: usize| {
+        let filters: Vec<TopicFilter> =
+            (0..count).map(|n| (n % distinct).to_string().parse().expect("a filter")).collect();
+        let mut client = TestClient::default();
+        STEPS.set(0);
+        client.subscribe_to_all(&filters);
+        client.subscribe_to_all(&filters);
+        assert_eq!(client.subscriptions.len(), distinct);
+        for part in filters.chunks(100) {
+            for filter in part {
+                assert!(client.subscriptions.remove(filter).is_none_or(|removed| removed.filter == *filter));
+            }
+            client.merger.remove(part);
+        }
+        assert!(client.subscriptions.is_empty());
+        STEPS.get()
+    };
+    assert!(steps(10_000, 1) <= 11 * steps(1_000, 1), "one filter, repeated");
+    assert!(steps(10_000, 10_000) <= 11 * steps(1_000, 1_000), "distinct filters");
+}
+
+#[test]
+fn the_messages_of_a_settled_request_wait_for_its_acknowledgement() {
+    let mut client = TestClient::default();
+    let request = client.subscribe();
+    client.page(vec![stored("a", 1)], None);
+    assert!(client.merger.settle(request));
+    client.live("a", 11);
+    assert_eq!(client.received(), "");
+    assert!(client.merger.acknowledge(request));
+    assert_eq!(client.received(), "a=1 a=11");
 }

@@ -1,9 +1,10 @@
 //! Shared subscriptions (MQTT 5.0 section 4.8.2): groups and member selection.
 
+use std::collections::BTreeMap;
 use std::hash::Hash;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use revoq_mqtt::{Topic, TopicFilter};
+use revoq_mqtt::{Topic, TopicFilter, matches};
 
 use crate::SubscriptionTable;
 use crate::hash::{HashSeeds, SeededMap};
@@ -20,6 +21,8 @@ pub struct SharedSubscriptions<T, O> {
     table: SubscriptionTable<usize, ()>,
     /// Index into `groups`, keyed by the full filter.
     indexes: SeededMap<TopicFilter, usize>,
+    /// The filter of each group without its prefix, by the group's id and index. Ids may collide.
+    by_id: BTreeMap<(u64, usize), TopicFilter>,
     groups: Vec<LocalSharedGroup<T, O>>,
     /// Unused indexes in `groups`.
     free: Vec<usize>,
@@ -48,6 +51,7 @@ impl<T, O> SharedSubscriptions<T, O> {
             strategy,
             table: SubscriptionTable::new(keys),
             indexes: SeededMap::with_hasher(keys.hasher()),
+            by_id: BTreeMap::new(),
             groups: Vec::new(),
             free: Vec::new(),
             members: 0,
@@ -93,7 +97,9 @@ impl<T: Copy + Eq + Hash, O: Clone> SharedSubscriptions<T, O> {
                         self.groups.len() - 1
                     }
                 };
-                self.indexes.insert(filter.detached(), index);
+                let filter = filter.detached();
+                self.by_id.extend(filter.inner().map(|inner| ((self.groups[index].id, index), inner)));
+                self.indexes.insert(filter, index);
                 self.table.subscribe(&inner, index, ());
                 index
             }
@@ -110,6 +116,7 @@ impl<T: Copy + Eq + Hash, O: Clone> SharedSubscriptions<T, O> {
         let removed = group.leave(target);
         self.members -= usize::from(removed);
         if group.members.is_empty() {
+            self.by_id.remove(&(group.id, index));
             *group = LocalSharedGroup::new(0);
             self.indexes.remove(filter);
             self.free.push(index);
@@ -153,6 +160,24 @@ impl<T: Copy + Eq + Hash, O: Clone> SharedSubscriptions<T, O> {
             taken += usize::from(is_selected(group.id) && group.offer(self.strategy, key, take));
         });
         taken
+    }
+
+    /// Like [`offer`](Self::offer), for the group with this id. The other groups add nothing to its cost. Returns
+    /// whether a member accepted the message.
+    pub fn offer_to(
+        &self,
+        id: u64,
+        topic: &Topic,
+        selection: MemberSelectionInput,
+        mut take: impl FnMut(u64, T, &O, bool) -> bool,
+    ) -> bool {
+        let key = self.strategy.key(topic, selection);
+        let mut is_taken = false;
+        for ((_, index), filter) in self.by_id.range((id, 0)..=(id, usize::MAX)) {
+            let take = |target, options: &O, second_pass| take(id, target, options, second_pass);
+            is_taken |= matches(filter, topic) && self.groups[*index].offer(self.strategy, key, take);
+        }
+        is_taken
     }
 }
 

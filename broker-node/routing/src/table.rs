@@ -62,9 +62,11 @@ impl<T: Copy + Eq + Hash, O: Clone> SubscriptionTable<T, O> {
     /// subscriptions is reported once per matching filter (3.3.4).
     ///
     /// Filters that start with a wildcard do not match topics that start with `$` ([MQTT-4.7.2-1]).
-    pub fn matches(&self, topic: &Topic, mut each: impl FnMut(T, &O)) {
+    ///
+    /// Returns the cost of the search: the number of levels of wildcard filters that it has visited.
+    pub fn matches(&self, topic: &Topic, mut each: impl FnMut(T, &O)) -> usize {
         self.exact.matches(topic.as_bytes(), &mut each);
-        self.wildcard.matches(topic, each);
+        self.wildcard.matches(topic, each)
     }
 
     /// Returns the number of subscriptions, that is, of (filter, target) pairs.

@@ -112,8 +112,8 @@ impl<T: Copy + Eq + Hash, O> FilterTrie<T, O> {
     }
 
     /// Visits every path that matches the topic, literal levels first. Unvisited `+` branches go on an
-    /// explicit stack.
-    pub(crate) fn matches(&self, topic: &Topic, mut each: impl FnMut(T, &O)) {
+    /// explicit stack. Returns the number of nodes visited.
+    pub(crate) fn matches(&self, topic: &Topic, mut each: impl FnMut(T, &O)) -> usize {
         let name = topic.as_bytes();
         let mut each = |targets: &FilterTargets<T, O>| {
             targets.iter().for_each(|(target, options)| each(*target, options));
@@ -121,7 +121,9 @@ impl<T: Copy + Eq + Hash, O> FilterTrie<T, O> {
         let hidden = topic.is_reserved();
         let mut stack: Vec<(u32, Option<usize>)> = Vec::new();
         let mut current = Some((ROOT, Some(0)));
+        let mut visited = 0;
         while let Some((at, level)) = current {
+            visited += 1;
             let node = self.node(at);
             let wildcards_match = !(hidden && at == ROOT);
             if wildcards_match {
@@ -143,6 +145,7 @@ impl<T: Copy + Eq + Hash, O> FilterTrie<T, O> {
                 (named, single) => named.or(single).or_else(|| stack.pop()),
             };
         }
+        visited
     }
 
     fn node(&self, at: u32) -> &TrieNode<T, O> {

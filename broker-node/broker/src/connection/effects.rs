@@ -1,4 +1,7 @@
 //! Carries out a client's PUBLISH, SUBSCRIBE and UNSUBSCRIBE packets in the order sent.
+//!
+//! A packet with many filters is divided into parts, between which the connection's task yields. Each part is an
+//! effect of its own, and the last one sends the response.
 
 use std::sync::Arc;
 use std::task::{Context, Poll, Waker, ready};
@@ -13,7 +16,12 @@ use super::{AcceptedClient, ConnectionEvent, MqttConnection, renewal};
 use crate::clock::{self, ClockReading};
 use crate::gate::DisconnectCause;
 use crate::log_client::{PendingPublish, StorageResponse};
-use crate::sessions::PendingSubscribe;
+use crate::sessions::{ClientSubscriptions, PartResult, PendingSubscribe};
+
+/// The maximum number of filters in one part.
+const PART_FILTERS_MAX: usize = 128;
+/// A part ends with the filter that reaches this total length, in bytes.
+const PART_BYTES_MAX: usize = 16 * 1024;
 
 /// A connection's unfinished effects.
 pub(super) type Effects = EffectQueue<ClientRequest, StartedEffect>;
@@ -23,13 +31,24 @@ pub(super) enum ClientRequest {
     Publish(Arc<Message>, Option<PublishAckToken>),
     Subscribe(StreamId, PacketId, Vec<(TopicFilter, SubscriptionParameters)>),
     Unsubscribe(StreamId, PacketId, Vec<TopicFilter>),
+    /// Filters of the next `Subscribe`, which precede its own.
+    SubscribePart(Vec<(TopicFilter, SubscriptionParameters)>),
+    /// Filters of the next `Unsubscribe`, which precede its own.
+    UnsubscribePart(Vec<TopicFilter>),
+}
+
+/// Where the response to a packet is sent. Only its last part has one.
+#[derive(Clone, Copy)]
+pub(super) struct ResponseAddress {
+    stream: StreamId,
+    packet_id: PacketId,
 }
 
 /// An effect that waits for storage or for other nodes.
 pub(super) enum StartedEffect {
     Publish(PendingPublish),
-    Subscribe(StreamId, PacketId, PendingSubscribe),
-    Unsubscribe(StreamId, PacketId, Vec<ReasonCode>, Option<StorageResponse>),
+    Subscribe(Option<ResponseAddress>, PendingSubscribe),
+    Unsubscribe(Option<ResponseAddress>, Vec<ReasonCode>, Option<StorageResponse>),
 }
 
 impl ClientRequest {
@@ -38,7 +57,42 @@ impl ClientRequest {
     fn may_need_log(&self, has_queue: bool) -> bool {
         match self {
             ClientRequest::Publish(message, _) => message.retain() || message.qos() > QoS::AtMostOnce,
-            ClientRequest::Subscribe(..) | ClientRequest::Unsubscribe(..) => has_queue,
+            ClientRequest::Subscribe(..)
+            | ClientRequest::Unsubscribe(..)
+            | ClientRequest::SubscribePart(_)
+            | ClientRequest::UnsubscribePart(_) => has_queue,
+        }
+    }
+
+    /// `None` for a PUBLISH, and for a part that more parts follow.
+    fn response_address(&self) -> Option<ResponseAddress> {
+        match *self {
+            ClientRequest::Subscribe(stream, packet_id, _)
+            | ClientRequest::Unsubscribe(stream, packet_id, _) => Some(ResponseAddress { stream, packet_id }),
+            ClientRequest::Publish(..)
+            | ClientRequest::SubscribePart(_)
+            | ClientRequest::UnsubscribePart(_) => None,
+        }
+    }
+
+    /// Whether more parts of its packet follow.
+    #[inline]
+    fn is_part(&self) -> bool {
+        matches!(self, ClientRequest::SubscribePart(_) | ClientRequest::UnsubscribePart(_))
+    }
+
+    /// Removes and returns all parts but the last.
+    fn split_off_parts(&mut self) -> Vec<ClientRequest> {
+        match self {
+            ClientRequest::Subscribe(.., filters) => {
+                split_off_parts(filters, |(filter, _)| filter.len(), ClientRequest::SubscribePart)
+            }
+            ClientRequest::Unsubscribe(.., filters) => {
+                split_off_parts(filters, TopicFilter::len, ClientRequest::UnsubscribePart)
+            }
+            ClientRequest::Publish(..)
+            | ClientRequest::SubscribePart(_)
+            | ClientRequest::UnsubscribePart(_) => Vec::new(),
         }
     }
 
@@ -48,14 +102,41 @@ impl ClientRequest {
         let len = |filter: &TopicFilter| filter.as_bytes().len();
         match self {
             ClientRequest::Publish(message, _) => (EffectKind::Publish, message.size()),
-            ClientRequest::Subscribe(.., filters) => {
+            ClientRequest::Subscribe(.., filters) | ClientRequest::SubscribePart(filters) => {
                 (EffectKind::Subscription, filters.iter().map(|(filter, _)| len(filter)).sum())
             }
-            ClientRequest::Unsubscribe(.., filters) => {
+            ClientRequest::Unsubscribe(.., filters) | ClientRequest::UnsubscribePart(filters) => {
                 (EffectKind::Subscription, filters.iter().map(len).sum())
             }
         }
     }
+}
+
+impl StartedEffect {
+    /// Whether more parts of its packet follow.
+    #[inline]
+    fn is_part(&self) -> bool {
+        matches!(self, StartedEffect::Subscribe(None, _) | StartedEffect::Unsubscribe(None, ..))
+    }
+}
+
+/// Leaves the last part in `filters`, and returns the others.
+fn split_off_parts<T>(
+    filters: &mut Vec<T>,
+    len: impl Fn(&T) -> usize,
+    request: fn(Vec<T>) -> ClientRequest,
+) -> Vec<ClientRequest> {
+    let mut parts = Vec::new();
+    let mut bytes = 0;
+    for filter in std::mem::take(filters) {
+        if filters.len() == PART_FILTERS_MAX || bytes >= PART_BYTES_MAX {
+            parts.push(request(std::mem::take(filters)));
+            bytes = 0;
+        }
+        bytes += len(&filter);
+        filters.push(filter);
+    }
+    parts
 }
 
 /// Returns the messages that have started but were not routed when the connection ended.
@@ -67,12 +148,26 @@ pub(super) fn unrouted(effects: Effects) -> Vec<PendingPublish> {
 impl MqttConnection {
     /// Starts a request, or queues it behind the earlier ones.
     #[inline]
-    pub(super) fn submit(&mut self, now: ClockReading, request: ClientRequest) -> Option<ConnectionEvent> {
+    pub(super) fn submit(
+        &mut self,
+        now: ClockReading,
+        mut request: ClientRequest,
+    ) -> Option<ConnectionEvent> {
         let Some(client) = &mut self.accepted else {
             tracing::error!("the session emitted a request before the client was accepted");
             self.session.handle_eof(clock::tick(now));
             return None;
         };
+        if !matches!(request, ClientRequest::Publish(..)) {
+            let parts = request.split_off_parts();
+            if !parts.is_empty() {
+                // The round starts them.
+                for part in parts.into_iter().chain([request]) {
+                    client.effects.enqueue(EffectKind::Subscription, part.describe().1, part);
+                }
+                return None;
+            }
+        }
         let (kind, size) = request.describe();
         let request = client.effects.admit(kind, size, request)?;
         let event = self.start(now, request);
@@ -89,22 +184,29 @@ impl MqttConnection {
         self.accepted.as_ref().is_some_and(|client| client.effects.has_waiting())
     }
 
-    /// Completes and starts effects, in order.
+    /// Completes and starts effects, in order. After a part, it wakes the task and reports no progress, so that the
+    /// task yields.
     pub(super) fn poll_effects(
         &mut self,
         cx: &mut Context<'_>,
         now: ClockReading,
     ) -> Result<MadeProgress, ConnectionEvent> {
         let mut is_progress = false;
-        while self.accepted.as_ref().is_some_and(|client| !client.effects.is_empty()) {
+        while let Some(client) = self.accepted.as_mut().filter(|client| !client.effects.is_empty()) {
+            let mut is_part = client.effects.oldest().is_some_and(|effect| effect.is_part());
             if self.poll_oldest(cx, now).is_pending() {
                 let is_current = self.ensure_rights_current(now);
                 let client = self.accepted.as_mut().filter(|_| is_current);
                 let Some(request) = client.and_then(|client| client.effects.next_to_start()) else { break };
+                is_part = request.is_part();
                 self.start(now, request).map_or(Ok(()), Err)?;
                 if self.accepted.as_ref().is_some_and(|client| client.effects.is_blocked()) {
                     break;
                 }
+            }
+            if is_part {
+                cx.waker().wake_by_ref();
+                return Ok(false);
             }
             is_progress = true;
         }
@@ -127,11 +229,12 @@ impl MqttConnection {
         // Messages that have arrived by now precede the retained messages of a new subscription.
         self.drain_mailbox(now);
         let (_, size) = request.describe();
+        let address = request.response_address();
         let AcceptedClient { registered, subscriptions, effects, .. } = self.accepted.as_mut()?;
         subscriptions.collect_progress(&mut self.session, clock::tick(now));
         match request {
             ClientRequest::Publish(..) => {}
-            ClientRequest::Subscribe(stream, packet_id, filters) => {
+            ClientRequest::Subscribe(.., filters) | ClientRequest::SubscribePart(filters) => {
                 for (filter, terms) in &filters {
                     self.server.record_if_denied(
                         registered.entry(),
@@ -142,12 +245,12 @@ impl MqttConnection {
                     );
                 }
                 let subscribe = subscriptions.add(registered.entry(), filters, &self.session);
-                effects.track(size, StartedEffect::Subscribe(stream, packet_id, subscribe));
+                effects.track(size, StartedEffect::Subscribe(address, subscribe));
             }
-            ClientRequest::Unsubscribe(stream, packet_id, filters) => {
+            ClientRequest::Unsubscribe(.., filters) | ClientRequest::UnsubscribePart(filters) => {
                 subscriptions.keep_in_flight(&filters, &self.session);
                 let (reasons, stored) = subscriptions.remove(&filters);
-                effects.track(size, StartedEffect::Unsubscribe(stream, packet_id, reasons, stored));
+                effects.track(size, StartedEffect::Unsubscribe(address, reasons, stored));
             }
         }
         None
@@ -199,20 +302,20 @@ impl MqttConnection {
         match effects.oldest() {
             None => return Poll::Pending,
             Some(StartedEffect::Publish(publish)) => ready!(publish.poll_ready(cx)),
-            Some(StartedEffect::Subscribe(stream, packet_id, subscribe)) => {
-                if let Some(reasons) = ready!(subscriptions.poll_subscribed(cx, subscribe, &mut self.session))
-                {
-                    self.session.handle_subscribed(clock::tick(now), *stream, *packet_id, reasons);
+            Some(StartedEffect::Subscribe(address, subscribe)) => {
+                let reasons = ready!(subscriptions.poll_subscribed(cx, subscribe, &mut self.session));
+                let result = PartResult { request: Some(subscribe.request), reasons };
+                if let Some((to, reasons)) = finish(subscriptions, *address, result) {
+                    self.session.handle_subscribed(clock::tick(now), to.stream, to.packet_id, reasons);
                 }
             }
-            Some(StartedEffect::Unsubscribe(stream, packet_id, reasons, stored)) => {
-                if ready!(stored.as_mut().map_or(Poll::Ready(true), |stored| stored.poll_unpin(cx))) {
-                    self.session.handle_unsubscribed(
-                        clock::tick(now),
-                        *stream,
-                        *packet_id,
-                        std::mem::take(reasons),
-                    );
+            Some(StartedEffect::Unsubscribe(address, reasons, stored)) => {
+                let is_stored =
+                    ready!(stored.as_mut().map_or(Poll::Ready(true), |stored| stored.poll_unpin(cx)));
+                let result =
+                    PartResult { request: None, reasons: is_stored.then(|| std::mem::take(reasons)) };
+                if let Some((to, reasons)) = finish(subscriptions, *address, result) {
+                    self.session.handle_unsubscribed(clock::tick(now), to.stream, to.packet_id, reasons);
                 }
             }
         }
@@ -225,5 +328,36 @@ impl MqttConnection {
             self.deliver_stored(now);
         }
         Poll::Ready(())
+    }
+}
+
+/// Records the result of a part. Returns the response to its packet, if that is due.
+fn finish(
+    subscriptions: &mut ClientSubscriptions,
+    address: Option<ResponseAddress>,
+    result: PartResult,
+) -> Option<(ResponseAddress, Vec<ReasonCode>)> {
+    let Some(address) = address else {
+        subscriptions.finish_part(result);
+        return None;
+    };
+    Some((address, subscriptions.finish_packet(result)?))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_part_is_bounded_in_filters_and_in_bytes() {
+        for (length, per_part) in [(1, PART_FILTERS_MAX), (PART_BYTES_MAX / 4, 4), (60_000, 1)] {
+            for parts in [1, 10, 100] {
+                let filters = vec!["a".repeat(length).parse().expect("a filter"); parts * per_part];
+                let mut last = ClientRequest::Unsubscribe(StreamId::CONTROL, PacketId::FIRST, filters);
+                let earlier = last.split_off_parts();
+                let sizes: Vec<_> = earlier.iter().chain([&last]).map(|part| part.describe().1).collect();
+                assert_eq!(sizes, vec![length * per_part; parts]);
+            }
+        }
     }
 }

@@ -92,7 +92,8 @@ impl TraceRegistry {
         is_traced
     }
 
-    /// Adds an event to the client's traces. `describe` returns its text and payload.
+    /// Adds an event to the client's traces. `describe` returns its text and payload. It may decode a large packet, so
+    /// it is called at most once, and not while other clients wait for the traces.
     pub(crate) fn add(
         &self,
         client: &ClientIdentity<'_>,
@@ -100,10 +101,12 @@ impl TraceRegistry {
         kind: &str,
         describe: &dyn Fn() -> (String, Bytes),
     ) {
+        let mut has_room = false;
+        self.matching(client, now, |trace| has_room |= trace.events.len() < EVENTS_MAX);
+        let described = has_room.then(describe);
         self.matching(client, now, |trace| {
             trace.events_count += 1;
-            if trace.events.len() < EVENTS_MAX {
-                let (text, payload) = describe();
+            if let Some((text, payload)) = described.as_ref().filter(|_| trace.events.len() < EVENTS_MAX) {
                 trace.events.push(v1::TraceEvent {
                     time_ms: now,
                     node_name: String::new(),
@@ -112,8 +115,8 @@ impl TraceRegistry {
                     device: client.device.map_or_default(ToString::to_string),
                     client_id: clip(client.client_id).into(),
                     kind: kind.to_owned(),
-                    text,
-                    payload: if trace.with_payloads { payload } else { Bytes::new() },
+                    text: text.clone(),
+                    payload: if trace.with_payloads { payload.clone() } else { Bytes::new() },
                 });
             }
         });
@@ -138,6 +141,33 @@ impl TraceRegistry {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn an_event_is_described_once_for_any_number_of_traces() {
+        for count in [16, 160] {
+            let traces = TraceRegistry::default();
+            for id in 0..count {
+                let request = v1::TraceRequest { client_id: "one".into(), ..Default::default() };
+                traces.poll(v1::inquiry::Trace { id, request: Some(request), ..Default::default() }, 0);
+            }
+            let address = ([127, 0, 0, 1], 1).into();
+            let client = ClientIdentity {
+                key: None,
+                tenant: None,
+                device: None,
+                client_id: "one",
+                real_id: "",
+                address,
+            };
+            let calls = std::cell::Cell::new(0);
+            let describe = || {
+                calls.set(calls.get() + 1);
+                Default::default()
+            };
+            (0..2 * EVENTS_MAX).for_each(|_| traces.add(&client, 1, "received", &describe));
+            assert_eq!(calls.get(), EVENTS_MAX);
+        }
+    }
 
     #[test]
     fn traces_are_bounded_and_close_unless_they_are_polled() {

@@ -29,7 +29,7 @@ use tonic::transport::{Channel, Endpoint, Server};
 use tonic::{Request, Response, Status, Streaming, async_trait};
 use tower::util::MapRequestLayer;
 
-use super::driver::{IncomingMeshFrames, OutgoingMeshFrames, read_stream};
+use super::driver::{IncomingMeshFrames, OutgoingMeshFrames, deliver_rest, read_stream};
 use super::peer::MeshPeer;
 use super::tls::MeshCredentials;
 use super::{Mesh, MeshInboundHandler, capacity};
@@ -132,9 +132,7 @@ impl MeshLinkContext {
                 Ok((stream, frames)) => {
                     backoff = BACKOFF_MIN;
                     outage.end(&peer);
-                    let ended = read_stream(&self.mesh, &*self.inbound, &peer, stream, frames).await;
-                    peer.sending.lock().end(stream);
-                    ended
+                    self.serve(&peer, stream, frames).await
                 }
                 Err(status) => Err(status),
             };
@@ -144,6 +142,19 @@ impl MeshLinkContext {
             tokio::time::sleep(backoff.mul_f64(rand::random_range(0.5..1.0))).await;
             backoff = (backoff * 2).min(BACKOFF_MAX);
         }
+    }
+
+    /// Serves a stream until it ends.
+    async fn serve(
+        &self,
+        peer: &Arc<MeshPeer>,
+        stream: u64,
+        frames: IncomingMeshFrames,
+    ) -> Result<(), Status> {
+        let ended = read_stream(&self.mesh, &*self.inbound, peer, stream, frames).await;
+        peer.sending.lock().end(stream);
+        tokio::spawn(deliver_rest(self.mesh.clone(), self.inbound.clone(), peer.clone()));
+        ended
     }
 
     /// Opens a stream.
@@ -339,9 +350,8 @@ impl mesh_server::Mesh for MeshService {
         let links = links.clone();
         let remote = peer.clone();
         tokio::spawn(async move {
-            let ended = read_stream(&links.mesh, &*links.inbound, &remote, stream, frames).await;
+            let ended = links.serve(&remote, stream, frames).await;
             tracing::debug!(name = %remote.listed.name, ?ended, "a link ended");
-            remote.sending.lock().end(stream);
         });
         Ok(Response::new(Box::pin(outgoing.map(Ok))))
     }

@@ -5,6 +5,7 @@
 //! is sent, the client receives everything published afterwards on any node with a live link.
 //!
 //! - [`outbox`] and [`link`] queue outgoing items and track acknowledgements.
+//! - [`inbox`] queues incoming messages, so that tenants take turns.
 //! - [`wire`] defines the encoding.
 //! - [`Mesh`] tells the router which nodes want a message and which must learn of a subscription.
 //! - [`owners`] decides who gets the messages of shared subscriptions.
@@ -14,6 +15,7 @@
 mod capacity;
 mod driver;
 mod gateway;
+mod inbox;
 mod link;
 mod log_interest;
 mod member_qos;
@@ -35,7 +37,7 @@ use std::time::Duration;
 use arc_swap::ArcSwap;
 use bytes::{Bytes, BytesMut};
 use futures_util::future::BoxFuture;
-use parking_lot::{Mutex, RwLock};
+use parking_lot::{Mutex, MutexGuard, RwLock};
 use revoq_credentials::{Fingerprint, NodeId, Peer as PeerRecord, TenantName};
 use revoq_message::Message;
 use revoq_message_log::Position;
@@ -54,6 +56,7 @@ use crate::metrics::Metrics;
 use crate::pool::Tenancy;
 pub(crate) use capacity::must_wait;
 pub(crate) use gateway::{MeshGateway, MeshGatewayDependencies};
+use inbox::{MeshInbox, ReceivedFrame};
 use link::InterestAnnouncement;
 use log_interest::LOG_SLOT;
 pub(crate) use log_interest::{log_filter_notice, log_group_notice};
@@ -85,11 +88,24 @@ const BACKPRESSURE_TIMEOUT: Duration = Duration::from_millis(250); // limit: mes
 /// The longest that a stopping node waits for its peers to acknowledge its last messages.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(1);
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
+/// The [steps](MeshInboundHandler::receive) after which the receiver of a link yields, in a cluster with several
+/// tenants.
+const SHARED_STEPS_MAX: usize = 16 * 1024;
+/// The same for a sole tenant. The more messages a subscriber finds when it runs, the fewer writes it needs.
+const SOLE_STEPS_MAX: usize = 256 * 1024;
+/// The steps that reading a frame takes, and those that each of its items adds.
+const FRAME_STEPS: usize = 16;
+const ITEM_STEPS: usize = 4;
+/// Reading this many bytes adds one step.
+const BYTES_PER_STEP: usize = 512;
+/// The number of one client's filters after which other clients may change this node's interest.
+const FILTERS_PER_LOCK: usize = 256;
 
 /// Handles messages and refused offers from other nodes.
 pub(crate) trait MeshInboundHandler: Send + Sync {
-    /// Delivers a message to local clients.
-    fn receive(&self, publish: ForwardedMessage, from: &Arc<MeshPeer>);
+    /// Delivers a message to local clients. Returns its cost in *steps*, each of which is about as much work as
+    /// putting it in one mailbox.
+    fn receive(&self, publish: ForwardedMessage, from: &Arc<MeshPeer>) -> usize;
     /// Charges another node's traffic to a tenant's rate quota.
     fn handle_report(&self, report: &TrafficReport);
     /// Re-offers a message that a shared subscription on another node did not accept.
@@ -135,11 +151,19 @@ impl HashedTenantName {
 }
 
 /// When an acknowledgement is due.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum AckUrgency {
+    Soon,
     /// The peer is waiting for it.
     Now,
-    Soon,
+}
+
+/// The result of [`Mesh::deliver`].
+struct DeliveredMessages {
+    steps: usize,
+    /// Present if more items can be acknowledged.
+    ack: Option<AckUrgency>,
+    has_more: bool,
 }
 
 impl Mesh {
@@ -242,7 +266,8 @@ impl Mesh {
         filters: impl Iterator<Item = (&'a TopicFilter, SubscriptionInterest)>,
     ) -> Option<PeerAckFuture> {
         let mut own = self.own.lock();
-        for (filter, interest) in filters {
+        for (count, (filter, interest)) in (1..).zip(filters) {
+            share_lock(&mut own, count);
             // The marker comes first, so that no peer offers messages to a member whose QoS it does not know.
             if let Some((key, class)) = interest.marker(tenant, filter)
                 && let Some(notice) = own.change_filter(key, QosClasses::NOTHING, class)
@@ -279,7 +304,8 @@ impl Mesh {
         filters: impl Iterator<Item = (&'a TopicFilter, SubscriptionInterest)>,
     ) {
         let mut own = self.own.lock();
-        for (filter, interest) in filters {
+        for (count, (filter, interest)) in (1..).zip(filters) {
+            share_lock(&mut own, count);
             if let Some(notice) = own.remove(tenant, filter, interest.classes) {
                 self.broadcast_notice(notice, own.checksum());
             }
@@ -390,14 +416,15 @@ impl Mesh {
         None
     }
 
-    /// Handles an incoming frame.
+    /// Handles an incoming frame. Its messages wait for [`Mesh::deliver`], and so does its acknowledgement.
+    /// Returns the steps that this took.
     fn receive(
         &self,
         inbound: &dyn MeshInboundHandler,
         peer: &Arc<MeshPeer>,
         stream: u64,
         frame: MeshFrame,
-    ) -> Result<AckUrgency, Status> {
+    ) -> Result<usize, Status> {
         let mut receiving = peer.receiving.lock();
         if !receiving.is_current(stream) {
             return Err(Status::aborted("a newer stream has replaced this one"));
@@ -410,6 +437,7 @@ impl Mesh {
         if let Some(hello) = &frame.hello {
             let is_new = receiving.handle_hello(hello).map_err(Status::failed_precondition)?;
             if is_new {
+                self.discard_inbox(&mut receiving.inbox);
                 orphans = self.discard_peer_state(peer, false);
             }
             let knows_us = hello.heard == peer.own[..];
@@ -417,11 +445,15 @@ impl Mesh {
         } else {
             peer.sending.lock().acknowledge(stream, frame.received, clock::tick(clock::now()));
         }
-        let mut ack = AckUrgency::Soon;
-        if frame.last == 0 || receiving.record_received(frame.last) {
-            ack = self.handle_items(inbound, peer, frame.items)?;
+        let mut steps = FRAME_STEPS + frame.items.len() / BYTES_PER_STEP;
+        if !frame.items.is_empty() && (frame.last == 0 || receiving.record_received(frame.last)) {
+            let mut received = ReceivedFrame::new(frame.last, frame.items.len());
+            let items = self.handle_items(inbound, peer, frame.items, &mut received);
+            // An invalid frame is acknowledged too, because it would be no better when resent.
+            receiving.inbox.push(received);
+            steps += ITEM_STEPS * items?;
         }
-        peer.sending.lock().record_received(receiving.received());
+        peer.sending.lock().record_received(receiving.inbox.completed());
         if frame.is_announced {
             self.others.write().complete_resync(peer.slot);
         }
@@ -434,20 +466,54 @@ impl Mesh {
         for offered in orphans {
             inbound.offer_again(offered);
         }
-        Ok(ack)
+        Ok(steps)
     }
 
+    /// Delivers a bounded number of the messages that have arrived from a peer.
+    fn deliver(&self, inbound: &dyn MeshInboundHandler, peer: &Arc<MeshPeer>) -> DeliveredMessages {
+        let inbox = &mut peer.receiving.lock().inbox;
+        let steps = inbox.deliver(self.steps_max(), |publish| inbound.receive(publish, peer));
+        let ack = inbox.complete_frames();
+        if ack.is_some() {
+            peer.sending.lock().record_received(inbox.completed());
+        }
+        DeliveredMessages { steps, ack, has_more: inbox.backlog().is_some() }
+    }
+
+    /// The steps after which the receiver of a link yields.
+    fn steps_max(&self) -> usize {
+        if self.tenancy().is_shared() { SHARED_STEPS_MAX } else { SOLE_STEPS_MAX }
+    }
+
+    /// Whether the next frame may be read from a peer. Reading ahead only helps other tenants. An inbox may use as
+    /// much memory as an outbox.
+    fn may_read(&self, peer: &MeshPeer) -> bool {
+        let backlog = peer.receiving.lock().inbox.backlog();
+        backlog.is_none_or(|bytes| self.tenancy().is_shared() && bytes < self.outbox_limit.bytes_max)
+    }
+
+    /// Drops the undelivered messages of a peer's process that has gone. They were never acknowledged.
+    fn discard_inbox(&self, inbox: &mut MeshInbox) {
+        for publish in std::mem::take(inbox).into_messages() {
+            self.metrics.mesh.lost[publish.message.qos() as usize].inc();
+        }
+    }
+
+    /// Adds a frame's messages to `received`, and handles its other items, which do not depend on them. Returns the
+    /// number of items.
     fn handle_items(
         &self,
         inbound: &dyn MeshInboundHandler,
         peer: &Arc<MeshPeer>,
         items: Bytes,
-    ) -> Result<AckUrgency, Status> {
-        let mut ack = AckUrgency::Soon;
-        let mut items = MeshItemDecoder::new(items, clock::now(), &self.epoch).peekable();
+        received: &mut ReceivedFrame,
+    ) -> Result<usize, Status> {
+        let mut count = 0;
+        let mut items =
+            MeshItemDecoder::new(items, clock::now(), &self.epoch).inspect(|_| count += 1).peekable();
         while let Some(item) = items.next() {
             match item.map_err(|error| Status::invalid_argument(error.to_string()))? {
-                MeshItem::Publish(publish) => inbound.receive(publish, peer),
+                MeshItem::Publish(publish) => received.push(publish),
                 MeshItem::Traffic(report) => inbound.handle_report(&report),
                 MeshItem::Settled { offer, is_taken } => {
                     // Release the lock first: re-offering takes it again.
@@ -463,11 +529,12 @@ impl Mesh {
                     while let Some(Ok(MeshItem::Notice(notice))) = items.next_if(is_notice) {
                         self.apply_notice(&mut others, peer.slot, &notice);
                     }
-                    ack = AckUrgency::Now;
+                    received.urgency = AckUrgency::Now;
                 }
             }
         }
-        Ok(ack)
+        drop(items);
+        Ok(count)
     }
 
     fn apply_notice(&self, others: &mut PeerInterest, slot: u8, notice: &InterestNotice) {
@@ -550,10 +617,18 @@ impl Mesh {
     fn remove_peer(&self, inbound: &dyn MeshInboundHandler, peer: &MeshPeer) {
         peer.gone.cancel();
         peer.end_stream();
+        self.discard_inbox(&mut peer.receiving.lock().inbox);
         self.others.write().remove_node(peer.slot);
         for offered in self.discard_peer_state(peer, true) {
             inbound.offer_again(offered);
         }
+    }
+}
+
+/// Lets waiting threads have the lock that all tenants share, after a client has held it for `filters` filters.
+fn share_lock(own: &mut MutexGuard<'_, OwnInterest>, filters: usize) {
+    if filters.is_multiple_of(FILTERS_PER_LOCK) {
+        MutexGuard::bump(own);
     }
 }
 
@@ -595,8 +670,8 @@ struct PeerRoute {
 impl PeerRoute {
     /// Finds or adds a route to a node that has room for one more offer.
     fn to(nodes: &mut Vec<PeerRoute>, slot: u8) -> &mut PeerRoute {
-        let has_room = |route: &PeerRoute| route.slot == slot && route.offers.len() < OFFERS_MAX;
-        let index = nodes.iter().position(has_room).unwrap_or_else(|| {
+        let last = nodes.iter().rposition(|route| route.slot == slot);
+        let index = last.filter(|last| nodes[*last].offers.len() < OFFERS_MAX).unwrap_or_else(|| {
             nodes.push(PeerRoute { slot, is_for_non_shared: false, offers: Vec::new() });
             nodes.len() - 1
         });

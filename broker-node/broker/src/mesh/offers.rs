@@ -39,13 +39,9 @@ impl OfferedMessage {
         OfferedMessage { tenant, message, group, publisher: 0, tried: vec![super::LOCAL_SLOT] }
     }
 
-    /// Calls `read` with the message's group, if it is in the table.
-    pub(super) fn with_group(&self, table: &PeerInterest, mut read: impl FnMut(&SharedGroup)) {
-        table.each_group(stable_hash(self.tenant.as_str().as_bytes()), self.message.topic(), |group| {
-            if group.id() == self.group {
-                read(group);
-            }
-        });
+    /// Returns the message's group, if it is in the table.
+    pub(super) fn find_group<'a>(&self, table: &'a PeerInterest) -> Option<&'a SharedGroup> {
+        table.matching_group(stable_hash(self.tenant.as_str().as_bytes()), self.message.topic(), self.group)
     }
 }
 

@@ -1,6 +1,10 @@
 //! The queue of items for one peer. An item stays queued until the peer acknowledges it.
+//!
+//! While the link is slower than the publishers, the message of a tenant with a small part of the backlog overtakes
+//! the unsent items of other tenants. It never overtakes a message or a notice of its own tenant.
 
-use std::collections::{HashSet, VecDeque};
+use std::collections::{HashMap, HashSet, VecDeque};
+use std::ops::Range;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -9,7 +13,7 @@ use revoq_message::Message;
 use revoq_message_log::Position;
 use revoq_mqtt::QoS;
 use revoq_overload::{Share, Traffic};
-use revoq_routing::InterestNotice;
+use revoq_routing::{InterestNotice, stable_hash};
 
 use super::wire::MeshItemEncoder;
 use crate::clock::ClusterEpoch;
@@ -23,6 +27,10 @@ const ITEMS_MAX: usize = 200_000; // limit: mesh
 /// The maximum batch size in bytes, unless a single item is larger. Large enough to amortize the cost of a
 /// frame, and small enough that the first item does not wait long for the last item.
 const BATCH_SIZE: usize = 64 * 1024;
+/// The number of messages that may be inserted before one batch. This many item numbers are left unused for them.
+const OVERTAKERS_PER_BATCH: u64 = 64;
+/// The number of unsent batches among which such a message looks for a place.
+const OVERTAKING_SEARCH: usize = 256;
 /// The maximum number of offers per message, so that no frame exceeds the peer's size limit.
 pub(super) const OFFERS_MAX: usize = 255;
 
@@ -123,6 +131,10 @@ pub(super) struct MeshOutbox {
     open: UnfinishedFrameBatch,
     /// The number of the last item.
     last: u64,
+    /// The number of each tenant's last message or notice, by the [`stable_hash`] of its name.
+    last_of_tenant: HashMap<u64, u64>,
+    /// The number of the last such item that was queued while the cluster had one tenant.
+    last_unshared: u64,
     /// The number of queued items. `bytes` is their size.
     items: usize,
     bytes: usize,
@@ -155,6 +167,21 @@ struct FrameBatchSummary {
     offers: Vec<OfferId>,
     /// Whether the batch holds subscription notices. They never share a batch with other items.
     is_interest: bool,
+    /// The item numbers just before the batch that are still free for overtaking messages.
+    unused: Range<u64>,
+}
+
+impl FrameBatchSummary {
+    fn add_message(&mut self, publish: &ForwardedMessage, share: Option<Share>, weight: usize) {
+        match (share, self.weights.last_mut()) {
+            (None, _) => {}
+            (Some(share), Some((last, run))) if *last == share => *run += weight,
+            (Some(share), _) => self.weights.push((share, weight)),
+        }
+        self.messages[publish.message.qos() as usize] += usize::from(publish.is_for_non_shared);
+        self.offers
+            .extend(publish.offers.iter().map(|offer| offer.id).filter(|id| *id != OfferId::default()));
+    }
 }
 
 impl MeshOutbox {
@@ -174,22 +201,51 @@ impl MeshOutbox {
         if self.items > 0 && !self.has_room(share, qos, size) {
             return Err(OutboxFull);
         }
+        let tenant = share.map(|_| stable_hash(publish.tenant.as_str().as_bytes()));
+        let may_overtake = |share| size <= BATCH_SIZE && self.weights.is_below_average(share);
+        let place =
+            tenant.filter(|_| share.is_some_and(may_overtake)).and_then(|tenant| self.early_place(tenant));
         let before = self.bytes;
-        self.add(false, size, |writer| writer.put_message(publish, epoch));
+        let number = match place {
+            Some(index) => self.insert(index, |writer| writer.put_message(publish, epoch)),
+            None => self.add(false, size, |writer| writer.put_message(publish, epoch)),
+        };
+        self.record_last(tenant, number);
         let weight = self.weight(self.bytes - before);
-        let content = &mut self.open.content;
-        if let Some(share) = share {
-            self.weights.add(share, weight);
-            match content.weights.last_mut() {
-                Some((last, run)) if *last == share => *run += weight,
-                _ => content.weights.push((share, weight)),
-            }
-        }
-        content.messages[qos as usize] += usize::from(publish.is_for_non_shared);
-        content
-            .offers
-            .extend(publish.offers.iter().map(|offer| offer.id).filter(|id| *id != OfferId::default()));
+        share.into_iter().for_each(|share| self.weights.add(share, weight));
+        let content = place.map_or(&mut self.open.content, |index| &mut self.batches[index].content);
+        content.add_message(publish, share, weight);
         Ok(())
+    }
+
+    /// Returns the index of the first batch that a tenant's next message may overtake.
+    fn early_place(&self, tenant: u64) -> Option<usize> {
+        let after = self.last_of_tenant.get(&tenant).copied().unwrap_or(0).max(self.last_unshared);
+        let mut unsent = self.batches.range(self.sent..).take(OVERTAKING_SEARCH);
+        let has_place = |FrameBatch { content, was_sent, .. }: &FrameBatch| {
+            !was_sent && !content.unused.is_empty() && content.unused.start > after
+        };
+        Some(self.sent + unsent.position(has_place)?)
+    }
+
+    /// Inserts a batch with one item at an [early place](MeshOutbox::early_place), and returns the item's number.
+    fn insert(&mut self, index: usize, write: impl FnOnce(&mut MeshItemEncoder)) -> u64 {
+        let last = self.batches[index].content.unused.next().expect("the place has an unused number");
+        let mut writer = MeshItemEncoder::default();
+        write(&mut writer);
+        self.bytes += writer.len();
+        self.items += 1;
+        let content = FrameBatchSummary { items: 1, ..FrameBatchSummary::default() };
+        self.batches.insert(index, FrameBatch { bytes: writer.finish(), last, content, was_sent: false });
+        last
+    }
+
+    /// Records an item that later messages of its tenant must follow. `tenant` is `None` in a cluster with one.
+    fn record_last(&mut self, tenant: Option<u64>, number: u64) {
+        match tenant {
+            Some(tenant) => _ = self.last_of_tenant.insert(tenant, number),
+            None => self.last_unshared = number,
+        }
     }
 
     /// `share` is `None` in a cluster with one tenant.
@@ -212,6 +268,8 @@ impl MeshOutbox {
     /// not be lost, so no limit applies: the caller must keep their volume small.
     pub(super) fn notify(&mut self, notice: &InterestNotice) -> u64 {
         self.add(true, 0, |writer| writer.put_notice(notice));
+        let (InterestNotice::Filter { key, .. } | InterestNotice::Group { key, .. }) = notice;
+        self.record_last(self.limit.tenancy.is_shared().then_some(key.tenant), self.last);
         self.last
     }
 
@@ -232,10 +290,15 @@ impl MeshOutbox {
         }
     }
 
-    fn add(&mut self, is_interest: bool, size: usize, write: impl FnOnce(&mut MeshItemEncoder)) {
+    /// Appends an item, and returns its number.
+    fn add(&mut self, is_interest: bool, size: usize, write: impl FnOnce(&mut MeshItemEncoder)) -> u64 {
         let UnfinishedFrameBatch { writer, content } = &self.open;
         if content.items > 0 && (content.is_interest != is_interest || writer.len() + size > BATCH_SIZE) {
             self.close();
+        }
+        if self.open.content.items == 0 && self.limit.tenancy.is_shared() {
+            self.open.content.unused = self.last + 1..self.last + 1 + OVERTAKERS_PER_BATCH;
+            self.last += OVERTAKERS_PER_BATCH;
         }
         let before = self.open.writer.len();
         write(&mut self.open.writer);
@@ -244,6 +307,7 @@ impl MeshOutbox {
         self.bytes += self.open.writer.len() - before;
         self.items += 1;
         self.last += 1;
+        self.last
     }
 
     /// Closes the current batch, so that the next item starts a new one.
@@ -284,6 +348,9 @@ impl MeshOutbox {
                 self.weights.remove(share, weight);
             }
             self.sent = self.sent.saturating_sub(1);
+        }
+        if self.items == 0 {
+            self.last_of_tenant.clear();
         }
     }
 

@@ -22,7 +22,7 @@ use super::{
 /// The first owner of each shared subscription that matches a message.
 #[derive(Default)]
 pub(crate) struct GroupOwners {
-    /// Each group's id, and its owner's slot.
+    /// Each group's id, and its owner's slot. Sorted by id.
     first: Vec<(u64, u8)>,
     /// Whether the interest table may lack groups of the log. The log then also serves all that are not listed.
     is_incomplete: bool,
@@ -46,7 +46,7 @@ impl GroupOwners {
 
     /// Whether a group has an owner.
     pub(crate) fn contains(&self, group: u64) -> bool {
-        self.first.iter().any(|(other, _)| *other == group)
+        self.first.binary_search_by_key(&group, |(other, _)| *other).is_ok()
     }
 
     /// The groups that broker nodes serve, each with its node's slot.
@@ -114,6 +114,7 @@ impl Mesh {
             stored += usize::from(owner == LOG_SLOT);
             first.push((group.id(), owner));
         });
+        first.sort_unstable();
         GroupOwners { first, is_incomplete: false }
     }
 
@@ -167,9 +168,8 @@ impl Mesh {
     fn next_owner(&self, offered: &OfferedMessage) -> Option<u8> {
         let draw = MemberSelectionInput { publisher: offered.publisher, random: rand::random() };
         let others = self.others.read();
-        let mut next = None;
-        offered.with_group(&others, |group| {
-            next = self.owners(group, &offered.message, draw).find(|slot| !offered.tried.contains(slot));
+        let next = offered.find_group(&others).and_then(|group| {
+            self.owners(group, &offered.message, draw).find(|slot| !offered.tried.contains(slot))
         });
         next.or_else(|| self.may_log_serve(&others, offered).then_some(LOG_SLOT))
     }
@@ -179,9 +179,7 @@ impl Mesh {
         if offered.message.qos() == QoS::AtMostOnce {
             return false;
         }
-        let mut is_known = false;
-        offered.with_group(others, |group| is_known = group.has(LOG_SLOT));
-        is_known
+        offered.find_group(others).is_some_and(|group| group.has(LOG_SLOT))
             || self.is_log_announcing.load(Ordering::Relaxed)
             || self.group_store().is_some_and(|store| store.may_have_unknown_groups())
     }

@@ -7,6 +7,7 @@ use revoq_credentials::Peer as PeerRecord;
 use revoq_proto::v1::mesh_frame::Hello;
 use tokio_util::sync::CancellationToken;
 
+use super::inbox::MeshInbox;
 use super::link::MeshLinkSendState;
 use super::outbox::OutboxLimit;
 
@@ -27,8 +28,8 @@ pub(crate) struct MeshPeer {
     /// Our incarnation for this peer.
     pub(super) own: Incarnation,
     pub(super) sending: Mutex<MeshLinkSendState>,
-    /// Locked while a frame is handled, so that a frame of an older stream is never handled after a frame of
-    /// a newer stream.
+    /// Locked while a frame is handled or messages are delivered, so that a frame of an older stream is never
+    /// handled after a frame of a newer stream.
     pub(super) receiving: Mutex<MeshLinkReceiveState>,
     /// Cancelled when the node is gone.
     pub(super) gone: CancellationToken,
@@ -42,6 +43,8 @@ pub(super) struct MeshLinkReceiveState {
     stream: u64,
     /// The peer's current incarnation, and the number of its last item.
     process: Option<(Incarnation, u64)>,
+    /// The messages of that incarnation. It outlasts a stream, because the next one does not replace them.
+    pub(super) inbox: MeshInbox,
 }
 
 impl MeshPeer {
@@ -68,7 +71,7 @@ impl MeshPeer {
         receiving.stream += 1;
         let heard = receiving.process.map_or_default(|(process, _)| process.to_vec().into());
         let hello = Hello { version: VERSION, incarnation: self.own.to_vec().into(), heard };
-        self.sending.lock().begin(receiving.stream, hello, receiving.received());
+        self.sending.lock().begin(receiving.stream, hello, receiving.inbox.completed());
         receiving.stream
     }
 
@@ -100,11 +103,6 @@ impl MeshLinkReceiveState {
             self.process = Some((process, 0));
         }
         Ok(is_new)
-    }
-
-    /// The number of the last item received.
-    pub(super) fn received(&self) -> u64 {
-        self.process.map_or(0, |(_, received)| received)
     }
 
     /// Records the arrival of items up to `last`. Returns `false` if they are duplicates.

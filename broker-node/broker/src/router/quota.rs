@@ -1,7 +1,7 @@
 //! Enforces a tenant's quotas on messages and bytes per second, by making its publishers take turns.
 //!
-//! The tenant's [`RateQuota`] is charged what its [usage](super::TenantUsage) counts on this node, and what the other
-//! nodes report over the mesh. It outlasts connections.
+//! The tenant's [`RateQuota`] is charged what its [usage](super::TenantUsage) counts on this node, for
+//! [expensive matching](TenantStats::matching_charge), and what the other nodes report over the mesh. It outlasts connections.
 
 use std::collections::VecDeque;
 use std::fmt;
@@ -159,7 +159,8 @@ impl QuotaState {
 
 fn total(stats: &TenantStats) -> Traffic {
     let usage = stats.usage();
-    Traffic { messages: usage.messages_in + usage.messages_out, bytes: usage.bytes_in + usage.bytes_out }
+    let messages = usage.messages_in + usage.messages_out + stats.matching_charge();
+    Traffic { messages, bytes: usage.bytes_in + usage.bytes_out }
 }
 
 /// Moves `mark` to `total`, and returns the difference.

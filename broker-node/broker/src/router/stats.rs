@@ -9,6 +9,8 @@ use crate::registry::ConnectionEntry;
 
 /// The topic prefix for statistics.
 pub(crate) const SYS: &[u8] = b"$SYS/";
+/// This many steps of matching one topic count as a message towards a rate quota.
+const STEPS_PER_MESSAGE: usize = 256;
 
 /// Statistics for one tenant's clients on this node, since the node started.
 #[derive(Debug, Default)]
@@ -25,6 +27,8 @@ pub(crate) struct TenantStats {
     pub(crate) traffic_sent: PacketTotals,
     /// Wills and messages from the API, which arrive in no packet of their own.
     submitted: Total,
+    /// See [`TenantStats::matching_charge`].
+    matching: AtomicU64,
     /// See [`TenantUsage::throttled_ms`].
     pub(super) throttled_ms: AtomicU64,
 }
@@ -62,6 +66,19 @@ impl TenantStats {
     /// Counts a will, or a message from the API.
     pub(crate) fn count_submitted(&self, message: &Message) {
         self.submitted.add(1, message.size() as u64);
+    }
+
+    /// Counts the steps that matching a topic took, apart from one for each recipient.
+    #[inline]
+    pub(super) fn count_matching(&self, steps: usize) {
+        if steps >= STEPS_PER_MESSAGE {
+            TenantStats::add(&self.matching, (steps / STEPS_PER_MESSAGE) as u64);
+        }
+    }
+
+    /// The number of messages that a rate quota is charged for topics that were expensive to match.
+    pub(crate) fn matching_charge(&self) -> u64 {
+        load(&self.matching)
     }
 
     pub(super) fn usage(&self) -> TenantUsage {

@@ -259,4 +259,18 @@ mod tests {
         drop(others);
         assert_eq!(flood(1, 1), (1, 0));
     }
+
+    #[test]
+    fn a_flood_allocates_no_more_than_the_budgets_of_the_taps_allow() {
+        let allocations = |messages: usize| {
+            let taps = Arc::<TapRegistry>::default();
+            let acme = tenant("acme");
+            let _open =
+                [(); 10].map(|()| taps.open(acme.clone(), TapFilter::Topics("#".parse().expect("a filter"))));
+            let message = message("t", 1);
+            allocation_counter::measure(|| (0..messages).for_each(|_| taps.copy(&acme, &message, None)))
+                .count_total
+        };
+        assert!(allocations(100 * COPIES_MAX) <= allocations(10 * COPIES_MAX) + 10);
+    }
 }

@@ -33,6 +33,9 @@ use crate::metrics::Metrics;
 use crate::pool::{AtomicPool, TenantAccount};
 use crate::registry::{ConnectionEntry, WakeBatch, WakeQueue};
 
+/// The [steps](crate::mesh::MeshInboundHandler::receive) that an offer to a shared subscription takes.
+const OFFER_STEPS: usize = 8;
+
 thread_local! {
     /// A scratch buffer, reused between messages.
     static MATCHES: RefCell<Vec<SubscriptionMatch>> = const { RefCell::new(Vec::new()) };
@@ -280,21 +283,21 @@ impl TenantRouter {
         self.inner.write().subscribe(filter, target, terms);
     }
 
-    /// Returns whether the filter is new for this target, and the version of the node's retained messages
-    /// after which the subscription receives them as live messages. Returns `None` if there is no memory for it.
+    /// Returns the version of the node's retained messages after which the subscription receives them as live
+    /// messages, or `None` if there is no memory for it.
     pub(crate) fn try_subscribe(
         &self,
         filter: &TopicFilter,
         target: usize,
         terms: SubscriptionParameters,
-    ) -> Option<(bool, u64)> {
+    ) -> Option<u64> {
         let mut inner = self.inner.write();
         let is_new = inner.subscribe(filter, target, terms);
         if is_new && !self.reserve_subscriptions(std::iter::once(filter)) {
             inner.unsubscribe(filter, target);
             return None;
         }
-        Some((is_new, self.retained.version()))
+        Some(self.retained.version())
     }
 
     /// Returns `false` if there was no such subscription.
@@ -371,7 +374,7 @@ impl TenantRouter {
         let Some(position) = self.retain(&inner, message, retention) else {
             return PublishOutcome { is_refused: true, ..PublishOutcome::default() };
         };
-        let mut delivered = self.deliver(&inner, message, position, from.target);
+        let mut delivered = self.deliver(&inner, message, position, from.target).delivered;
         let sent = mesh.publish(&self.name, message, position, owners, draw, |group| {
             self.deliver_to_group(&inner, group, message, draw, None)
         });
@@ -412,14 +415,17 @@ impl TenantRouter {
         );
     }
 
-    /// Delivers a message that was published on another node.
-    pub(crate) fn receive(&self, publish: &ForwardedMessage, from: &Arc<MeshPeer>) {
+    /// Delivers a message that was published on another node, and returns the steps that this took.
+    pub(crate) fn receive(&self, publish: &ForwardedMessage, from: &Arc<MeshPeer>) -> usize {
         let message = &publish.message;
         let position = publish.position;
         self.context.mesh.record_retained(position);
         let inner = self.inner.read();
-        let mut delivered =
-            if publish.is_for_non_shared { self.deliver(&inner, message, position, None) } else { 0 };
+        let FanOut { mut delivered, steps } = if publish.is_for_non_shared {
+            self.deliver(&inner, message, position, None)
+        } else {
+            FanOut::default()
+        };
         let mut refused = Vec::new();
         for SharedSubscriptionOffer { group, publisher, id } in &publish.offers {
             let draw = MemberSelectionInput { publisher: *publisher, random: rand::random() };
@@ -436,6 +442,7 @@ impl TenantRouter {
         for (group, receipt) in refused {
             self.refuse(group, message, receipt.as_ref());
         }
+        steps + OFFER_STEPS * publish.offers.len()
     }
 
     /// Whether, as far as this node knows, a persistent session in the log wants this QoS 1 or 2 message.
@@ -478,26 +485,28 @@ impl TenantRouter {
         Some(Position::START)
     }
 
-    /// Delivers one copy to each local client with a non-shared subscription. Returns the number delivered.
+    /// Delivers one copy to each local client with a non-shared subscription.
     fn deliver(
         &self,
         inner: &RoutingTables,
         message: &Arc<Message>,
         position: Position,
         publisher: Option<usize>,
-    ) -> u64 {
+    ) -> FanOut {
         let position_guard = (position != Position::START).then(|| retained_position_guard(position));
         MATCHES.with_borrow_mut(|matches| {
             matches.clear();
-            inner.table.matches(message.topic(), |target, terms| {
+            let visited = inner.table.matches(message.topic(), |target, terms| {
                 matches.push(SubscriptionMatch { target, terms: *terms });
             });
             // A client's overlapping filters yield one delivery per stream and per name under which it sees
             // the topic.
             matches.sort_unstable_by_key(SubscriptionMatch::delivery_key);
             let mut delivered = 0;
+            let mut copies = 0;
             let mut wakeups = self.context.wakeups.batch();
             for same_copy in matches.chunk_by(|a, b| a.delivery_key() == b.delivery_key()) {
+                copies += 1;
                 let own = publisher == Some(same_copy[0].target);
                 let Some(target) = inner.targets.get(same_copy[0].target) else { continue };
                 let delivery = match target {
@@ -514,7 +523,9 @@ impl TenantRouter {
                     delivered += u64::from(self.post(target, delivery, &mut wakeups));
                 }
             }
-            delivered
+            let steps = visited + matches.len();
+            self.stats.count_matching(steps - copies);
+            FanOut { delivered, steps }
         })
     }
 
@@ -556,12 +567,7 @@ impl TenantRouter {
         draw: MemberSelectionInput,
         guard: Option<DeliveryGuard>,
     ) -> bool {
-        inner.shared.offer(
-            message.topic(),
-            draw,
-            |id| id == group,
-            self.member_callback(inner, message, guard),
-        ) > 0
+        inner.shared.offer_to(group, message.topic(), draw, self.member_callback(inner, message, guard))
     }
 
     /// Offers a message to the local members of a group. `guard` is dropped once the member has the message.
@@ -622,11 +628,12 @@ impl TenantRouter {
                 target.is_offline() == again
                     && !(is_stored && matches!(target, DeliveryTarget::Replicated(_)))
             });
+            let Some(target) = target else { return false };
             let delivery = Delivery::shared(message, terms, group).map(|delivery| match guard.clone() {
                 Some(guard) => delivery.with_guard(guard),
                 None => delivery,
             });
-            target.zip(delivery).is_some_and(|(target, delivery)| self.post(target, delivery, &mut wakeups))
+            delivery.is_some_and(|delivery| self.post(target, delivery, &mut wakeups))
         }
     }
 
@@ -727,6 +734,14 @@ impl DeliveryTarget {
     fn is_offline(&self) -> bool {
         matches!(self, DeliveryTarget::Offline(_))
     }
+}
+
+/// The result of delivering a message to non-shared subscriptions.
+#[derive(Default)]
+struct FanOut {
+    delivered: u64,
+    /// The levels of wildcard filters that were visited, plus the subscriptions that matched.
+    steps: usize,
 }
 
 /// A subscription that matches a message's topic.

@@ -238,6 +238,7 @@ impl ClientSubscriptions {
         self.collect_progress(session, clock::tick(clock::now()));
         self.storage.close(state, &mut self.snapshots.progress);
         self.read = None;
+        self.finished_parts = None;
         self.turn = MemoryTurn::default();
         entry.mailbox.put_back(&mut self.snapshots.suspend());
     }

@@ -27,7 +27,7 @@ use offline::{DelayedWill, DueSessionEvent, PreviousSession};
 pub(crate) use offline::{OfflineSession, OfflineSessionTotals};
 pub(crate) use storage::ExchangeUpdate;
 use storage::LocalStorage;
-pub(crate) use subscriptions::{ClientSubscriptions, PendingSubscribe};
+pub(crate) use subscriptions::{ClientSubscriptions, PartResult, PendingSubscribe};
 use wills::{FiredWill, WillDispatcher};
 
 /// A client's subscriptions, and its session state if it was resumed.

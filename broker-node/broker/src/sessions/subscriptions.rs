@@ -15,7 +15,7 @@ use futures_util::future::BoxFuture;
 use revoq_credentials::{Principal, View};
 use revoq_message_log::Position;
 use revoq_mqtt::{ClientId, Meant, QoS, ReasonCode, TopicFilter};
-use revoq_ordering::{RequestId, RetainedSource, SnapshotMerger, Subscription};
+use revoq_ordering::{RequestId, RetainedSource, SnapshotMerger, Subscription, SubscriptionList};
 use revoq_routing::{QosClasses, stable_hash};
 use revoq_session::{
     Delivery, Message, PublishAckToken, PublishTurns, Session, SessionState, SubscriptionParameters,
@@ -44,7 +44,7 @@ pub(crate) struct ClientSubscriptions {
     is_counted: bool,
     /// The client's permissions.
     pub(crate) rights: ClientRights,
-    pub(crate) filters: Vec<Subscription>,
+    pub(crate) filters: SubscriptionList,
     pub(crate) snapshots: SnapshotMerger,
     /// The read of retained messages that storage has not answered yet.
     pub(crate) read: Option<Box<PendingRead>>,
@@ -58,6 +58,32 @@ pub(crate) struct ClientSubscriptions {
     /// The log that has exactly these subscriptions, all [settled](LogClient::are_settled), until the first change.
     pub(crate) unchanged_in: Option<Arc<LogClient>>,
     deferred: Vec<DeferredSubscription>,
+    /// The results of the finished parts of the packet that is being carried out.
+    pub(super) finished_parts: Option<Box<FinishedParts>>,
+}
+
+/// The results of the first parts of a large SUBSCRIBE or UNSUBSCRIBE.
+#[derive(Default)]
+pub(super) struct FinishedParts {
+    requests: Vec<RequestId>,
+    reasons: Vec<ReasonCode>,
+    is_taken_over: bool,
+}
+
+/// The result of a SUBSCRIBE or UNSUBSCRIBE, or of a part of one.
+pub(crate) struct PartResult {
+    /// Absent for an UNSUBSCRIBE.
+    pub(crate) request: Option<RequestId>,
+    /// The reason code for each filter, or `None` if another connection has the session.
+    pub(crate) reasons: Option<Vec<ReasonCode>>,
+}
+
+impl FinishedParts {
+    fn add(&mut self, result: PartResult) {
+        self.requests.extend(result.request);
+        self.is_taken_over |= result.reasons.is_none();
+        self.reasons.extend(result.reasons.into_iter().flatten());
+    }
 }
 
 /// A repeated subscription that must be stored only if retained messages match.
@@ -68,9 +94,29 @@ struct DeferredSubscription {
     response: oneshot::Sender<BoxFuture<'static, StoredSubscription>>,
 }
 
-/// A SUBSCRIBE that has not been acknowledged yet.
+/// A filter of a SUBSCRIBE that the router has accepted.
+struct RoutedFilter {
+    /// Its index among the request's filters.
+    index: usize,
+    filter: TopicFilter,
+    terms: SubscriptionParameters,
+    /// The terms of the subscription that it replaces.
+    previous: Option<SubscriptionParameters>,
+    /// The version of the node's retained messages.
+    version: u64,
+}
+
+impl RoutedFilter {
+    /// Whether it gets retained messages, according to Retain Handling ([MQTT-3.3.1-9] to [MQTT-3.3.1-11]). Shared
+    /// subscriptions get none (section 4.8.2).
+    fn wants_retained(&self) -> bool {
+        self.terms.options.retain_handling.sends(self.previous.is_none()) && !self.filter.is_shared()
+    }
+}
+
+/// A SUBSCRIBE, or a part of one, that has not been acknowledged yet.
 pub(crate) struct PendingSubscribe {
-    request: RequestId,
+    pub(crate) request: RequestId,
     /// The reason code for each filter, normally the granted QoS. `None` after a takeover.
     reasons: Option<Vec<ReasonCode>>,
     /// Resolves to whether the request's deferred subscriptions need not be stored.
@@ -95,7 +141,7 @@ impl ClientSubscriptions {
             publisher: stable_hash(client_id.as_bytes()),
             is_counted: false,
             rights,
-            filters: Vec::new(),
+            filters: SubscriptionList::default(),
             snapshots: SnapshotMerger::default(),
             read: None,
             turn: MemoryTurn::default(),
@@ -104,6 +150,7 @@ impl ClientSubscriptions {
             has_forwarded: false,
             unchanged_in: None,
             deferred: Vec::new(),
+            finished_parts: None,
         };
         new.count(true);
         new
@@ -225,7 +272,7 @@ impl ClientSubscriptions {
         self.tenant_router.announce_filters(self.wanted())
     }
 
-    /// Starts a SUBSCRIBE. [`ClientSubscriptions::poll_subscribed`] completes it.
+    /// Starts a SUBSCRIBE, or a part of one. [`ClientSubscriptions::poll_subscribed`] completes it.
     pub(crate) fn add(
         &mut self,
         entry: &Arc<ConnectionEntry>,
@@ -235,10 +282,8 @@ impl ClientSubscriptions {
         let target = self.ensure_slot(entry);
         let request = self.snapshots.begin_request();
         let mut reasons = Vec::with_capacity(filters.len());
-        let mut stored = VecDeque::new();
-        let mut known = self.filters.len();
-        let mut replaced = Vec::new();
-        for (filter, terms) in filters {
+        let mut routed = Vec::with_capacity(filters.len());
+        for (index, (filter, terms)) in filters.into_iter().enumerate() {
             if !self.rights.may_subscribe(&filter, terms.options.qos) {
                 self.tenant_router.metrics().denials.subscribe.inc();
                 reasons.push(ReasonCode::NotAuthorized);
@@ -246,48 +291,78 @@ impl ClientSubscriptions {
             }
             // Copy the filter: a slice would keep the whole SUBSCRIBE packet in memory.
             let filter = filter.detached();
-            let Some((is_new, version)) = self.tenant_router.try_subscribe(&filter, target, terms) else {
+            let Some(version) = self.tenant_router.try_subscribe(&filter, target, terms) else {
                 reasons.push(ReasonCode::QuotaExceeded);
                 continue;
             };
-            let index = if is_new { None } else { self.filters().position(|other| *other == filter) };
-            if index.is_none_or(|index| self.filters[index].terms != terms) {
-                self.begin_changes();
+            let previous = self.filters.replace_terms(&filter, terms);
+            let new = RoutedFilter { index, filter, terms, previous, version };
+            if previous.is_none() {
+                let reads_log = self.retained_sources(&new).contains(&Some(RetainedSource::Log));
+                self.filters.push(Subscription::new(new.filter.clone(), terms, reads_log.then_some(request)));
             }
-            if let Some(index) = index {
-                let previous = std::mem::replace(&mut self.filters[index].terms, terms);
-                if previous != terms {
-                    self.keep_in_flight(std::slice::from_ref(&filter), session);
-                }
-                let before = wants(&filter, previous, self.has_queue);
-                if before != wants(&filter, terms, self.has_queue) && index < known {
-                    // Announce the filter to other nodes as a new subscription, then withdraw the old subscription.
-                    known -= 1;
-                    self.filters.swap(index, known);
-                    replaced.push((filter.clone(), before));
-                }
-            }
-            let reads_log = self.begin_retained(&filter, terms, is_new, version);
-            if index.is_none() {
-                self.filters.push(Subscription::new(filter.clone(), terms, reads_log.then_some(request)));
-            }
-            let response = match self.unchanged_in {
-                None => self.storage.subscribe(&filter, terms, is_new),
-                Some(_) if reads_log && terms.options.qos > QoS::AtMostOnce => {
-                    Some(self.defer(request, filter.clone(), terms))
-                }
-                Some(_) => None,
-            };
-            stored.extend(response.map(|response| (reasons.len(), filter, response)));
+            routed.push(new);
             reasons.push(terms.granted());
         }
-        let peers_acked = self.tenant_router.announce_filters(self.wanted().skip(known));
-        self.tenant_router.withdraw_filters(replaced.iter().map(|(filter, wants)| (filter, *wants)));
+        self.end_replaced(&routed, session);
+        let stored: VecDeque<_> = routed
+            .iter()
+            .filter_map(|new| Some((new.index, new.filter.clone(), self.store(request, new)?)))
+            .collect();
+        let peers_acked = self.announce(&routed);
         let lacks_retained = self.unchanged_in.clone().map(|log| {
             let filters = stored.iter().map(|(_, filter, _)| filter.as_str().to_owned()).collect();
             log.lacks_retained(entry.tenant.to_string(), filters).boxed()
         });
         PendingSubscribe { request, reasons: Some(reasons), lacks_retained, stored, peers_acked }
+    }
+
+    /// Ends the subscriptions that a request replaces, before storage learns of it. Their retained messages restart
+    /// from the beginning.
+    fn end_replaced(&mut self, routed: &[RoutedFilter], session: &Session) {
+        if routed.iter().any(|new| new.previous != Some(new.terms)) {
+            self.begin_changes();
+        }
+        let repeated = routed.iter().filter(|new| new.previous.is_some());
+        let changed = repeated.clone().filter(|new| new.previous != Some(new.terms));
+        let changed: Vec<_> = changed.map(|new| new.filter.clone()).collect();
+        if !changed.is_empty() {
+            self.keep_in_flight(&changed, session);
+        }
+        self.snapshots.restart(repeated.filter(|new| new.wants_retained()).map(|new| &new.filter));
+    }
+
+    /// The stores from which a subscription gets retained messages.
+    fn retained_sources(&self, new: &RoutedFilter) -> [Option<RetainedSource>; 2] {
+        if new.wants_retained() { self.storage.retained_sources(&new.filter, new.version) } else { [None; 2] }
+    }
+
+    /// Starts the snapshot of a subscription, and submits the subscription to storage or defers that.
+    fn store(
+        &mut self,
+        request: RequestId,
+        new: &RoutedFilter,
+    ) -> Option<BoxFuture<'static, StoredSubscription>> {
+        let RoutedFilter { filter, terms, .. } = new;
+        let sources = self.retained_sources(new);
+        sources.into_iter().flatten().for_each(|source| self.snapshots.add(source, filter.clone(), *terms));
+        if self.unchanged_in.is_none() {
+            return self.storage.subscribe(filter, *terms, new.previous.is_none());
+        }
+        let may_be_stored =
+            sources.contains(&Some(RetainedSource::Log)) && terms.options.qos > QoS::AtMostOnce;
+        may_be_stored.then(|| self.defer(request, filter.clone(), *terms))
+    }
+
+    /// Announces a request's subscriptions to other nodes, and then withdraws those that they replace.
+    fn announce(&self, routed: &[RoutedFilter]) -> Option<PeerAckFuture> {
+        let interest = |new: &RoutedFilter, terms| wants(&new.filter, terms, self.has_queue);
+        let before = |new: &RoutedFilter| new.previous.map(|terms| interest(new, terms));
+        let changed = routed.iter().filter(|new| before(new) != Some(interest(new, new.terms)));
+        let announced = changed.clone().map(|new| (&new.filter, interest(new, new.terms)));
+        let peers_acked = self.tenant_router.announce_filters(announced);
+        self.tenant_router.withdraw_filters(changed.filter_map(|new| Some((&new.filter, before(new)?))));
+        peers_acked
     }
 
     fn defer(
@@ -333,7 +408,8 @@ impl ClientSubscriptions {
     }
 
     /// Waits until storage and the other nodes have the subscriptions, and their retained messages are
-    /// determined. Returns the reason codes for the SUBACK, or `None` if another connection has the session.
+    /// determined. Returns the reason codes for the SUBACK, or `None` if another connection has the session. The
+    /// request's messages then wait for [`ClientSubscriptions::finish_packet`].
     pub(crate) fn poll_subscribed(
         &mut self,
         cx: &mut Context<'_>,
@@ -341,34 +417,63 @@ impl ClientSubscriptions {
         session: &mut Session,
     ) -> Poll<Option<Vec<ReasonCode>>> {
         ready!(self.poll_deferred(cx, subscribe));
-        while let Some((index, filter, response)) = subscribe.stored.front_mut() {
-            match ready!(response.poll_unpin(cx)) {
-                StoredSubscription::Stored(None) => {}
-                StoredSubscription::Stored(Some(start)) => {
-                    self.snapshots.set_queue_start(subscribe.request, filter, start);
-                }
-                StoredSubscription::Rejected(reason) => {
-                    subscribe.reasons.iter_mut().for_each(|reasons| reasons[*index] = reason);
-                    self.remove(std::slice::from_ref(filter));
-                }
-                StoredSubscription::TakenOver => {
-                    subscribe.reasons = None;
-                    self.snapshots.remove(filter);
-                }
-            }
-            subscribe.stored.pop_front();
-        }
+        ready!(self.poll_stored(cx, subscribe));
         if let Some(peers_acked) = &mut subscribe.peers_acked {
             ready!(peers_acked.poll_unpin(cx));
             subscribe.peers_acked = None;
         }
         self.snapshots.begin_reading(subscribe.request);
         self.poll_snapshots(cx, session);
-        if self.snapshots.acknowledge(subscribe.request) {
+        if self.snapshots.settle(subscribe.request) {
             Poll::Ready(subscribe.reasons.take())
         } else {
             Poll::Pending
         }
+    }
+
+    /// Handles the responses of storage, and waits for the last one.
+    fn poll_stored(&mut self, cx: &mut Context<'_>, subscribe: &mut PendingSubscribe) -> Poll<()> {
+        let mut rejected = Vec::new();
+        let mut taken_over = Vec::new();
+        while let Some((index, filter, response)) = subscribe.stored.front_mut()
+            && let Poll::Ready(response) = response.poll_unpin(cx)
+        {
+            match response {
+                StoredSubscription::Stored(None) => {}
+                StoredSubscription::Stored(Some(start)) => {
+                    self.snapshots.set_queue_start(subscribe.request, filter, start);
+                }
+                StoredSubscription::Rejected(reason) => {
+                    subscribe.reasons.iter_mut().for_each(|reasons| reasons[*index] = reason);
+                    rejected.push(filter.clone());
+                }
+                StoredSubscription::TakenOver => {
+                    subscribe.reasons = None;
+                    taken_over.push(filter.clone());
+                }
+            }
+            subscribe.stored.pop_front();
+        }
+        self.remove(&rejected);
+        self.snapshots.remove(&taken_over);
+        if subscribe.stored.is_empty() { Poll::Ready(()) } else { Poll::Pending }
+    }
+
+    /// Keeps the result of a part until the last part of its packet is finished.
+    pub(crate) fn finish_part(&mut self, result: PartResult) {
+        self.finished_parts.get_or_insert_default().add(result);
+    }
+
+    /// Finishes a packet with the result of its last part, and lets its messages follow the response. Returns the
+    /// reason codes for that, or `None` if another connection has the session.
+    pub(crate) fn finish_packet(&mut self, result: PartResult) -> Option<Vec<ReasonCode>> {
+        let mut parts = self.finished_parts.take().map_or_default(|parts| *parts);
+        parts.add(result);
+        for request in parts.requests {
+            let is_settled = self.snapshots.acknowledge(request);
+            debug_assert!(is_settled, "a part is finished once it is settled");
+        }
+        (!parts.is_taken_over).then_some(parts.reasons)
     }
 
     /// Keeps the in-flight messages of subscriptions that the client is about to remove or change.
@@ -380,22 +485,23 @@ impl ClientSubscriptions {
     /// UNSUBACK must wait for, if any.
     pub(crate) fn remove(&mut self, filters: &[TopicFilter]) -> (Vec<ReasonCode>, Option<StorageResponse>) {
         let mut last = None;
-        let remove = |filter: &TopicFilter| {
-            if !self.target.is_some_and(|target| self.tenant_router.unsubscribe(filter, target)) {
-                return ReasonCode::NoSubscriptionExisted;
-            }
-            if let Some(index) = self.filters.iter().position(|other| other.filter == *filter) {
-                let terms = self.filters.remove(index).terms;
-                self.tenant_router.release_subscriptions(std::iter::once(filter));
-                let interest = wants(filter, terms, self.has_queue);
-                self.tenant_router.withdraw_filters(std::iter::once((filter, interest)));
-            }
+        let mut reasons = Vec::with_capacity(filters.len());
+        for filter in filters {
+            let Some((target, removed)) = self.target.zip(self.filters.remove(filter)) else {
+                reasons.push(ReasonCode::NoSubscriptionExisted);
+                continue;
+            };
+            self.tenant_router.unsubscribe(filter, target);
+            self.tenant_router.release_subscriptions(std::iter::once(filter));
+            let interest = wants(filter, removed.terms, self.has_queue);
+            self.tenant_router.withdraw_filters(std::iter::once((filter, interest)));
             self.begin_changes();
             last = self.storage.unsubscribe(filter);
-            self.snapshots.remove(filter);
-            ReasonCode::Success
-        };
-        (filters.iter().map(remove).collect(), last)
+            reasons.push(ReasonCode::Success);
+        }
+        let removed = filters.iter().zip(&reasons).filter(|(_, reason)| **reason == ReasonCode::Success);
+        self.snapshots.remove(removed.map(|(filter, _)| filter));
+        (reasons, last)
     }
 
     /// Removes the subscriptions that are no longer authorized, and returns their filters.
@@ -444,27 +550,6 @@ impl ClientSubscriptions {
         if delivery.is_transferable() {
             self.tenant_router.transfer(delivery);
         }
-    }
-
-    /// Starts reading retained messages for a subscription, according to Retain Handling ([MQTT-3.3.1-9] to
-    /// [MQTT-3.3.1-11]). A repeated subscription restarts from the beginning. Shared subscriptions get no
-    /// retained messages (section 4.8.2). Returns whether any are read from the log.
-    fn begin_retained(
-        &mut self,
-        filter: &TopicFilter,
-        terms: SubscriptionParameters,
-        is_new: bool,
-        version: u64,
-    ) -> bool {
-        if !terms.options.retain_handling.sends(is_new) || filter.is_shared() {
-            return false;
-        }
-        if !is_new {
-            self.snapshots.restart(filter);
-        }
-        let sources = self.storage.retained_sources(filter, version);
-        sources.into_iter().flatten().for_each(|source| self.snapshots.add(source, filter.clone(), terms));
-        sources.contains(&Some(RetainedSource::Log))
     }
 
     /// The number of messages queued while the client is offline.

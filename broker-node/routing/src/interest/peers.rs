@@ -98,6 +98,15 @@ impl PeerInterest {
         self.groups.matches(tenant, topic, |groups| groups.values().for_each(&mut each));
     }
 
+    /// Returns the group with this [id](SharedGroup::id), if [`each_group`](PeerInterest::each_group) would report
+    /// it. The other groups add nothing to the cost.
+    #[must_use]
+    pub fn matching_group(&self, tenant: u64, topic: &Topic, id: u64) -> Option<&SharedGroup> {
+        let mut found = None;
+        self.groups.matches(tenant, topic, |groups| found = groups.get(&id).or(found));
+        found
+    }
+
     /// Returns the QoS classes that `node` has announced for exactly this filter. It returns none for a filter that
     /// exceeded a limit, or that a resync has not reached yet.
     #[must_use]

@@ -1,5 +1,6 @@
 //! Tests of topic matching and of the selection of recipients.
 
+mod cost;
 mod interest;
 mod owners;
 mod retained;

@@ -202,7 +202,7 @@ impl SimulatedBroker {
         if is_new {
             known.subscriptions.push(Subscription::new(filter.clone(), terms(topic), Some(request)));
         } else {
-            known.merger.restart(&filter);
+            known.merger.restart([&filter]);
         }
         known.merger.add(RetainedSource::Log, filter, terms(topic));
         StartedEffect::Subscribe { packet_id, topic, is_new, request, command }
@@ -229,8 +229,8 @@ impl SimulatedBroker {
         });
         let known = self.links.get_mut(&link)?;
         let filter = filter(topic);
-        known.subscriptions.retain(|old| old.filter != filter);
-        known.merger.remove(&filter);
+        known.subscriptions.remove(&filter);
+        known.merger.remove([&filter]);
         command
     }
 

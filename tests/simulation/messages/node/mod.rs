@@ -23,7 +23,7 @@ use revoq_message_log::{
     CommandQueue, DetachCommand, FrameDecoder, LogCommand, NodeToLeader, Outcome, Position, Process, Session,
     StreamResumption, WillAuthorization,
 };
-use revoq_ordering::{SnapshotMerger, SnapshotRead, Subscription};
+use revoq_ordering::{SnapshotMerger, SnapshotRead, SubscriptionList};
 
 use super::engine::SimulationEngine;
 use super::fault::InjectedFault;
@@ -99,7 +99,7 @@ pub(super) struct ClientConnection {
     effects: Effects,
     /// Set once the client has ended the connection, to whether it sent DISCONNECT.
     is_clean_end: Option<bool>,
-    subscriptions: Vec<Subscription>,
+    subscriptions: SubscriptionList,
     merger: SnapshotMerger,
     /// The read of retained messages that is in progress.
     read: Option<SnapshotRead>,
@@ -126,7 +126,7 @@ impl ClientConnection {
             window: SendWindow::new(Position::START),
             effects: Effects::default(),
             is_clean_end: None,
-            subscriptions: Vec::new(),
+            subscriptions: SubscriptionList::default(),
             merger: SnapshotMerger::default(),
             read: None,
         }

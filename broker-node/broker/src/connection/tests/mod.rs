@@ -14,6 +14,7 @@ mod replica;
 mod sessions;
 mod statistics;
 mod streams;
+mod subscriptions;
 mod suspended;
 mod turns;
 mod websocket;

@@ -11,7 +11,9 @@ struct RefusedOfferCounter(Mutex<usize>);
 impl MeshInboundHandler for RefusedOfferCounter {
     fn handle_report(&self, _: &TrafficReport) {}
 
-    fn receive(&self, _: ForwardedMessage, _: &Arc<MeshPeer>) {}
+    fn receive(&self, _: ForwardedMessage, _: &Arc<MeshPeer>) -> usize {
+        0
+    }
 
     fn offer_again(&self, _: OfferedMessage) {
         *self.0.lock() += 1;
@@ -174,4 +176,32 @@ fn only_sent_qos_2_offers_are_lost_when_a_peer_is_removed() {
         let lost = mesh.metrics.mesh.lost[qos as usize].get();
         assert_eq!(lost, 20 - sent_again as u64, "{qos:?}");
     }
+}
+
+#[test]
+fn a_message_to_many_groups_allocates_linearly_even_if_each_offer_is_refused() {
+    let allocations = |groups: usize| {
+        let (mesh, peers) = with_members_on(&[listed(2), listed(3)]);
+        let mut theirs = OwnInterest::new(HashSeeds::from([1, 2, 3, 4]));
+        for group in 0..groups {
+            let filter = format!("$share/{group}/t").parse().expect("a filter");
+            let notice =
+                theirs.add(tenant_key().key, &filter, QosClasses::EVERYTHING).expect("the group is new");
+            peers.iter().for_each(|peer| assert!(mesh.others.write().apply(peer.slot, &notice)));
+        }
+        let message = message("t", QoS::AtLeastOnce, Vec::new());
+        let draw = MemberSelectionInput { publisher: 0, random: 0 };
+        let allocated = allocation_counter::measure(|| {
+            let sent = mesh.publish(&tenant_key(), &message, Position::START, None, draw, |_| false);
+            assert_eq!(sent.nodes, groups.div_ceil(OFFERS_MAX));
+            let refused = mesh.offers.lock().take_repeatable();
+            assert_eq!(refused.len(), groups);
+            for offered in refused {
+                assert!(sent.owners.contains(offered.group));
+                assert!(matches!(mesh.hand_over(offered, || false), Some(NewOwner::Peer)));
+            }
+        });
+        allocated.count_total
+    };
+    assert!(allocations(10_000) <= 11 * allocations(1_000));
 }

@@ -2,6 +2,7 @@
 
 mod groups;
 mod limit;
+mod turns;
 mod wire;
 
 use std::collections::VecDeque;
@@ -24,14 +25,19 @@ const QUEUE_BYTES_MAX: usize = 64 * 1024 * 1024;
 
 /// Stands in for a node's clients, and records the numbers of the messages received.
 #[derive(Default)]
-struct MockClients(Mutex<Vec<u32>>);
+struct MockClients {
+    received: Mutex<Vec<u32>>,
+    /// The cost of each message.
+    steps: usize,
+}
 
 impl MeshInboundHandler for MockClients {
     fn handle_report(&self, _: &TrafficReport) {}
 
-    fn receive(&self, publish: ForwardedMessage, _: &Arc<MeshPeer>) {
+    fn receive(&self, publish: ForwardedMessage, _: &Arc<MeshPeer>) -> usize {
         let payload = publish.message.payload()[..].try_into().expect("a number");
-        self.0.lock().push(u32::from_be_bytes(payload));
+        self.received.lock().push(u32::from_be_bytes(payload));
+        self.steps
     }
 
     fn offer_again(&self, _: OfferedMessage) {
@@ -83,8 +89,14 @@ impl TestNode {
         }
     }
 
-    fn receive_frame(&self, frame: MeshFrame) {
+    fn read_frame(&self, frame: MeshFrame) {
         self.mesh.receive(&self.clients, &self.peer, self.stream, frame).expect("the frame is valid");
+    }
+
+    /// Reads a frame, and delivers as much as the link's task would before it yields.
+    fn receive_frame(&self, frame: MeshFrame) {
+        self.read_frame(frame);
+        self.mesh.deliver(&self.clients, &self.peer);
         self.peer.sending.lock().schedule_frame();
     }
 
@@ -174,6 +186,11 @@ fn action() -> impl proptest::strategy::Strategy<Value = SimulationAction> {
             .prop_map(|(is_back, leave, arrive)| SimulationAction::TransferFrames { is_back, leave, arrive }),
         1 => Just(SimulationAction::Break),
     ]
+}
+
+/// The cost of a message: nothing, or so much that the receiver yields after each.
+fn steps() -> impl proptest::strategy::Strategy<Value = usize> {
+    prop_oneof![Just(0), Just(SOLE_STEPS_MAX)]
 }
 
 fn remove_peer() -> impl proptest::strategy::Strategy<Value = SimulationAction> {
@@ -287,11 +304,12 @@ impl NodePair {
 
 proptest! {
     #[test]
-    fn a_broken_link_does_not_lose_duplicate_or_reorder_messages(actions in vec(action(), 0..200)) {
+    fn a_broken_link_does_not_lose_duplicate_or_reorder_messages(actions in vec(action(), 0..200), steps in steps()) {
         let mut pair = NodePair::new();
+        pair.to.clients.steps = steps;
         actions.iter().for_each(|action| pair.act(action));
         pair.settle();
-        let came = pair.to.clients.0.lock();
+        let came = pair.to.clients.received.lock();
         prop_assert!(came.is_sorted_by(|one, next| one < next), "{:?}", came);
         prop_assert_eq!(&pair.expected_of(&came), &pair.expected);
         prop_assert_eq!(pair.from.lost(), 0);
@@ -300,11 +318,13 @@ proptest! {
     #[test]
     fn every_message_lost_with_a_peer_process_is_counted(
         actions in vec(prop_oneof![20 => action(), 1 => Just(SimulationAction::Restart), 2 => remove_peer()], 0..300),
+        steps in steps(),
     ) {
         let mut pair = NodePair::new();
+        pair.to.clients.steps = steps;
         actions.iter().for_each(|action| pair.act(action));
         pair.settle();
-        let came = pair.to.clients.0.lock();
+        let came = pair.to.clients.received.lock();
         prop_assert!(came.is_sorted_by(|one, next| one < next), "{:?}", came);
         let missing = pair.expected.len() - pair.expected_of(&came).len();
         prop_assert!(missing as u64 <= pair.from.lost(), "{} are missing, {} counted", missing, pair.from.lost());
@@ -320,7 +340,7 @@ fn a_backlog_is_delivered_in_full_after_reconnecting() {
     }
     pair.connect();
     pair.settle();
-    assert_eq!(*pair.to.clients.0.lock(), Vec::from_iter(1..=5_000));
+    assert_eq!(*pair.to.clients.received.lock(), Vec::from_iter(1..=5_000));
 }
 
 #[test]
@@ -340,7 +360,7 @@ fn no_later_message_is_lost_after_a_peer_is_removed_and_added_again() {
             pair.act(&SimulationAction::TransferFrames { is_back, leave: 1, arrive: 1 });
         }
     }
-    assert_eq!(*pair.to.clients.0.lock(), Vec::from_iter(1..=10_000));
+    assert_eq!(*pair.to.clients.received.lock(), Vec::from_iter(1..=10_000));
 }
 
 #[tokio::test]

@@ -1,0 +1,156 @@
+//! The messages that have arrived from one peer, but have not been delivered to local clients yet.
+//!
+//! A link carries the messages of all tenants in one order, and a message can cost far more to deliver than to
+//! read. Frames are therefore read ahead, and tenants take turns to have their messages delivered. Each tenant's
+//! messages stay in order, and no client can observe the order between tenants.
+//!
+//! A frame is acknowledged only once it and all earlier frames are delivered. Everything in the inbox is therefore
+//! still in the peer's outbox, whose limits and division between tenants apply here too.
+
+use std::collections::hash_map::Entry;
+use std::collections::{HashMap, VecDeque};
+use std::vec;
+
+use revoq_credentials::TenantName;
+use revoq_message::Message;
+
+use super::AckUrgency;
+use super::outbox::ForwardedMessage;
+
+/// The work after which the next tenant gets its turn, in [steps](super::MeshInboundHandler::receive).
+const TURN_STEPS: usize = 1_024;
+/// The steps that a message takes even if it has no subscriber.
+const MESSAGE_STEPS: usize = 8;
+
+/// The undelivered messages of one link, by tenant.
+#[derive(Debug, Default)]
+pub(super) struct MeshInbox {
+    /// No queue is empty.
+    queues: HashMap<TenantName, VecDeque<MessageRun>>,
+    /// The keys of `queues`, in the order of their turns.
+    turns: VecDeque<TenantName>,
+    /// The frames that are not complete, oldest first.
+    frames: VecDeque<InboxFrame>,
+    /// The serial number of the first of `frames`.
+    first_frame: usize,
+    /// The memory of `frames`.
+    bytes: usize,
+    /// The number of the last item of the complete frames.
+    completed: u64,
+}
+
+/// Consecutive messages of one tenant in one frame. Never empty.
+#[derive(Debug)]
+struct MessageRun {
+    /// The frame's serial number.
+    frame: usize,
+    messages: vec::IntoIter<ForwardedMessage>,
+}
+
+#[derive(Debug)]
+struct InboxFrame {
+    last: u64,
+    bytes: usize,
+    urgency: AckUrgency,
+    /// The number of its runs that are still queued.
+    runs: usize,
+}
+
+/// A frame that is being decoded.
+pub(super) struct ReceivedFrame {
+    /// The number of its last item.
+    last: u64,
+    /// Its memory, including that of its decoded messages.
+    bytes: usize,
+    pub(super) urgency: AckUrgency,
+    /// Its messages, in runs of one tenant each.
+    runs: Vec<Vec<ForwardedMessage>>,
+}
+
+impl ReceivedFrame {
+    pub(super) fn new(last: u64, bytes: usize) -> ReceivedFrame {
+        ReceivedFrame { last, bytes, urgency: AckUrgency::Soon, runs: Vec::new() }
+    }
+
+    pub(super) fn push(&mut self, message: ForwardedMessage) {
+        self.bytes += size_of::<ForwardedMessage>() + size_of::<Message>() + size_of_val(&message.offers[..]);
+        match self.runs.last_mut() {
+            Some(run) if run[0].tenant == message.tenant => run.push(message),
+            _ => self.runs.push(vec![message]),
+        }
+    }
+}
+
+impl MeshInbox {
+    pub(super) fn push(&mut self, received: ReceivedFrame) {
+        let ReceivedFrame { last, bytes, urgency, runs } = received;
+        let frame = self.first_frame.wrapping_add(self.frames.len());
+        self.frames.push_back(InboxFrame { last, bytes, urgency, runs: runs.len() });
+        self.bytes += bytes;
+        for run in runs {
+            let queue = self.queues.entry(run[0].tenant.clone()).or_insert_with_key(|tenant| {
+                self.turns.push_back(tenant.clone());
+                VecDeque::new()
+            });
+            queue.push_back(MessageRun { frame, messages: run.into_iter() });
+        }
+    }
+
+    /// Delivers messages until none is left, or until they have taken `steps_max`. `deliver` returns the steps that a
+    /// message has taken, and this returns their sum.
+    pub(super) fn deliver(
+        &mut self,
+        steps_max: usize,
+        mut deliver: impl FnMut(ForwardedMessage) -> usize,
+    ) -> usize {
+        let mut steps = 0;
+        while steps < steps_max
+            && let Some(tenant) = self.turns.pop_front()
+        {
+            let Entry::Occupied(mut queue) = self.queues.entry(tenant) else { continue };
+            let turn_end = steps + TURN_STEPS;
+            while steps < turn_end
+                && let Some(run) = queue.get_mut().front_mut()
+            {
+                steps += MESSAGE_STEPS + run.messages.next().map_or(0, &mut deliver);
+                if run.messages.len() == 0 {
+                    self.frames[run.frame.wrapping_sub(self.first_frame)].runs -= 1;
+                    queue.get_mut().pop_front();
+                }
+            }
+            if queue.get().is_empty() {
+                queue.remove();
+            } else {
+                self.turns.push_back(queue.key().clone());
+            }
+        }
+        steps
+    }
+
+    /// Removes the frames that can be acknowledged now. Returns how urgent that is, if there are any.
+    pub(super) fn complete_frames(&mut self) -> Option<AckUrgency> {
+        let mut urgency = None;
+        while let Some(frame) = self.frames.pop_front_if(|frame| frame.runs == 0) {
+            self.first_frame = self.first_frame.wrapping_add(1);
+            self.bytes -= frame.bytes;
+            self.completed = self.completed.max(frame.last);
+            urgency = urgency.max(Some(frame.urgency));
+        }
+        urgency
+    }
+
+    /// The number of the last item that can be acknowledged.
+    pub(super) fn completed(&self) -> u64 {
+        self.completed
+    }
+
+    /// The memory of the frames that are not complete, or `None` if there are none.
+    pub(super) fn backlog(&self) -> Option<usize> {
+        (!self.frames.is_empty()).then_some(self.bytes)
+    }
+
+    /// Returns the undelivered messages, in no particular order.
+    pub(super) fn into_messages(self) -> impl Iterator<Item = ForwardedMessage> {
+        self.queues.into_values().flatten().flat_map(|run| run.messages)
+    }
+}
