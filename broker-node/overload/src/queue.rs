@@ -23,12 +23,14 @@ const OVERLOAD_MS: u64 = 5_000;
 const LANES_MAX: usize = 64;
 
 /// Identifies the clients that together get one equal share of a resource, normally those of a tenant.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Share(u64);
 
 impl Share {
     /// The share of all addresses whose latest client was rejected.
     pub(crate) const REJECTED: Share = Share(0);
+    /// The share of all clients whose tenant is not known yet.
+    pub(crate) const UNKNOWN: Share = Share(1);
 
     /// The share of a tenant, or of whatever stands for a tenant that is not known yet.
     #[must_use]
