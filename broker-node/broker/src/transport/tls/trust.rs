@@ -1,14 +1,15 @@
 //! Identifies a client by its certificate: either a device named by one of our authorities, or a leaf that
 //! must be looked up.
 
+use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
 use revoq_credentials::x509::{self, DeviceUri};
 use revoq_credentials::{
-    AuthorityName, AuthorityView, DeviceName, ExternalAuthorities, Fingerprint, Millis, NotTaken, Principal,
-    TenantName, TransportCredential, UnregisteredCertificate, View, lineage,
+    AuthorityName, AuthorityView, ExternalAuthorities, Fingerprint, Millis, NotTaken, Principal, TenantName,
+    TransportCredential, UnregisteredCertificate, View, lineage,
 };
 use revoq_overload::Share;
 use rustls::crypto::WebPkiSupportedAlgorithms;
@@ -62,9 +63,16 @@ pub(crate) struct ClientTrustStore {
 
 #[derive(Default)]
 struct TrustAnchors {
-    anchors: Vec<TrustAnchor<'static>>,
+    /// A leaf is verified only against the tenant that it names. Otherwise, another tenant's authorities with the
+    /// same subject would each cost a signature check, and use up webpki's budget for those.
+    by_tenant: HashMap<TenantName, TenantAnchors>,
     /// All signing authorities, including unusable ones.
     all_signers: Vec<SigningAuthority>,
+}
+
+#[derive(Default)]
+struct TenantAnchors {
+    anchors: Vec<TrustAnchor<'static>>,
     /// The authority for the anchor at the same index.
     signers: Vec<SigningAuthority>,
 }
@@ -112,8 +120,9 @@ impl ClientTrustStore {
                 tracing::warn!(tenant = %authority.tenant, authority = %authority.name, "authority is not usable as a trust anchor");
                 continue;
             };
-            anchors.anchors.push(anchor.to_owned());
-            anchors.signers.push(authority.into());
+            let own = anchors.by_tenant.entry(authority.tenant.clone()).or_default();
+            own.anchors.push(anchor.to_owned());
+            own.signers.push(authority.into());
         }
         self.anchors.store(anchors.into());
         self.known.clear();
@@ -161,8 +170,8 @@ impl ClientTrustStore {
         let parsed =
             x509::parse(der).map_err(|error| CertificateError::Other(OtherError(Arc::new(error))))?;
         let anchors = self.anchors.load_full();
-        let issued = self.find_signer(&anchors, der, parsed.not_before).and_then(|signer| {
-            let device = device(&parsed, &signer.tenant)?;
+        let issued = parsed.device_uri().and_then(|DeviceUri { tenant, device }| {
+            let signer = self.find_signer(anchors.by_tenant.get(&tenant)?, der, parsed.not_before)?;
             let credential = TransportCredential::Certificate {
                 fingerprint,
                 twin: x509::twin(der).map(|twin| Fingerprint::of(&twin)),
@@ -173,7 +182,6 @@ impl ClientTrustStore {
                 // A session does not outlive the authority either.
                 not_after: parsed.not_after.min(signer.not_after),
             };
-            let tenant = signer.tenant;
             Some(CertificateIdentity::Issued(Principal {
                 tenant,
                 device: Some(device),
@@ -201,7 +209,7 @@ impl ClientTrustStore {
     /// Returns the authority that signed a leaf. Any `webpki` error means that none of ours did.
     fn find_signer(
         &self,
-        anchors: &TrustAnchors,
+        anchors: &TenantAnchors,
         leaf: &CertificateDer<'_>,
         valid_at: Millis,
     ) -> Option<SigningAuthority> {
@@ -221,12 +229,6 @@ impl ClientTrustStore {
     }
 }
 
-/// Returns the device named in one of our certificates. An authority can only name devices of its own tenant.
-fn device(parsed: &x509::ParsedCertificate, tenant: &TenantName) -> Option<DeviceName> {
-    let mut devices = parsed.uris.iter().filter_map(|uri| uri.parse::<DeviceUri>().ok());
-    devices.find(|uri| uri.tenant == *tenant).map(|uri| uri.device)
-}
-
 impl From<&AuthorityView> for SigningAuthority {
     fn from(authority: &AuthorityView) -> SigningAuthority {
         SigningAuthority {
@@ -240,6 +242,36 @@ impl From<&AuthorityView> for SigningAuthority {
 
 impl std::fmt::Debug for ClientTrustStore {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "ClientTrustStore({} authorities)", self.anchors.load().signers.len())
+        write!(f, "ClientTrustStore({} authorities)", self.anchors.load().all_signers.len())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use revoq_credentials::{Change, State};
+
+    use super::*;
+    use crate::clock;
+    use crate::transport::tls::provider;
+    use crate::transport::tls::tests::certificates::{TestAuthority, view};
+
+    #[test]
+    fn the_authorities_of_other_tenants_add_nothing_to_a_handshake() {
+        let own = TestAuthority::new("devices");
+        let leaf = CertificateDer::from(own.issue("urn:revoq:default:meter").der);
+        let candidates = [20, 200].map(|authorities| {
+            let namesakes = (0..authorities).map(|number| {
+                let change = TestAuthority::new("devices").change(&format!("a{number}"), State::Active, true);
+                let Change::Authority(authority) = change else { panic!("not an authority") };
+                let tenant = format!("busy-{}", number / 100).parse().expect("a name");
+                Change::Authority(AuthorityView { tenant, ..authority })
+            });
+            let trust = ClientTrustStore::new(provider().signature_verification_algorithms, 100);
+            trust.update(&view(namesakes.chain([own.change("devices", State::Active, true)])));
+            let identity = trust.identify(&leaf, clock::now().millis());
+            assert!(matches!(identity, Ok(CertificateIdentity::Issued(_))), "{identity:?}");
+            trust.anchors.load().by_tenant[&TenantName::default()].anchors.len()
+        });
+        assert_eq!(candidates, [1, 1]);
     }
 }
