@@ -9,9 +9,17 @@ use crate::Error;
 pub(crate) struct InboundAliases {
     /// Alias n is at index n - 1. Grows to the highest alias in use.
     topics: Vec<Option<Topic>>,
+    /// The total length of the topics.
+    topic_bytes: usize,
 }
 
 impl InboundAliases {
+    /// In bytes.
+    #[inline]
+    pub(crate) fn memory(&self) -> usize {
+        self.topic_bytes + self.topics.capacity() * size_of::<Option<Topic>>()
+    }
+
     /// Fills in the topic of `publish` from its alias, or records the alias that it sets.
     pub(crate) fn resolve(&mut self, publish: &mut Publish, maximum: u16) -> Result<(), Error> {
         let Some(alias) = publish.properties.topic_alias.map(TopicAlias::get) else { return Ok(()) };
@@ -27,7 +35,9 @@ impl InboundAliases {
         if self.topics.len() <= index {
             self.topics.resize(index + 1, None);
         }
-        self.topics[index] = Some(publish.topic.detached());
+        let replaced = self.topics[index].replace(publish.topic.detached());
+        self.topic_bytes += publish.topic.len();
+        self.topic_bytes -= replaced.map_or(0, |topic| topic.len());
         Ok(())
     }
 }

@@ -107,6 +107,17 @@ impl Session {
             + connected.data_streams().map(|stream| stream.queue.memory()).sum::<usize>()
     }
 
+    /// The memory of the client's will and of the topic aliases that it has set, in bytes.
+    #[must_use]
+    #[inline]
+    pub fn client_memory(&self) -> usize {
+        let ConnectionState::Connected(connected) = &self.state else { return 0 };
+        let streams = connected.streams.iter().flat_map(|streams| &streams.open);
+        connected.will.as_ref().map_or(0, |will| will.size())
+            + connected.aliases.memory()
+            + streams.map(|stream| stream.aliases.memory()).sum::<usize>()
+    }
+
     /// The bytes in the write buffers of all streams.
     #[must_use]
     #[inline]
