@@ -1,6 +1,6 @@
 //! A connection's gate. Once it is shut, no packet passes in either direction.
 
-use std::sync::atomic::{AtomicBool, AtomicU8, Ordering};
+use std::sync::atomic::{AtomicU8, Ordering};
 use std::task::Waker;
 
 use futures_util::task::AtomicWaker;
@@ -39,10 +39,13 @@ pub(crate) enum DisconnectCause {
     /// The message log was replaced by one that does not have the current state of the client's session, or a
     /// recovery may have lost the client's credential. Reason code 0x9C, if enabled.
     LogReplaced = 13,
+    /// The node ran out of memory for unfinished packets, topic aliases and wills, and this client held the most.
+    /// Reason code 0x97.
+    MemoryLimit = 14,
 }
 
 impl DisconnectCause {
-    pub(crate) const ALL: [DisconnectCause; 13] = [
+    pub(crate) const ALL: [DisconnectCause; 14] = [
         DisconnectCause::Denied,
         DisconnectCause::Expired,
         DisconnectCause::CertificateRequired,
@@ -56,6 +59,7 @@ impl DisconnectCause {
         DisconnectCause::TopicMap,
         DisconnectCause::Moved,
         DisconnectCause::LogReplaced,
+        DisconnectCause::MemoryLimit,
     ];
 
     /// Returns the index in [`DisconnectCause::ALL`].
@@ -77,7 +81,7 @@ impl DisconnectCause {
                 ReasonCode::UseAnotherServer
             }
             DisconnectCause::TakenOver => ReasonCode::SessionTakenOver,
-            DisconnectCause::TooSlow => ReasonCode::QuotaExceeded,
+            DisconnectCause::TooSlow | DisconnectCause::MemoryLimit => ReasonCode::QuotaExceeded,
             DisconnectCause::Draining => ReasonCode::ServerShuttingDown,
         }
     }
@@ -110,6 +114,7 @@ impl DisconnectCause {
             DisconnectCause::TopicMap => "topic_map",
             DisconnectCause::Moved => "moved",
             DisconnectCause::LogReplaced => "log_replaced",
+            DisconnectCause::MemoryLimit => "memory_limit",
         }
     }
 }
@@ -135,8 +140,6 @@ pub(crate) struct ConnectionGate {
     /// Zero while open, and otherwise a [`DisconnectCause`].
     state: AtomicU8,
     waker: AtomicWaker,
-    /// Whether the task was woken for its turn, and has not run since.
-    has_turn: AtomicBool,
 }
 
 impl ConnectionGate {
@@ -175,30 +178,12 @@ impl ConnectionGate {
     /// missed.
     #[inline]
     pub(crate) fn register(&self, waker: &Waker) {
-        if self.has_turn.load(Ordering::Acquire) {
-            self.has_turn.store(false, Ordering::Release);
-        }
         self.waker.register(waker);
     }
 
-    /// Removes the waker and ends the turn. A closing task does not call `register` on every poll.
+    /// Removes the waker, which would keep the memory of a task that has ended.
     pub(crate) fn unregister(&self) {
         self.waker.take();
-        self.has_turn.store(false, Ordering::SeqCst);
-    }
-
-    /// Wakes the connection's task. [`ConnectionGate::has_turn`] then tells whether it is still waiting to run.
-    pub(crate) fn wake_for_turn(&self) {
-        // Set first, because the task may run or unregister as soon as its waker is taken.
-        self.has_turn.store(true, Ordering::SeqCst);
-        match self.waker.take() {
-            Some(waker) => waker.wake(),
-            None => self.has_turn.store(false, Ordering::SeqCst),
-        }
-    }
-
-    pub(crate) fn has_turn(&self) -> bool {
-        self.has_turn.load(Ordering::SeqCst)
     }
 
     /// Wakes the connection's task.

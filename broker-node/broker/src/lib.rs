@@ -39,6 +39,7 @@ mod pool;
 mod receive_progress;
 mod registry;
 mod router;
+mod scheduler;
 mod scram;
 mod sessions;
 mod transport;

@@ -33,6 +33,8 @@ pub(crate) struct Metrics {
     pub(crate) history_bytes: U64Gauge,
     pub(crate) publish_budgets: U64Gauge,
     pub(crate) outbound_bytes: U64Gauge,
+    pub(crate) client_memory_bytes: U64Gauge,
+    pub(crate) tasks_waiting: U64Gauge,
     pub(crate) queued_bytes: U64Gauge,
     pub(crate) connect_rate_addresses: U64Gauge,
     pub(crate) lookups_cached: U64Gauge,
@@ -211,6 +213,8 @@ pub(crate) struct LimitCounters {
     pub(crate) mailbox: Counter,
     /// Clients disconnected at `outbound_bytes_max`.
     pub(crate) outbound: Counter,
+    /// Clients disconnected at the limit on the memory of unfinished packets, topic aliases and wills.
+    pub(crate) client_memory: Counter,
     /// Connections closed to preserve the last file descriptors.
     pub(crate) descriptors: Counter,
     /// Topic filters rejected by a limit, such as `subscriptions_max` or `topic_levels_max`.
@@ -308,6 +312,11 @@ impl Metrics {
             history_bytes: b.gauge("history_bytes", "Memory of the recent history of clients"),
             followers: b.gauge("followers", "Administrators following messages published on this node"),
             outbound_bytes: b.gauge("outbound_bytes", "Memory of the messages held for connected clients"),
+            client_memory_bytes: b.gauge(
+                "client_memory_bytes",
+                "Memory of the unfinished packets, topic aliases and wills of clients",
+            ),
+            tasks_waiting: b.gauge("tasks_waiting", "Connections that wait for CPU time"),
             queued_bytes: b.gauge("queued_bytes", "Bytes of messages queued for offline clients"),
             connect_rate_addresses: b
                 .gauge("connect_rate_addresses", "Addresses tracked for connection rate limiting"),
@@ -535,6 +544,7 @@ impl LimitCounters {
             password_hashing: limits.of("password_hashing"),
             mailbox: limits.of("mailbox"),
             outbound: limits.of("outbound"),
+            client_memory: limits.of("client_memory"),
             descriptors: limits.of("descriptors"),
             filters: limits.of("filters"),
             subscriptions: limits.of("subscriptions"),

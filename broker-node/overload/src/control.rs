@@ -8,7 +8,7 @@ use crate::handshakes::{Handshake, Handshakes};
 use crate::queue::{FairQueue, Place, Share};
 use crate::rejected::RejectedAddresses;
 
-/// The connections that start per worker thread between two turns of the connected clients.
+/// The connections that start per worker thread in one round.
 const STARTS_PER_ROUND: usize = 32;
 /// More waiting clients than this are a *storm*. Handshakes then wait for the later steps, because most would be
 /// wasted. Fewer all get their handshakes, which reveal their tenants and the resources that they need.
@@ -93,7 +93,7 @@ pub struct Ticket {
 ///
 /// Before each [`Step`], call [`try_enter`](Self::try_enter), and [`enqueue`](Self::enqueue) if that fails. While
 /// clients wait, run *rounds*: call [`begin_round`](Self::begin_round), then [`poll`](Self::poll) until `None`,
-/// then let every other ready task run. The next round is due at [`next_timeout`](Self::next_timeout), which any
+/// then let the clients that have started run. The next round is due at [`next_timeout`](Self::next_timeout), which any
 /// other method may move.
 #[derive(Debug)]
 pub struct AdmissionControl<T> {
@@ -234,11 +234,6 @@ impl<T> AdmissionControl<T> {
     /// Records that the tasks of the previous round have run.
     pub fn begin_round(&mut self) {
         self.starts_left = self.workers * STARTS_PER_ROUND;
-    }
-
-    /// Begins a round although earlier tasks still wait for the CPU. New clients only trickle in.
-    pub fn begin_early_round(&mut self, now: u64) {
-        self.starts_left = usize::from(self.trickle_at <= now);
     }
 
     /// Returns the next client whose wait ends. Clients that have started come first.
@@ -411,18 +406,6 @@ mod tests {
         let mut control = control();
         enqueue(&mut control, STEP, 100 * STARTS_PER_ROUND);
         assert!((0..100).all(|_| round(&mut control, 0).len() == STARTS_PER_ROUND));
-    }
-
-    #[test]
-    fn a_node_that_is_behind_starts_only_a_trickle() {
-        let mut control = control();
-        enqueue(&mut control, STEP, 100);
-        let starts = [0, TRICKLE_MS - 1, TRICKLE_MS].map(|now| {
-            control.begin_early_round(now);
-            std::iter::from_fn(|| control.poll(now)).count()
-        });
-        assert_eq!(starts, [1, 0, 1]);
-        assert_eq!(round(&mut control, TRICKLE_MS).len(), STARTS_PER_ROUND);
     }
 
     #[test]

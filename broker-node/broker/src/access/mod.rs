@@ -67,6 +67,7 @@ pub(crate) struct AccessControl {
 impl AccessControl {
     /// Starts without a view, so all clients are rejected.
     pub(crate) fn new(
+        registry: Arc<ConnectionRegistry>,
         lookups: CredentialLookupClient,
         usage: CredentialUsageTracker,
         passwords: PasswordVerifier,
@@ -78,7 +79,7 @@ impl AccessControl {
             view: Arc::new(ArcSwap::from_pointee(View::new())),
             tenancy,
             freshness: LeaseFreshness::default(),
-            registry: ConnectionRegistry::new(),
+            registry,
             lookups,
             usage,
             passwords,

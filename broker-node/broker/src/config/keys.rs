@@ -244,8 +244,8 @@ const KEYS: &[ConfigKey] = &[
     key!(
         worker_threads,
         worker_threads,
-        "Threads that serve connections, 1 to 1024. Fewer use less CPU time per message, so lower it on a \
-         shared machine [default: CPU count]"
+        "Threads that serve connections, 1 to 1024, of which at most one per CPU does so at a time. Fewer \
+         use less CPU time per message, so lower it on a shared machine [default: CPU count]"
     ),
 ];
 

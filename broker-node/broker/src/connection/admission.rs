@@ -31,6 +31,7 @@ use crate::log_client::{ClaimError, ClaimRequest};
 use crate::lookup::CertificateLookupResult;
 use crate::overload::Permit;
 use crate::registry::{ClientTransportKind, ConnectionEntry, NewConnection, RegistrationGuard};
+use crate::scheduler::Owner;
 use crate::sessions::{ClaimedSession, ClientSubscriptions, IsAbandoned};
 use crate::transport::{HandshakeIdentity, PeerInfo, TopicToken, network};
 
@@ -116,7 +117,9 @@ pub(super) async fn admit(
     // registry.
     let revision = check_against_view(server, &registered)?;
     let entry = registered.entry();
-    let slot = server.shares.take_slot(Share::of(&entry.tenant), entry.transport, &server.metrics)?;
+    let share = Share::of(&entry.tenant);
+    let slot = server.shares.take_slot(share, entry.transport, &server.metrics)?;
+    Owner::current().identify(share);
     let principal = entry.principal();
     let rights =
         Box::pin(access.rights(&principal, &entry.client_id, now.boot).map_err(login::lookup_failure));

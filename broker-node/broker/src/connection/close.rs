@@ -10,6 +10,7 @@ use revoq_credentials::SessionStorageMode;
 use revoq_credentials::admission::will::WillDenial;
 use revoq_mqtt::Fault;
 use revoq_mqtt::ReasonCode;
+use revoq_overload::Priority;
 use revoq_proto::cause::CauseCode;
 use revoq_session::{CloseCause, CloseReason, Error, SessionOutput};
 
@@ -19,6 +20,7 @@ use crate::clock;
 use crate::gate::DisconnectCause;
 use crate::history::Explanation;
 use crate::log_client::StorageResponse;
+use crate::scheduler::Owner;
 use crate::transport::network;
 use crate::transport::tls::describe_alert;
 
@@ -30,7 +32,6 @@ impl MqttConnection {
     pub(super) async fn close(&mut self, event: ConnectionEvent) {
         if let Some(client) = &self.accepted {
             client.registered.entry().activity.lock().is_counted = false;
-            client.registered.entry().gate.unregister();
         }
         let event = self.process_final_input(event).await;
         if let ConnectionEvent::Closed(CloseReason { cause: CloseCause::ConnectionLost, .. }) = event {
@@ -88,7 +89,7 @@ impl MqttConnection {
         });
         tokio::select! {
             () = shut => {}
-            () = self.server.limiter.shedder.teardown_turn() => {}
+            () = self.server.scheduler.turn(Owner::current().lane(Priority::Deferred)) => {}
         }
     }
 

@@ -58,8 +58,10 @@ impl MqttConnection {
                 return Some(event);
             }
             // A rate-limited client still has input, which is read after a short delay.
-            let is_over =
-                self.final_input_left == before && self.session.wants_bytes() && !self.has_waiting_requests();
+            let is_over = self.final_input_left == before
+                && self.input.is_handled()
+                && self.session.wants_bytes()
+                && !self.has_waiting_requests();
             if is_over || Instant::now() >= end {
                 return None;
             }

@@ -3,7 +3,6 @@
 mod admission;
 mod assigned_id;
 mod authenticate;
-mod backlog;
 mod backpressure;
 mod close;
 mod effects;
@@ -14,6 +13,7 @@ mod jwt;
 mod jwt_refresh;
 mod login;
 mod masked_id;
+mod memory;
 mod pacing;
 mod refusal_reports;
 mod rejection;
@@ -52,6 +52,7 @@ use crate::gate::DisconnectCause;
 use crate::lookup::ClientDetails;
 use crate::metrics::Metrics;
 use crate::registry::{ClientTransportKind, ConnectionEntry, RegistrationGuard};
+use crate::scheduler::{Owner, Scheduler};
 use crate::sessions::{ClientSubscriptions, SessionManager};
 use crate::transport::{
     ClientHandshakeContext, ConnectionLimiter, ConnectionPermit, IncomingConnection, ListenerTopicToken,
@@ -61,9 +62,11 @@ use admission::{AdmittedClient, ConnectAttempt, KnownClient, admit};
 use authenticate::EnhancedAuthentication;
 use effects::Effects;
 use login::AuthMethod;
+pub(crate) use memory::ClientMemory;
 use pacing::WritePacer;
 pub(crate) use renewal::RenewalClient;
 use responses::DeferredResponse;
+use run::InputProgress;
 pub(crate) use shares::ConnectionShares;
 use shares::TenantSlot;
 use topic_token::TopicTokenRule;
@@ -89,6 +92,8 @@ pub(crate) struct MqttServer {
     pub(crate) shed_at: AtomicU64,
     /// The input of all clients whose packets wait for the message log or for other nodes, in bytes.
     pub(crate) pending_bytes: AtomicU64,
+    pub(crate) client_memory: ClientMemory,
+    pub(crate) scheduler: Arc<Scheduler>,
     /// Tracks one task per connection and one per listener.
     pub(crate) tasks: TaskTracker,
 }
@@ -99,10 +104,14 @@ impl MqttServer {
         if let IncomingConnection::Socket(.., layers) = &incoming
             && let Some(options) = layers.est
         {
-            self.tasks.spawn(renewal::est::serve(self.clone(), incoming, permit, options));
+            self.spawn(renewal::est::serve(self.clone(), incoming, permit, options));
         } else {
-            self.tasks.spawn(serve(self.clone(), incoming, permit));
+            self.spawn(serve(self.clone(), incoming, permit));
         }
+    }
+
+    fn spawn(&self, connection: impl Future<Output = ()> + Send + 'static) {
+        self.scheduler.spawn(Owner::default(), self.tasks.track_future(connection));
     }
 
     /// Closes the connection after a denied PUBLISH, if the setting requires it and the client's MQTT version
@@ -141,6 +150,9 @@ struct MqttConnection {
     is_partially_written: bool,
     /// The memory of the write buffers that counts towards `outbound_bytes_max`, in bytes.
     write_memory: usize,
+    /// This connection's part of [`MqttServer::client_memory`].
+    client_memory: usize,
+    input: InputProgress,
     needs_flush: bool,
     pacer: WritePacer,
     /// The protocol of the first bytes received, if there were any.
@@ -291,6 +303,8 @@ impl MqttConnection {
             unwritten: BytesMut::new(),
             is_partially_written: false,
             write_memory: 0,
+            client_memory: 0,
+            input: InputProgress::Handled,
             needs_flush: false,
             pacer: WritePacer::default(),
             opening: None,
@@ -426,6 +440,7 @@ impl MqttConnection {
 impl Drop for MqttConnection {
     fn drop(&mut self) {
         self.set_write_memory(0);
+        self.set_client_memory(0);
         self.set_pending_bytes(0);
     }
 }

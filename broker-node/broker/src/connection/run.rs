@@ -20,6 +20,7 @@ use super::effects::ClientRequest;
 use super::{ConnectionEvent, ConnectionTimer, MqttConnection};
 use crate::clock::{self, ClockReading};
 use crate::gate::DisconnectCause;
+use crate::scheduler::is_slice_over;
 use crate::sessions::ExchangeUpdate;
 use crate::transport::OpeningBytes;
 
@@ -39,6 +40,31 @@ thread_local! {
 /// Whether a step made progress, so that another round is worthwhile.
 pub(super) type MadeProgress = bool;
 
+/// Whether the end of a time slice has left input unhandled. No more is read until it has been handled.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum InputProgress {
+    Handled,
+    /// The slice ended during this round.
+    Interrupted,
+    /// The slice ended during the previous round, so this one handles the rest.
+    Resumed,
+}
+
+impl InputProgress {
+    #[inline]
+    pub(super) fn is_handled(self) -> bool {
+        self == InputProgress::Handled
+    }
+
+    #[inline]
+    fn begin_round(&mut self) {
+        *self = match *self {
+            InputProgress::Interrupted => InputProgress::Resumed,
+            InputProgress::Resumed | InputProgress::Handled => InputProgress::Handled,
+        };
+    }
+}
+
 impl MqttConnection {
     /// Drives the connection until it needs a decision or ends.
     pub(super) fn poll(&mut self, cx: &mut Context<'_>) -> Poll<ConnectionEvent> {
@@ -49,6 +75,7 @@ impl MqttConnection {
         self.trace_packets();
         self.update_counters(now);
         self.report_backlog();
+        self.report_client_memory();
         self.report_pending_bytes();
         self.respond_to_inspections();
         polled
@@ -96,6 +123,7 @@ impl MqttConnection {
                 return Poll::Pending;
             }
             self.drain_mailbox(now);
+            self.input.begin_round();
             let served = match self.poll_streams(cx, now) {
                 Ok(served) => served,
                 Err(event) => return Poll::Ready(event),
@@ -133,8 +161,12 @@ impl MqttConnection {
             match (read, written) {
                 (Ok(read), Ok(written)) => {
                     let progress = read || fired || fetched || responded || written || served;
-                    if !(progress || is_stalled && self.session.wants_bytes() || self.awaits_details()) {
+                    let can_read = is_stalled && self.session.wants_bytes() || !self.input.is_handled();
+                    if !(progress || can_read || self.awaits_details()) {
                         return Poll::Pending;
+                    }
+                    if is_slice_over() {
+                        break;
                     }
                 }
                 (Err(error), _) => {
@@ -225,7 +257,7 @@ impl MqttConnection {
             self.server.metrics.limits.pending_packets.inc();
         }
         self.was_backpressured = is_backpressured;
-        if self.was_backpressured || !self.session.wants_bytes() {
+        if self.was_backpressured || !self.input.is_handled() || !self.session.wants_bytes() {
             return Ok(false);
         }
         match self.read_once(cx) {
@@ -250,7 +282,7 @@ impl MqttConnection {
         read
     }
 
-    /// Feeds buffered input to the session and handles its output, until both are exhausted.
+    /// Feeds buffered input to the session and handles its output, until both are exhausted or the time slice ends.
     pub(super) fn drain_outputs(&mut self, now: ClockReading) -> Option<ConnectionEvent> {
         let mut unread = std::mem::take(&mut self.unread);
         let event = self.drain(now, StreamId::CONTROL, &mut unread);
@@ -265,6 +297,21 @@ impl MqttConnection {
         stream: StreamId,
         unread: &mut BytesMut,
     ) -> Option<ConnectionEvent> {
+        let buffered = unread.len();
+        let event = self.handle_input(now, stream, unread);
+        if unread.len() < buffered {
+            // Packets are slices of the buffer, so it is freed with the last of them. The rest must not keep it.
+            *unread = BytesMut::from(&unread[..]);
+        }
+        event
+    }
+
+    fn handle_input(
+        &mut self,
+        now: ClockReading,
+        stream: StreamId,
+        unread: &mut BytesMut,
+    ) -> Option<ConnectionEvent> {
         loop {
             // Update the rights before parsing, because a topic map change affects the topics of later input.
             if !self.ensure_rights_current(now) || self.is_backpressured() {
@@ -273,10 +320,6 @@ impl MqttConnection {
             if !unread.is_empty() {
                 self.session.handle_stream_bytes(clock::tick(now), stream, unread);
                 self.trace_packets();
-                if unread.is_empty() {
-                    // Packets are slices of this buffer, so it is freed with the last of them.
-                    *unread = BytesMut::new();
-                }
             }
             let mut any = false;
             while self.ensure_rights_current(now)
@@ -288,6 +331,10 @@ impl MqttConnection {
                 any = true;
                 if let Some(event) = self.handle_output(now, output) {
                     return Some(event);
+                }
+                if is_slice_over() {
+                    self.input = InputProgress::Interrupted;
+                    return None;
                 }
             }
             if !any {
@@ -390,9 +437,8 @@ impl MqttConnection {
             return false;
         }
         // The certificates of a whole fleet may expire at once, with their authority.
-        let expiring = self.accepted.as_ref().filter(|_| self.expiry(now) == Some(at));
         let expiry_waker =
-            expiring.map(|client| self.server.access.registry.wakeups.waker(client.registered.entry()));
+            (self.expiry(now) == Some(at)).then(|| self.server.scheduler.deferring(cx.waker()));
         let until = Instant::now() + Duration::from_millis(at.saturating_sub(now.boot));
         let timer = self.timer.get_or_insert_with(|| {
             let sleep = Box::pin(tokio::time::sleep_until(until));
@@ -409,7 +455,7 @@ impl MqttConnection {
             return false;
         }
         self.timer = None;
-        if !self.was_backpressured {
+        if !self.was_backpressured && self.input.is_handled() {
             self.session.handle_timeout(clock::tick(now));
         }
         true

@@ -99,7 +99,9 @@ impl MqttConnection {
 
     /// Returns whether more input from a data stream can be processed now.
     fn can_read_stream(&mut self, stream: &DataStream) -> bool {
-        !self.is_read_paused(&stream.unread) && self.session.wants_stream_bytes(stream.id)
+        self.input.is_handled()
+            && !self.is_read_paused(&stream.unread)
+            && self.session.wants_stream_bytes(stream.id)
     }
 
     fn read_stream(&mut self, cx: &mut Context<'_>, stream: &mut DataStream) -> Poll<io::Result<usize>> {

@@ -101,8 +101,14 @@ impl ListenerStarter {
                 let multi_stream = listener.multi_stream.unwrap_or(self.quic_multi_stream);
                 let data_streams_max = if multi_stream { self.quic_streams_max } else { 0 };
                 let tls = Arc::new(tls.config(AlpnProtocol::Mqtt)?);
-                let endpoint =
-                    quic::endpoint(socket, tls, data_streams_max, &self.quic_secret, &server.metrics)?;
+                let endpoint = quic::endpoint(
+                    socket,
+                    tls,
+                    data_streams_max,
+                    &self.quic_secret,
+                    server.scheduler.clone(),
+                    &server.metrics,
+                )?;
                 let rules = ListenerRules::of(listener);
                 self.server.tasks.spawn(async move {
                     let refuse = quic::refuse_until(&endpoint, ready);

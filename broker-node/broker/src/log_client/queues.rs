@@ -143,7 +143,7 @@ impl LogClient {
         queues.pending_subscriptions = queues.pending_subscriptions.saturating_sub(1);
         if queue.is_some() && queues.last_seen > since {
             // The response may have waited for other nodes, so pushed messages may have overtaken it.
-            reader.mark_missed(queues.last_seen, &mut self.router.wakeups().batch());
+            reader.mark_missed(queues.last_seen, &mut self.router.wakeups());
         }
         match (reader.assign_queue(filter, queue), queue) {
             (Some(before), queue) => {
@@ -214,7 +214,7 @@ impl LogClient {
         let stored = StoredMessageRef { position, publisher, queues, message, is_retained: false };
         let mut all = self.queues.lock();
         all.last_seen = all.last_seen.max(position);
-        let mut wakeups = self.router.wakeups().batch();
+        let mut wakeups = self.router.wakeups();
         for reader in queues.iter().flat_map(|queue| all.readers_of(*queue)) {
             reader.offer(&stored, &self.bursts, &mut wakeups);
         }
@@ -224,7 +224,7 @@ impl LogClient {
     /// have had no new message since `changed`.
     pub(super) fn handle_push_start(&self, from: Position, changed: Option<Position>, is_resumed: bool) {
         let mut queues = self.queues.lock();
-        let mut wakeups = self.router.wakeups().batch();
+        let mut wakeups = self.router.wakeups();
         match queues.requests.pop_front() {
             Some(PendingQueuePushRequest::Part) => {}
             Some(PendingQueuePushRequest::One(reader, Some(empty_at)))
@@ -249,7 +249,7 @@ impl LogClient {
     pub(super) fn mark_missed_in(&self, queues: &[Position], position: Position) {
         let mut all = self.queues.lock();
         all.last_seen = all.last_seen.max(position);
-        let mut wakeups = self.router.wakeups().batch();
+        let mut wakeups = self.router.wakeups();
         for reader in queues.iter().flat_map(|queue| all.readers_of(*queue)) {
             reader.mark_missed(position, &mut wakeups);
         }
@@ -259,7 +259,7 @@ impl LogClient {
     pub(super) fn mark_missed(&self, until: Position) {
         let mut queues = self.queues.lock();
         queues.last_seen = queues.last_seen.max(until);
-        let mut wakeups = self.router.wakeups().batch();
+        let mut wakeups = self.router.wakeups();
         queues.sessions.values().for_each(|reader| reader.mark_missed(until, &mut wakeups));
     }
 }

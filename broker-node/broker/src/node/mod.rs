@@ -17,7 +17,7 @@ use tokio_util::task::TaskTracker;
 use crate::access::{AccessControl, CredentialUsageTracker, DRAINED};
 use crate::clock::{self, ClusterEpoch, duration_millis};
 use crate::config::{Config, Limits, connection_weight_max};
-use crate::connection::{ConnectionShares, MqttServer, RenewalClient};
+use crate::connection::{ClientMemory, ConnectionShares, MqttServer, RenewalClient};
 use crate::history::ClientHistory;
 use crate::listeners::{ListenerStarter, quic};
 use crate::log_client::{self, LogClient};
@@ -27,7 +27,9 @@ use crate::metrics::Metrics;
 use crate::overload::LoadShedder;
 use crate::passwords::PasswordVerifier;
 use crate::pool::Tenancy;
+use crate::registry::ConnectionRegistry;
 use crate::router::NodeMessageRouter;
+use crate::scheduler::Scheduler;
 use crate::sessions::{self, SessionManager};
 use crate::transport::tls::RecordOptions;
 use crate::transport::tls::{
@@ -76,13 +78,14 @@ impl NodeComponents {
             dependencies;
         let metrics = Arc::new(Metrics::new());
         let session_config = Arc::new(session_config(&limits));
-        let shedder = LoadShedder::new(limits.lookups_max, metrics.shed.counters.clone());
-        let access = Arc::new(access_control(&limits, &channel, &shedder, &metrics));
+        let scheduler = Scheduler::new();
+        let shedder = LoadShedder::new(scheduler.clone(), limits.lookups_max, metrics.shed.counters.clone());
+        let access = Arc::new(access_control(&limits, &channel, &scheduler, &shedder, &metrics));
         let epoch = ClusterEpoch::default();
         let outboxes =
             OutboxLimit { bytes_max: limits.mesh_queue_bytes_max, tenancy: access.tenancy.clone() };
         let mesh = Arc::new(Mesh::new(id, shared_strategy, outboxes, epoch.clone(), metrics.clone()));
-        let router = router(&limits, &session_config, shared_strategy, &access, &mesh, &metrics);
+        let router = router(&limits, &session_config, shared_strategy, &access, &mesh, &scheduler, &metrics);
         let log_client = Arc::new(LogClient::new(log_client::LogClientDependencies {
             channel: channel.clone(),
             node: id.0,
@@ -115,6 +118,8 @@ impl NodeComponents {
             epoch: epoch.clone(),
             shed_at: AtomicU64::new(0),
             pending_bytes: AtomicU64::new(0),
+            client_memory: ClientMemory::new(memory, limits.packet_size_max),
+            scheduler,
             tasks: TaskTracker::new(),
         };
         let tickets = Arc::default();
@@ -188,6 +193,8 @@ impl NodeComponents {
         metrics.sessions_away.set(offline as u64);
         metrics.queued_bytes.set(self.router.queued() as u64);
         metrics.outbound_bytes.set(self.server.session_config.backlog.bytes() as u64);
+        metrics.client_memory_bytes.set(self.server.client_memory.bytes() as u64);
+        metrics.tasks_waiting.set(self.server.scheduler.waiting() as u64);
         metrics.history_bytes.set(access.history.bytes() as u64);
         metrics.publish_budgets.set(access.budgets.len() as u64);
         metrics.followers.set(self.router.taps().len() as u64);
@@ -225,6 +232,7 @@ fn router(
     strategy: SharedSubscriptionStrategy,
     access: &AccessControl,
     mesh: &Arc<Mesh>,
+    scheduler: &Arc<Scheduler>,
     metrics: &Arc<Metrics>,
 ) -> Arc<NodeMessageRouter> {
     Arc::new(NodeMessageRouter::new(
@@ -233,7 +241,7 @@ fn router(
         strategy,
         access.view.clone(),
         mesh.clone(),
-        access.registry.wakeups.clone(),
+        scheduler.clone(),
         metrics.clone(),
     ))
 }
@@ -257,6 +265,7 @@ fn handshaker(
 fn access_control(
     limits: &Limits,
     channel: &ControlChannel,
+    scheduler: &Arc<Scheduler>,
     shedder: &Arc<LoadShedder>,
     metrics: &Metrics,
 ) -> AccessControl {
@@ -268,7 +277,8 @@ fn access_control(
     let passwords =
         PasswordVerifier::new(limits.lookups_cached_max, cpus, limits.hashing_bytes_max, shedder.clone());
     let history = Arc::new(ClientHistory::new(limits.connections_max, metrics.limits.history.clone()));
-    AccessControl::new(lookups, usage, passwords, history, tenancy, metrics.cuts.clone())
+    let registry = ConnectionRegistry::new(scheduler.clone());
+    AccessControl::new(registry, lookups, usage, passwords, history, tenancy, metrics.cuts.clone())
 }
 
 /// Builds the session configuration, filling in the limits that are set for the whole node.

@@ -10,16 +10,11 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use prometheus_client::metrics::counter::Counter;
 use revoq_overload::{AdmissionControl, Bottleneck, Decision, Handshake, Request, Share, Step, Ticket};
-use tokio::runtime::Handle;
-use tokio::sync::{Notify, Semaphore, oneshot};
+use tokio::sync::{Notify, oneshot};
 
 use crate::clock;
+use crate::scheduler::{self, Owner, Scheduler};
 pub(crate) use report::report;
-
-/// The lost connections that are cleaned up per worker thread between two turns of the connected clients.
-const TEARDOWNS_PER_ROUND: usize = 128;
-/// With more tasks in the runtime's shared queue, the node is behind. A task that yields can overtake those.
-const READY_TASKS_MAX: usize = 64;
 
 /// The response to a waiting connection. Only a request has a permit.
 type Turn = Result<Option<Permit>, Bottleneck>;
@@ -30,7 +25,7 @@ pub(crate) struct LoadShedder {
     state: Mutex<ShedderState>,
     /// Notified when a round is due.
     due: Notify,
-    teardowns: Semaphore,
+    scheduler: Arc<Scheduler>,
     /// A copy of [`AdmissionControl::gathers_until`], which needs no lock.
     gathers_until: AtomicU64,
     /// Indexed by [`Bottleneck`].
@@ -68,16 +63,15 @@ struct QueuePlace<'a> {
 }
 
 impl LoadShedder {
-    pub(crate) fn new(lookups_max: usize, shed: [Counter; 4]) -> Arc<LoadShedder> {
-        let workers = Handle::try_current().map_or(1, |runtime| runtime.metrics().num_workers());
+    pub(crate) fn new(scheduler: Arc<Scheduler>, lookups_max: usize, shed: [Counter; 4]) -> Arc<LoadShedder> {
         let state = ShedderState {
-            control: AdmissionControl::new(workers, lookups_max, rand::random()),
+            control: AdmissionControl::new(scheduler.threads(), lookups_max, rand::random()),
             is_running: false,
         };
         Arc::new(LoadShedder {
             state: Mutex::new(state),
             due: Notify::new(),
-            teardowns: Semaphore::new(workers * TEARDOWNS_PER_ROUND),
+            scheduler,
             gathers_until: AtomicU64::new(0),
             shed,
         })
@@ -107,12 +101,6 @@ impl LoadShedder {
     /// Records that a client left between CONNECT and CONNACK.
     pub(crate) fn record_departure(&self) {
         self.state.lock().control.record_departure(clock::now().boot);
-    }
-
-    /// Waits until a lost connection may be cleaned up.
-    pub(crate) async fn teardown_turn(&self) {
-        let _permit = self.teardowns.acquire().await;
-        tokio::task::yield_now().await;
     }
 
     /// See [`AdmissionControl::count_hash`].
@@ -160,7 +148,7 @@ impl LoadShedder {
             let was_running = std::mem::replace(&mut state.is_running, true);
             drop(state);
             if !was_running {
-                tokio::spawn(self.clone().run_rounds());
+                self.scheduler.spawn(Owner::default(), self.clone().admit());
             } else if due <= now {
                 self.due.notify_one();
             }
@@ -168,13 +156,12 @@ impl LoadShedder {
         result
     }
 
-    /// Runs until no connection waits.
-    async fn run_rounds(self: Arc<Self>) {
+    /// Runs until no connection waits. It shares a lane with the handshakes, so each round follows those of the previous one.
+    async fn admit(self: Arc<Self>) {
         loop {
-            tokio::task::yield_now().await;
             match self.run_round() {
                 None => return,
-                Some(0) => {}
+                Some(0) => scheduler::requeue().await,
                 Some(wait_ms) => {
                     _ = tokio::time::timeout(Duration::from_millis(wait_ms), self.due.notified()).await;
                 }
@@ -186,11 +173,7 @@ impl LoadShedder {
     fn run_round(self: &Arc<Self>) -> Option<u64> {
         let mut state = self.state.lock();
         let now = clock::now().boot;
-        if is_behind() {
-            state.control.begin_early_round(now);
-        } else {
-            state.control.begin_round();
-        }
+        state.control.begin_round();
         let decisions: Vec<_> = std::iter::from_fn(|| state.control.poll(now)).collect();
         let due = state.control.next_timeout(now);
         state.is_running = due.is_some();
@@ -250,15 +233,6 @@ impl Drop for QueuePlace<'_> {
             self.shedder.shed(bottleneck).inc();
         }
     }
-}
-
-/// Whether many ready tasks wait in the runtime's shared queue. Must be called within a tokio runtime.
-pub(crate) fn is_behind() -> bool {
-    is_runtime_behind(&Handle::current())
-}
-
-pub(crate) fn is_runtime_behind(runtime: &Handle) -> bool {
-    runtime.metrics().global_queue_depth() > READY_TASKS_MAX
 }
 
 /// Describes why a connection was shed, for its client and the operator.

@@ -366,7 +366,12 @@ mod tests {
     }
 
     fn with_threads(threads: usize) -> PasswordVerifier {
-        PasswordVerifier::new(10, threads, 1024, LoadShedder::new(1, Default::default()))
+        PasswordVerifier::new(
+            10,
+            threads,
+            1024,
+            LoadShedder::new(crate::scheduler::Scheduler::new(), 1, Default::default()),
+        )
     }
 
     fn at(network: IpAddr) -> LoginClient {

@@ -73,6 +73,8 @@ pub(crate) struct ConnectionEntry {
     pub(crate) mailbox: DeliveryMailbox,
     /// The memory of its session's queue, in bytes, as last reported by the connection.
     pub(crate) queue_memory: AtomicUsize,
+    /// Its part of the memory that clients fill by themselves, in bytes, as last reported by the connection.
+    pub(crate) client_memory: AtomicUsize,
     /// The messages that were dropped because the client was too slow.
     pub(crate) dropped: AtomicU64,
     pub(crate) inspections: InspectionRequests,
@@ -127,6 +129,7 @@ impl ConnectionEntry {
             gate: ConnectionGate::default(),
             mailbox: DeliveryMailbox::default(),
             queue_memory: AtomicUsize::new(0),
+            client_memory: AtomicUsize::new(0),
             dropped: AtomicU64::new(0),
             inspections: InspectionRequests::default(),
             admitted: AtomicBool::new(false),

@@ -18,10 +18,12 @@ use revoq_proto::diagnostics::ClientKey;
 pub(crate) use entry::{ClientTransportKind, ConnectionEntry, NewConnection};
 pub(crate) use inspection::Inspection;
 #[cfg(test)]
-pub(crate) use wakeups::{IMMEDIATE_WAKEUPS_MAX, WAKEUPS_PER_ROUND};
-pub(crate) use wakeups::{WakeBatch, WakeQueue};
+pub(crate) use wakeups::IMMEDIATE_WAKEUPS_MAX;
+pub(crate) use wakeups::WakeBatch;
+use wakeups::wake_in_turn;
 
 use crate::gate::DisconnectCause;
+use crate::scheduler::Scheduler;
 
 const SHARDS: usize = 64;
 
@@ -43,7 +45,7 @@ pub(crate) struct ConnectionRegistry {
     by_id: [ConnectionsById; SHARDS],
     by_fingerprint: [ConnectionsByFingerprint; SHARDS],
     by_client: [ConnectionsByClient; SHARDS],
-    pub(crate) wakeups: Arc<WakeQueue>,
+    scheduler: Arc<Scheduler>,
 }
 
 /// Keeps a connection in the registry until it is dropped.
@@ -109,13 +111,13 @@ impl ConnectionSweepResult {
 }
 
 impl ConnectionRegistry {
-    pub(crate) fn new() -> Arc<ConnectionRegistry> {
+    pub(crate) fn new(scheduler: Arc<Scheduler>) -> Arc<ConnectionRegistry> {
         Arc::new(ConnectionRegistry {
             next: AtomicU64::new(1),
             by_id: std::array::from_fn(|_| Mutex::default()),
             by_client: std::array::from_fn(|_| Mutex::default()),
             by_fingerprint: std::array::from_fn(|_| Mutex::default()),
-            wakeups: WakeQueue::new(),
+            scheduler,
         })
     }
 
@@ -230,13 +232,13 @@ impl ConnectionRegistry {
         if !tenants.is_empty() {
             self.each(|entry| found.extend(tenants.contains(&entry.tenant).then(|| entry.clone())));
         }
-        self.wakeups.push(found);
+        wake_in_turn(&self.scheduler, found);
     }
 
     /// Wakes the tasks of a sweep to close their connections. Call this after the acknowledgement, because closing
     /// takes far more CPU time than shutting the gates.
     pub(crate) fn close(&self, swept: ConnectionSweepResult) {
-        self.wakeups.push(swept.shut);
+        wake_in_turn(&self.scheduler, swept.shut);
     }
 
     /// Calls `each` for every connection. It runs under a shard's lock, so it must be fast.

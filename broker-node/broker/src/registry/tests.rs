@@ -62,7 +62,7 @@ fn admitted(registry: &Arc<ConnectionRegistry>, fingerprint: Option<Fingerprint>
 
 #[test]
 fn a_sweep_finds_all_sessions_of_a_certificate_and_no_other() {
-    let registry = ConnectionRegistry::new();
+    let registry = ConnectionRegistry::new(Scheduler::new());
     let one = Fingerprint([1; 32]);
     let other = Fingerprint([65; 32]);
     let hit = [admitted(&registry, Some(one)), admitted(&registry, Some(one))];
@@ -79,7 +79,7 @@ fn a_sweep_finds_all_sessions_of_a_certificate_and_no_other() {
 
 #[test]
 fn a_connection_not_yet_accepted_is_shut_but_not_counted() {
-    let registry = ConnectionRegistry::new();
+    let registry = ConnectionRegistry::new(Scheduler::new());
     let waiting = registry.register(new(Some(Fingerprint([1; 32]))));
     let swept = registry.sweep(&[AffectedPrincipals::All], |_| Some(DisconnectCause::Denied));
     assert_eq!(swept.sessions, 0);
@@ -88,7 +88,7 @@ fn a_connection_not_yet_accepted_is_shut_but_not_counted() {
 
 #[test]
 fn a_setting_change_re_evaluates_every_session() {
-    let registry = ConnectionRegistry::new();
+    let registry = ConnectionRegistry::new(Scheduler::new());
     let with = admitted(&registry, Some(Fingerprint([1; 32])));
     let without = admitted(&registry, None);
     let mut view = view();
@@ -101,7 +101,7 @@ fn a_setting_change_re_evaluates_every_session() {
 
 #[test]
 fn dropping_the_guard_removes_the_connection_from_both_indexes() {
-    let registry = ConnectionRegistry::new();
+    let registry = ConnectionRegistry::new(Scheduler::new());
     let one = Fingerprint([1; 32]);
     let sessions: Vec<_> = (0..100).map(|_| registry.register(new(Some(one)))).collect();
     assert_eq!((registry.len(), registry.of_fingerprint(&one).len()), (100, 100));
@@ -116,7 +116,7 @@ fn dropping_the_guard_removes_the_connection_from_both_indexes() {
 fn no_revocation_falls_between_registering_and_deciding() {
     let one = Fingerprint([1; 32]);
     for _ in 0..200 {
-        let registry = ConnectionRegistry::new();
+        let registry = ConnectionRegistry::new(Scheduler::new());
         let published = ArcSwap::from_pointee(view());
         let started = AtomicU64::new(0);
         let done = AtomicBool::new(false);
@@ -159,7 +159,7 @@ fn one_sweep_shuts_ten_thousand_gates() {
     let suspended =
         Change::Tenant { name: TenantName::default(), state: State::Suspended, created: Millis(0) };
     let affected = view.apply(&event(2, suspended));
-    let registry = ConnectionRegistry::new();
+    let registry = ConnectionRegistry::new(Scheduler::new());
     let sessions: Vec<_> = (0..10_000).map(|number| admitted(&registry, Some(fingerprint(number)))).collect();
     let swept = registry.sweep(&affected, |principal| evaluate(&view, principal, NOW));
     assert_eq!(swept.sessions, sessions.len() as u64);
@@ -171,7 +171,7 @@ fn a_session_with_a_certificate_and_a_password_is_cut_if_either_is_denied() {
     let certificate = Fingerprint([1; 32]);
     let password = Fingerprint([2; 32]);
     for ended in [certificate, password] {
-        let registry = ConnectionRegistry::new();
+        let registry = ConnectionRegistry::new(Scheduler::new());
         let mut both = new(Some(certificate));
         both.principal.secret =
             Some(SecretCredential { kind: SecretKind::Password, fingerprint: password, not_after: None });
@@ -195,7 +195,7 @@ fn secret(byte: u8) -> SecretCredential {
 
 #[test]
 fn the_index_and_the_expiry_follow_only_an_authorized_secret() {
-    let registry = ConnectionRegistry::new();
+    let registry = ConnectionRegistry::new(Scheduler::new());
     let mut session = admitted(&registry, Some(Fingerprint([0; 32])));
     let indexed = || [0, 1, 2].map(|byte| registry.of_fingerprint(&Fingerprint([byte; 32])).len());
     for (offered, verdict, current) in [(2, Ok(()), 2), (1, Err(()), 2), (2, Ok(()), 2), (1, Ok(()), 1)] {
@@ -213,7 +213,7 @@ fn no_revocation_falls_between_deciding_and_replacing_a_secret() {
     let mut view = view();
     let affected = view.apply(&event(2, denied(secret(2).fingerprint)));
     for _ in 0..200 {
-        let registry = ConnectionRegistry::new();
+        let registry = ConnectionRegistry::new(Scheduler::new());
         let has_started = std::sync::Barrier::new(2);
         let mut session = admitted(&registry, Some(Fingerprint([1; 32])));
         std::thread::scope(|scope| {

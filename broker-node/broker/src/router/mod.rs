@@ -25,7 +25,8 @@ use crate::mesh::{
     ForwardedMessage, HashedTenantName, Mesh, MeshInboundHandler, MeshPeer, OfferedMessage, TrafficReport,
 };
 use crate::metrics::Metrics;
-use crate::registry::WakeQueue;
+use crate::registry::WakeBatch;
+use crate::scheduler::Scheduler;
 pub(crate) use quota::PublisherTurns;
 pub(crate) use replies::ReplySubscription;
 use retained::RetainedStore;
@@ -54,8 +55,8 @@ pub(crate) struct NodeMessageRouter {
 
 impl NodeMessageRouter {
     /// The queue through which a message wakes its recipients.
-    pub(crate) fn wakeups(&self) -> &Arc<WakeQueue> {
-        &self.context.wakeups
+    pub(crate) fn wakeups(&self) -> WakeBatch<'_> {
+        WakeBatch::new(&self.context.scheduler)
     }
 
     /// Creates a router with no tenants.
@@ -65,10 +66,10 @@ impl NodeMessageRouter {
         strategy: SharedSubscriptionStrategy,
         view: Arc<ArcSwap<View>>,
         mesh: Arc<Mesh>,
-        wakeups: Arc<WakeQueue>,
+        scheduler: Arc<Scheduler>,
         metrics: Arc<Metrics>,
     ) -> NodeMessageRouter {
-        let context = Arc::new(DeliveryContext::new(limits, session_config, mesh, wakeups, metrics));
+        let context = Arc::new(DeliveryContext::new(limits, session_config, mesh, scheduler, metrics));
         NodeMessageRouter {
             tenants: RwLock::default(),
             strategy,

@@ -31,7 +31,8 @@ use crate::mesh::{
 };
 use crate::metrics::Metrics;
 use crate::pool::{AtomicPool, TenantAccount};
-use crate::registry::{ConnectionEntry, WakeBatch, WakeQueue};
+use crate::registry::{ConnectionEntry, WakeBatch};
+use crate::scheduler::Scheduler;
 
 /// The [steps](crate::mesh::MeshInboundHandler::receive) that an offer to a shared subscription takes.
 const OFFER_STEPS: usize = 8;
@@ -125,7 +126,7 @@ pub(crate) struct DeliveryContext {
     mesh: Arc<Mesh>,
     /// Delivers to administrators who watch published messages.
     pub(crate) taps: Arc<TapRegistry>,
-    pub(super) wakeups: Arc<WakeQueue>,
+    pub(super) scheduler: Arc<Scheduler>,
     metrics: Arc<Metrics>,
 }
 
@@ -134,7 +135,7 @@ impl DeliveryContext {
         limits: &Limits,
         session_config: Arc<revoq_session::Config>,
         mesh: Arc<Mesh>,
-        wakeups: Arc<WakeQueue>,
+        scheduler: Arc<Scheduler>,
         metrics: Arc<Metrics>,
     ) -> DeliveryContext {
         let memory = revoq_resources::memory::available().unwrap_or(usize::MAX);
@@ -147,7 +148,7 @@ impl DeliveryContext {
             session_config,
             mesh,
             taps: Arc::default(),
-            wakeups,
+            scheduler,
             metrics,
         }
     }
@@ -504,7 +505,7 @@ impl TenantRouter {
             matches.sort_unstable_by_key(SubscriptionMatch::delivery_key);
             let mut delivered = 0;
             let mut copies = 0;
-            let mut wakeups = self.context.wakeups.batch();
+            let mut wakeups = WakeBatch::new(&self.context.scheduler);
             for same_copy in matches.chunk_by(|a, b| a.delivery_key() == b.delivery_key()) {
                 copies += 1;
                 let own = publisher == Some(same_copy[0].target);
@@ -621,7 +622,7 @@ impl TenantRouter {
         message: &'a Arc<Message>,
         guard: Option<DeliveryGuard>,
     ) -> impl FnMut(u64, usize, &SubscriptionParameters, bool) -> bool + 'a {
-        let mut wakeups = self.context.wakeups.batch();
+        let mut wakeups = WakeBatch::new(&self.context.scheduler);
         move |group, target, terms, again| {
             let is_stored = message.qos().min(terms.options.qos) > QoS::AtMostOnce;
             let target = inner.targets.get(target).filter(|target| {

@@ -127,8 +127,15 @@ impl TestBroker {
             let address = socket.local_addr().expect("a local address");
             let config = Arc::new(setup.config(AlpnProtocol::Mqtt).expect("a configuration"));
             let secret = quic::StatelessResetSecret::new("bench", b"secret");
-            let endpoint = quic::endpoint(socket, config, data_streams_max, &secret, &node.server.metrics)
-                .expect("an endpoint");
+            let endpoint = quic::endpoint(
+                socket,
+                config,
+                data_streams_max,
+                &secret,
+                node.server.scheduler.clone(),
+                &node.metrics,
+            )
+            .expect("an endpoint");
             let server = node.server.clone();
             tokio::spawn(async move {
                 quic::serve(

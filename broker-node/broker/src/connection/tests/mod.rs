@@ -4,6 +4,7 @@ mod authenticate;
 mod cuts;
 mod handshakes;
 mod harness;
+mod memory;
 mod message_log;
 mod messages;
 mod overload;

@@ -1,4 +1,4 @@
-//! However many connections are woken together, only a round of them runs ahead of a live client.
+//! However many connections are woken together, only a few of them run ahead of a live client.
 
 use std::time::{Duration, Instant};
 
@@ -11,13 +11,14 @@ use super::harness::{TEST_TIMEOUT, TestBroker, TestClient, broker, optional, pac
 use crate::clock::simulated::FrozenClock;
 use crate::config::Limits;
 use crate::gate::DisconnectCause;
-use crate::registry::{IMMEDIATE_WAKEUPS_MAX, WAKEUPS_PER_ROUND};
+use crate::registry::IMMEDIATE_WAKEUPS_MAX;
 use crate::transport::tls::tests::certificates::TestAuthority;
 use crate::transport::tls::tests::client;
 
-const CLIENTS: usize = 12 * WAKEUPS_PER_ROUND;
-/// A PINGREQ and its response each wait for the runtime to poll the sockets, and for the round that is then ready.
-const AHEAD_MAX: usize = 4 * WAKEUPS_PER_ROUND;
+const CLIENTS: usize = 1_536;
+/// A PINGREQ and its response each wait for the runtime to poll the sockets, which it does at least every 128
+/// socket operations.
+const AHEAD_MAX: usize = 512;
 
 async fn connect_many(broker: &TestBroker, count: usize) -> Vec<TestClient<TcpStream>> {
     revoq_resources::open_files::raise_limit();

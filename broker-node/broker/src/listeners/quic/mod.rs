@@ -9,7 +9,6 @@
 mod counting_socket;
 mod runtime;
 mod stateless_reset;
-mod timers;
 
 use std::future::Future;
 use std::net::{SocketAddr, UdpSocket};
@@ -22,6 +21,7 @@ use quinn::{Endpoint, Incoming, TransportConfig, VarInt};
 use crate::connection::MqttServer;
 use crate::error::Error;
 use crate::metrics::Metrics;
+use crate::scheduler::Scheduler;
 use crate::transport::quic::WINDOW;
 use crate::transport::{IncomingConnection, ListenerRules, canonical};
 use runtime::QuicRuntime;
@@ -43,6 +43,7 @@ pub(crate) fn endpoint(
     tls: Arc<rustls::ServerConfig>,
     data_streams_max: u32,
     secret: &StatelessResetSecret,
+    scheduler: Arc<Scheduler>,
     metrics: &Metrics,
 ) -> Result<Endpoint, Error> {
     let crypto =
@@ -53,7 +54,7 @@ pub(crate) fn endpoint(
     let address = socket.local_addr().unwrap_or_else(|_| SocketAddr::from(([0; 4], 0)));
     let endpoint_config = secret.endpoint_config(address);
     let no_endpoint = |source| Error::Listen { what: "MQTT over QUIC", address, source };
-    let runtime = Arc::new(QuicRuntime::new(metrics.limits.quic_backlog.clone()));
+    let runtime = Arc::new(QuicRuntime::new(scheduler, metrics.limits.quic_backlog.clone()));
     Endpoint::new(endpoint_config, Some(config), socket, runtime).map_err(no_endpoint)
 }
 

@@ -6,62 +6,81 @@ use std::net::UdpSocket;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
-use std::task::{Context, Poll, Wake, Waker};
+use std::task::{Context, Poll, Waker};
 use std::time::Instant;
 
-use futures_util::task::AtomicWaker;
+use futures_util::FutureExt;
 use prometheus_client::metrics::counter::Counter;
 use quinn::{AsyncTimer, AsyncUdpSocket, TokioRuntime};
+use tokio::sync::oneshot;
 use tokio::task::unconstrained;
+use tokio::time::{Sleep, sleep_until};
 
 use super::counting_socket::CountingSocket;
-use super::timers::ExpiredTimers;
-use crate::overload;
+use crate::scheduler::{Owner, Scheduler};
 use crate::transport::tls::rejection;
 
-/// How often an endpoint is polled in a row. Each poll reads for about 50 µs.
-const POLLS_PER_TURN: usize = 256;
-/// The datagrams that a QUIC listener reads ahead while the node is behind. The kernel must hold or drop further ones.
+/// The datagrams that a QUIC listener reads ahead of its connections. The kernel must hold or drop further ones.
 const BACKLOG_BYTES_MAX: usize = 64 * 1024 * 1024; // limit: connections
+/// The backlog at which the listener begins to check whether the connections have caught up.
+const BACKLOG_CHECK_BYTES: usize = BACKLOG_BYTES_MAX / 4;
 
 type Task = Pin<Box<dyn Future<Output = ()> + Send>>;
 
-/// The tokio runtime of one endpoint, except that the endpoint's task gets longer turns, that timers wait while the
-/// node is behind, and that each connection's task inherits the context of its handshake.
+/// The runtime of one endpoint. The endpoint's task runs on tokio, so that it keeps reading for all tenants. Each
+/// connection's task runs on the scheduler, and inherits the owner and the context of its handshake.
 #[derive(Debug)]
 pub(super) struct QuicRuntime {
+    scheduler: Arc<Scheduler>,
     /// The endpoint's task is spawned first.
     has_endpoint: AtomicBool,
     backlog: Backlog,
-    timers: Arc<ExpiredTimers>,
 }
 
 #[derive(Clone, Debug, Default)]
 struct Backlog {
-    /// The bytes that the endpoint has read since the node was last not behind.
+    /// The bytes that the endpoint has read, and that its connections may not have handled.
     bytes: Arc<AtomicUsize>,
-    /// The turns that ended at [`BACKLOG_BYTES_MAX`].
+    /// The times that reading paused at [`BACKLOG_BYTES_MAX`].
     times_full: Counter,
 }
 
+/// Completes when the connections have handled the first `bytes` of the backlog.
+struct BacklogCheck {
+    bytes: usize,
+    caught_up: oneshot::Receiver<()>,
+}
+
+/// A timer that waits behind its tenant's live work.
+///
+/// Most timers of an idle connection send something: a keep-alive, or a probe because an acknowledgement is late. On a
+/// node that is behind, all acknowledgements are late, and the probes would multiply its load.
+#[derive(Debug)]
+struct DeferredTimer {
+    scheduler: Arc<Scheduler>,
+    sleep: Pin<Box<Sleep>>,
+    /// Created by the first poll. Only the connection's task polls its timer.
+    waker: Option<Waker>,
+}
+
 impl QuicRuntime {
-    /// Must be called within a tokio runtime.
-    pub(super) fn new(backlog_full: Counter) -> QuicRuntime {
+    pub(super) fn new(scheduler: Arc<Scheduler>, backlog_full: Counter) -> QuicRuntime {
         let backlog = Backlog { bytes: Arc::default(), times_full: backlog_full };
-        QuicRuntime { has_endpoint: AtomicBool::new(false), backlog, timers: ExpiredTimers::new() }
+        QuicRuntime { scheduler, has_endpoint: AtomicBool::new(false), backlog }
     }
 }
 
 impl quinn::Runtime for QuicRuntime {
     fn new_timer(&self, at: Instant) -> Pin<Box<dyn AsyncTimer>> {
-        self.timers.timer(at)
+        let sleep = Box::pin(sleep_until(at.into()));
+        Box::pin(DeferredTimer { scheduler: self.scheduler.clone(), sleep, waker: None })
     }
 
     fn spawn(&self, task: Task) {
         if self.has_endpoint.swap(true, Ordering::Relaxed) {
-            rejection::spawn(task);
+            self.scheduler.spawn(Owner::current(), rejection::inherit(task));
         } else {
-            tokio::spawn(unconstrained(drive_endpoint(task, self.backlog.clone())));
+            tokio::spawn(unconstrained(drive_endpoint(task, self.scheduler.clone(), self.backlog.clone())));
         }
     }
 
@@ -75,91 +94,93 @@ impl quinn::Runtime for QuicRuntime {
     }
 }
 
-/// Polls an endpoint until its socket is empty, or the turn reaches [`POLLS_PER_TURN`] or [`BACKLOG_BYTES_MAX`].
-///
-/// By itself, quinn yields after one read. Between two rounds of handshakes or wakeups, it would then read far fewer datagrams than
-/// arrive, and the kernel would drop those of connected clients too. Every lost acknowledgement then causes
-/// retransmissions, which keep the node behind.
-async fn drive_endpoint(mut endpoint: Task, backlog: Backlog) {
-    let wakeup = Arc::<RecordedWakeup>::default();
-    let waker = Waker::from(wakeup.clone());
-    let turn = |cx: &mut Context<'_>| {
-        wakeup.task.register(cx.waker());
-        if !overload::is_behind() {
-            backlog.bytes.store(0, Ordering::Relaxed);
-        }
-        for _ in 0..POLLS_PER_TURN {
-            wakeup.is_woken.store(false, Ordering::Relaxed);
-            if endpoint.as_mut().poll(&mut Context::from_waker(&waker)).is_ready() {
-                return Poll::Ready(());
-            }
-            if !wakeup.is_woken.load(Ordering::Relaxed) {
-                break;
-            }
-            if backlog.bytes.load(Ordering::Relaxed) > BACKLOG_BYTES_MAX {
+impl AsyncTimer for DeferredTimer {
+    fn reset(mut self: Pin<&mut Self>, at: Instant) {
+        self.sleep.as_mut().reset(at.into());
+    }
+
+    fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<()> {
+        let DeferredTimer { scheduler, sleep, waker } = &mut *self;
+        let waker = waker.get_or_insert_with(|| scheduler.deferring(cx.waker()));
+        sleep.poll_unpin(&mut Context::from_waker(waker))
+    }
+}
+
+/// Polls an endpoint, except while its backlog is full. quinn itself does not limit the datagrams that wait for a
+/// connection's task.
+async fn drive_endpoint(mut endpoint: Task, scheduler: Arc<Scheduler>, backlog: Backlog) {
+    let mut check = None;
+    poll_fn(|cx| {
+        let bytes = backlog.bytes.load(Ordering::Relaxed);
+        if bytes >= BACKLOG_CHECK_BYTES {
+            let pending =
+                check.get_or_insert_with(|| BacklogCheck { bytes, caught_up: scheduler.catch_up() });
+            if pending.caught_up.poll_unpin(cx).is_ready() {
+                backlog.bytes.fetch_sub(pending.bytes, Ordering::Relaxed);
+                check = None;
+            } else if bytes >= BACKLOG_BYTES_MAX {
                 backlog.times_full.inc();
-                break;
+                return Poll::Pending;
             }
         }
-        Poll::Pending
-    };
-    poll_fn(turn).await;
-}
-
-/// Wakes a task, and records that it did.
-#[derive(Default)]
-struct RecordedWakeup {
-    task: AtomicWaker,
-    is_woken: AtomicBool,
-}
-
-impl Wake for RecordedWakeup {
-    fn wake(self: Arc<Self>) {
-        self.wake_by_ref();
-    }
-
-    fn wake_by_ref(self: &Arc<Self>) {
-        self.is_woken.store(true, Ordering::Relaxed);
-        self.task.wake();
-    }
+        endpoint.as_mut().poll(cx)
+    })
+    .await;
 }
 
 #[cfg(test)]
 mod tests {
-    use quinn::Runtime as _;
+    use revoq_overload::Share;
 
     use super::*;
 
     #[tokio::test]
-    async fn a_busy_endpoint_gets_longer_turns_than_a_connection_but_still_yields() {
-        let runtime = QuicRuntime::new(Counter::default());
-        let polls = Arc::new([AtomicUsize::new(0), AtomicUsize::new(0)]);
-        for index in 0..2 {
-            let polls = polls.clone();
-            runtime.spawn(Box::pin(poll_fn(move |cx| {
-                polls[index].fetch_add(1, Ordering::Relaxed);
-                cx.waker().wake_by_ref();
-                Poll::Pending
-            })));
-        }
-        let counts = tokio::spawn(async move { polls.each_ref().map(|count| count.load(Ordering::Relaxed)) });
-        assert_eq!(counts.await.expect("no panic"), [POLLS_PER_TURN, 1]);
+    async fn reading_pauses_at_a_full_backlog_until_the_connections_have_run() {
+        let scheduler = Scheduler::new();
+        let backlog = Backlog::default();
+        let read = backlog.bytes.clone();
+        let flooded = poll_fn(move |_| {
+            read.fetch_add(BACKLOG_CHECK_BYTES, Ordering::Relaxed);
+            Poll::Pending
+        });
+        let mut endpoint = Box::pin(drive_endpoint(Box::pin(flooded), scheduler.clone(), backlog.clone()));
+        scheduler.spawn(Owner::default(), async {});
+        (0..5).for_each(|_| assert!(endpoint.as_mut().now_or_never().is_none()));
+        assert_eq!((backlog.bytes.load(Ordering::Relaxed), backlog.times_full.get()), (BACKLOG_BYTES_MAX, 1));
+        let _ = scheduler.catch_up().await;
+        assert!(endpoint.as_mut().now_or_never().is_none());
+        assert_eq!(backlog.times_full.get(), 1);
     }
 
     #[tokio::test]
-    async fn a_turn_ends_once_the_backlog_is_full() {
-        let backlog = Backlog::default();
-        let read = backlog.bytes.clone();
-        let flooded = poll_fn(move |cx| {
-            read.fetch_add(BACKLOG_BYTES_MAX / 4, Ordering::Relaxed);
-            cx.waker().wake_by_ref();
-            Poll::Pending
-        });
+    async fn timers_that_expire_together_wait_behind_live_work() {
+        const TIMERS: usize = 8_000;
+        let scheduler = Scheduler::new();
+        let runtime = QuicRuntime::new(scheduler.clone(), Counter::default());
+        let owner = Owner::default();
+        let (sender, mut fired) = tokio::sync::mpsc::unbounded_channel();
+        tokio::time::pause();
+        let due = quinn::Runtime::now(&runtime) + std::time::Duration::from_hours(1);
+        for _ in 0..TIMERS {
+            let mut timer = quinn::Runtime::new_timer(&runtime, due);
+            let sender = sender.clone();
+            scheduler.spawn(owner.clone(), async move {
+                poll_fn(|cx| timer.as_mut().poll(cx)).await;
+                let _ = sender.send("timer");
+            });
+        }
+        let _ = scheduler.catch_up().await;
+        owner.identify(Share::of("fleet"));
+        assert_eq!(fired.recv().await, Some("timer"));
+        let before = fired.len();
+        scheduler.spawn(owner, async move { _ = sender.send("live") });
+        let mut timers = 0;
+        while fired.recv().await == Some("timer") {
+            timers += 1;
+        }
         assert!(
-            futures_util::FutureExt::now_or_never(drive_endpoint(Box::pin(flooded), backlog.clone()))
-                .is_none()
+            timers - before <= 1 && timers < TIMERS / 2,
+            "{timers} timers ran first, {before} of them earlier"
         );
-        assert_eq!(backlog.bytes.load(Ordering::Relaxed), BACKLOG_BYTES_MAX / 4 * 5);
-        assert_eq!(backlog.times_full.get(), 1);
     }
 }

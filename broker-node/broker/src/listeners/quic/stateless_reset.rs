@@ -94,8 +94,15 @@ mod tests {
                 let runtime = Builder::new_current_thread().enable_all().build().expect("a runtime");
                 runtime.spawn(async move {
                     let side = TestTlsServer::new(view([setting("client_certificate", "off")]));
-                    let endpoint = endpoint(socket, side.config, 0, &secret, &crate::metrics::Metrics::new())
-                        .expect("an endpoint");
+                    let endpoint = endpoint(
+                        socket,
+                        side.config,
+                        0,
+                        &secret,
+                        crate::scheduler::Scheduler::new(),
+                        &crate::metrics::Metrics::new(),
+                    )
+                    .expect("an endpoint");
                     let connection = endpoint.accept().await.expect("an open endpoint").await;
                     std::future::pending::<()>().await;
                     drop(connection);

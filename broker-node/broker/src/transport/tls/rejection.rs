@@ -59,12 +59,9 @@ impl CertificateRejection {
     }
 }
 
-/// Spawns a task that inherits the current handshake's record, if there is one.
-pub(crate) fn spawn(task: impl Future<Output = ()> + Send + 'static) {
-    match HERE.try_with(Arc::clone) {
-        Ok(rejection) => tokio::spawn(rejection.scope(task)),
-        Err(_) => tokio::spawn(task),
-    };
+/// Makes a new task inherit the current handshake's record, if there is one.
+pub(crate) fn inherit<F: Future>(task: F) -> impl Future<Output = F::Output> {
+    HERE.try_with(Arc::clone).unwrap_or_default().scope(task)
 }
 
 /// Records the device whose certificate the client presents.

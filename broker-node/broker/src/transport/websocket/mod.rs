@@ -19,6 +19,7 @@ use revoq_mqtt::{PACKET_SIZE_MAX, Peek, peek};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tungstenite::protocol::frame::coding::CloseCode;
 
+use crate::scheduler::is_slice_over;
 pub(crate) use forwarded::client_address;
 use frames::{OutgoingDataFrame, WebSocketFrameReader, control};
 pub(crate) use upgrade::{WebSocketOptions, WebSocketUpgradeError, upgrade};
@@ -82,8 +83,6 @@ impl<S: AsyncRead + AsyncWrite + Unpin> WebSocket<S> {
     /// Reads payload into `buffer`. Returns zero at the end of the stream. Violations of RFC 6455 or of a
     /// limit fail with `InvalidData`.
     pub(crate) fn poll_read(&mut self, cx: &mut Context<'_>, buffer: &mut [u8]) -> Poll<io::Result<usize>> {
-        // A client can send empty frames indefinitely. Each read uses up tokio's cooperative budget, which
-        // bounds the loop.
         loop {
             if self.reader.is_closed() || (self.is_broken && !self.is_closing) {
                 return Poll::Ready(Ok(0));
@@ -113,6 +112,11 @@ impl<S: AsyncRead + AsyncWrite + Unpin> WebSocket<S> {
             }
             if payload > 0 {
                 return Poll::Ready(Ok(payload));
+            }
+            // A client can send empty frames indefinitely.
+            if is_slice_over() {
+                cx.waker().wake_by_ref();
+                return Poll::Pending;
             }
         }
     }

@@ -287,6 +287,10 @@ pub(super) fn after_disconnect(reason: &str, detail: &str, cause: CauseCode) -> 
             "Give each client its own ID. If there should be only one, its credential may have been copied.",
         ),
         "too_slow" => ("it did not keep up with its messages", READ_FASTER),
+        "memory_limit" => (
+            "its unfinished packets, topic aliases or will held the most when its broker node ran out of memory for them",
+            "Make it send smaller packets and shorter topics, or give the node more memory.",
+        ),
         "denied" => (
             "its credential was denied at the time",
             "See `revoqctl audit list`, and make it reconnect with a valid credential.",
