@@ -34,7 +34,7 @@ const EDGES: &[(&str, &[&str])] = &[
         &["cache", "clock", "config", "error", "history", "metrics", "overload", "registry", "scheduler"],
     ),
     ("receive_progress", &[]),
-    ("mesh", &["clock", "config", "error", "metrics", "pool", "receive_progress"]),
+    ("mesh", &["clock", "config", "error", "metrics", "pool", "receive_progress", "scheduler"]),
     ("router", &["clock", "config", "gate", "mailbox", "mesh", "metrics", "pool", "registry", "scheduler"]),
     (
         "log_client",

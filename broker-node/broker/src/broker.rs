@@ -245,6 +245,7 @@ impl Broker {
             mesh::MeshGatewayDependencies {
                 mesh: self.node.mesh.clone(),
                 inbound: self.node.router.clone(),
+                scheduler: self.node.server.scheduler.clone(),
                 node: self.node.id,
                 credentials: mesh::MeshCredentials::new(identity, provider())?,
                 view: self.node.access.view.clone(),

@@ -1,6 +1,6 @@
 //! Carries out a client's PUBLISH, SUBSCRIBE and UNSUBSCRIBE packets in the order sent.
 //!
-//! A packet with many filters is divided into parts, between which the connection's task yields. Each part is an
+//! A packet with many filters is divided into parts, between which the connection's task can yield. Each part is an
 //! effect of its own, and the last one sends the response.
 
 use std::sync::Arc;
@@ -16,6 +16,7 @@ use super::{AcceptedClient, ConnectionEvent, MqttConnection, renewal};
 use crate::clock::{self, ClockReading};
 use crate::gate::DisconnectCause;
 use crate::log_client::{PendingPublish, StorageResponse};
+use crate::scheduler::is_slice_over;
 use crate::sessions::{ClientSubscriptions, PartResult, PendingSubscribe};
 
 /// The maximum number of filters in one part.
@@ -75,12 +76,6 @@ impl ClientRequest {
         }
     }
 
-    /// Whether more parts of its packet follow.
-    #[inline]
-    fn is_part(&self) -> bool {
-        matches!(self, ClientRequest::SubscribePart(_) | ClientRequest::UnsubscribePart(_))
-    }
-
     /// Removes and returns all parts but the last.
     fn split_off_parts(&mut self) -> Vec<ClientRequest> {
         match self {
@@ -109,14 +104,6 @@ impl ClientRequest {
                 (EffectKind::Subscription, filters.iter().map(len).sum())
             }
         }
-    }
-}
-
-impl StartedEffect {
-    /// Whether more parts of its packet follow.
-    #[inline]
-    fn is_part(&self) -> bool {
-        matches!(self, StartedEffect::Subscribe(None, _) | StartedEffect::Unsubscribe(None, ..))
     }
 }
 
@@ -184,31 +171,27 @@ impl MqttConnection {
         self.accepted.as_ref().is_some_and(|client| client.effects.has_waiting())
     }
 
-    /// Completes and starts effects, in order. After a part, it wakes the task and reports no progress, so that the
-    /// task yields.
+    /// Completes and starts effects, in order, until the time slice ends.
     pub(super) fn poll_effects(
         &mut self,
         cx: &mut Context<'_>,
         now: ClockReading,
     ) -> Result<MadeProgress, ConnectionEvent> {
         let mut is_progress = false;
-        while let Some(client) = self.accepted.as_mut().filter(|client| !client.effects.is_empty()) {
-            let mut is_part = client.effects.oldest().is_some_and(|effect| effect.is_part());
+        while self.accepted.as_ref().is_some_and(|client| !client.effects.is_empty()) {
             if self.poll_oldest(cx, now).is_pending() {
                 let is_current = self.ensure_rights_current(now);
                 let client = self.accepted.as_mut().filter(|_| is_current);
                 let Some(request) = client.and_then(|client| client.effects.next_to_start()) else { break };
-                is_part = request.is_part();
                 self.start(now, request).map_or(Ok(()), Err)?;
                 if self.accepted.as_ref().is_some_and(|client| client.effects.is_blocked()) {
                     break;
                 }
             }
-            if is_part {
-                cx.waker().wake_by_ref();
-                return Ok(false);
-            }
             is_progress = true;
+            if is_slice_over() {
+                break;
+            }
         }
         if let Some(client) = self.accepted.as_mut().filter(|_| is_progress) {
             client.effects.shrink();

@@ -29,13 +29,14 @@ use tonic::transport::{Channel, Endpoint, Server};
 use tonic::{Request, Response, Status, Streaming, async_trait};
 use tower::util::MapRequestLayer;
 
-use super::driver::{IncomingMeshFrames, OutgoingMeshFrames, deliver_rest, read_stream};
+use super::driver::{IncomingMeshFrames, MeshReceiver, OutgoingMeshFrames};
 use super::peer::MeshPeer;
 use super::tls::MeshCredentials;
 use super::{Mesh, MeshInboundHandler, capacity};
 use crate::config::with_port;
 use crate::error::Error;
 use crate::receive_progress::ReceiveProgress;
+use crate::scheduler::Scheduler;
 
 /// Covers the TCP handshake with each address. Short, so that a link recovers soon after the peer becomes reachable.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
@@ -65,8 +66,7 @@ pub(crate) struct MeshGateway {
 
 /// State shared by all links.
 struct MeshLinkContext {
-    mesh: Arc<Mesh>,
-    inbound: Arc<dyn MeshInboundHandler>,
+    receiver: MeshReceiver,
     node: NodeId,
     credentials: MeshCredentials,
     stop: CancellationToken,
@@ -76,6 +76,7 @@ struct MeshLinkContext {
 pub(crate) struct MeshGatewayDependencies {
     pub(crate) mesh: Arc<Mesh>,
     pub(crate) inbound: Arc<dyn MeshInboundHandler>,
+    pub(crate) scheduler: Arc<Scheduler>,
     pub(crate) node: NodeId,
     pub(crate) credentials: MeshCredentials,
     /// Determines which nodes may connect.
@@ -89,10 +90,12 @@ impl MeshGateway {
     /// Starts accepting connections from other nodes. Must be called within the runtime that will serve all
     /// links.
     pub(crate) fn open(parts: MeshGatewayDependencies, socket: TcpListener) -> Result<MeshGateway, Error> {
-        let MeshGatewayDependencies { mesh, inbound, node, credentials, view, advertise, stop } = parts;
+        let MeshGatewayDependencies { mesh, inbound, scheduler, node, credentials, view, advertise, stop } =
+            parts;
         let listener = socket.local_addr().unwrap_or(SocketAddr::from((Ipv4Addr::UNSPECIFIED, 0)));
         let tls = TlsAcceptor::from(Arc::new(credentials.server(view)?));
-        let links = Arc::new(MeshLinkContext { mesh, inbound, node, credentials, stop });
+        let receiver = MeshReceiver { mesh, inbound, scheduler };
+        let links = Arc::new(MeshLinkContext { receiver, node, credentials, stop });
         tokio::spawn(links.clone().accept(socket, tls));
         Ok(MeshGateway { links, listener, advertise, workers: Handle::current() })
     }
@@ -104,7 +107,7 @@ impl MeshGateway {
 
     /// Returns the ids of peers that have no link.
     pub(crate) fn unlinked_peers(&self) -> Vec<u64> {
-        self.links.mesh.unlinked_peers()
+        self.links.receiver.mesh.unlinked_peers()
     }
 
     /// Updates the set of peers from a view, and connects to the new peers that have a lower id. A node that
@@ -112,7 +115,7 @@ impl MeshGateway {
     pub(crate) fn update(&self, view: &View, is_waiting: bool) {
         let links = &self.links;
         let mut others = capacity::members(view).filter(|peer| !is_waiting && peer.node != links.node);
-        for peer in links.mesh.update(&*links.inbound, &mut others) {
+        for peer in links.receiver.mesh.update(&*links.receiver.inbound, &mut others) {
             if peer.listed.node < links.node {
                 let stop = links.stop.clone();
                 let links = links.clone();
@@ -151,9 +154,8 @@ impl MeshLinkContext {
         stream: u64,
         frames: IncomingMeshFrames,
     ) -> Result<(), Status> {
-        let ended = read_stream(&self.mesh, &*self.inbound, peer, stream, frames).await;
+        let ended = self.receiver.read_stream(peer, stream, frames).await;
         peer.sending.lock().end(stream);
-        tokio::spawn(deliver_rest(self.mesh.clone(), self.inbound.clone(), peer.clone()));
         ended
     }
 
@@ -169,7 +171,11 @@ impl MeshLinkContext {
     }
 
     fn outgoing_frames(&self, peer: &Arc<MeshPeer>, stream: u64) -> OutgoingMeshFrames {
-        OutgoingMeshFrames { peer: peer.clone(), stream, frames: self.mesh.metrics.mesh.frames.clone() }
+        OutgoingMeshFrames {
+            peer: peer.clone(),
+            stream,
+            frames: self.receiver.mesh.metrics.mesh.frames.clone(),
+        }
     }
 
     async fn connect(&self, peer: &MeshPeer) -> Result<Channel, Status> {
@@ -339,7 +345,7 @@ impl mesh_server::Mesh for MeshService {
         let links = &self.0;
         let certificates = request.peer_certs();
         let leaf = certificates.as_ref().and_then(|chain| chain.first());
-        let peer = leaf.and_then(|leaf| links.mesh.peer_by_fingerprint(&Fingerprint::of(leaf)));
+        let peer = leaf.and_then(|leaf| links.receiver.mesh.peer_by_fingerprint(&Fingerprint::of(leaf)));
         // The peer may learn of this node before this node learns of the peer.
         let peer =
             peer.ok_or_else(|| Status::unavailable("the peer does not know the connecting node yet"))?;

@@ -1,13 +1,12 @@
 //! The messages that have arrived from one peer, but have not been delivered to local clients yet.
 //!
 //! A link carries the messages of all tenants in one order, and a message can cost far more to deliver than to
-//! read. Frames are therefore read ahead, and tenants take turns to have their messages delivered. Each tenant's
-//! messages stay in order, and no client can observe the order between tenants.
+//! read. Frames are therefore read ahead, and a task of the scheduler delivers each tenant's messages. Those
+//! stay in order, and no client can observe the order between tenants.
 //!
 //! A frame is acknowledged only once it and all earlier frames are delivered. Everything in the inbox is therefore
 //! still in the peer's outbox, whose limits and division between tenants apply here too.
 
-use std::collections::hash_map::Entry;
 use std::collections::{HashMap, VecDeque};
 use std::vec;
 
@@ -17,18 +16,11 @@ use revoq_message::Message;
 use super::AckUrgency;
 use super::outbox::ForwardedMessage;
 
-/// The work after which the next tenant gets its turn, in [steps](super::MeshInboundHandler::receive).
-const TURN_STEPS: usize = 1_024;
-/// The steps that a message takes even if it has no subscriber.
-const MESSAGE_STEPS: usize = 8;
-
 /// The undelivered messages of one link, by tenant.
 #[derive(Debug, Default)]
 pub(super) struct MeshInbox {
     /// No queue is empty.
     queues: HashMap<TenantName, VecDeque<MessageRun>>,
-    /// The keys of `queues`, in the order of their turns.
-    turns: VecDeque<TenantName>,
     /// The frames that are not complete, oldest first.
     frames: VecDeque<InboxFrame>,
     /// The serial number of the first of `frames`.
@@ -82,49 +74,43 @@ impl ReceivedFrame {
 }
 
 impl MeshInbox {
-    pub(super) fn push(&mut self, received: ReceivedFrame) {
+    /// Returns the tenants that had no message in the inbox before.
+    pub(super) fn push(&mut self, received: ReceivedFrame) -> Vec<TenantName> {
         let ReceivedFrame { last, bytes, urgency, runs } = received;
         let frame = self.first_frame.wrapping_add(self.frames.len());
         self.frames.push_back(InboxFrame { last, bytes, urgency, runs: runs.len() });
         self.bytes += bytes;
+        let mut started = Vec::new();
         for run in runs {
             let queue = self.queues.entry(run[0].tenant.clone()).or_insert_with_key(|tenant| {
-                self.turns.push_back(tenant.clone());
+                started.push(tenant.clone());
                 VecDeque::new()
             });
             queue.push_back(MessageRun { frame, messages: run.into_iter() });
         }
+        started
     }
 
-    /// Delivers messages until none is left, or until they have taken `steps_max`. `deliver` returns the steps that a
-    /// message has taken, and this returns their sum.
+    /// Passes a tenant's messages to `deliver` while it returns `true`. Returns whether any are left.
     pub(super) fn deliver(
         &mut self,
-        steps_max: usize,
-        mut deliver: impl FnMut(ForwardedMessage) -> usize,
-    ) -> usize {
-        let mut steps = 0;
-        while steps < steps_max
-            && let Some(tenant) = self.turns.pop_front()
-        {
-            let Entry::Occupied(mut queue) = self.queues.entry(tenant) else { continue };
-            let turn_end = steps + TURN_STEPS;
-            while steps < turn_end
-                && let Some(run) = queue.get_mut().front_mut()
-            {
-                steps += MESSAGE_STEPS + run.messages.next().map_or(0, &mut deliver);
-                if run.messages.len() == 0 {
-                    self.frames[run.frame.wrapping_sub(self.first_frame)].runs -= 1;
-                    queue.get_mut().pop_front();
-                }
+        tenant: &TenantName,
+        mut deliver: impl FnMut(ForwardedMessage) -> bool,
+    ) -> bool {
+        let Some(queue) = self.queues.get_mut(tenant) else { return false };
+        let mut may_continue = true;
+        while let Some(run) = queue.front_mut() {
+            if !may_continue {
+                return true;
             }
-            if queue.get().is_empty() {
-                queue.remove();
-            } else {
-                self.turns.push_back(queue.key().clone());
+            may_continue = run.messages.next().is_none_or(&mut deliver);
+            if run.messages.len() == 0 {
+                self.frames[run.frame.wrapping_sub(self.first_frame)].runs -= 1;
+                queue.pop_front();
             }
         }
-        steps
+        self.queues.remove(tenant);
+        false
     }
 
     /// Removes the frames that can be acknowledged now. Returns how urgent that is, if there are any.

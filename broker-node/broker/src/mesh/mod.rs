@@ -88,24 +88,13 @@ const BACKPRESSURE_TIMEOUT: Duration = Duration::from_millis(250); // limit: mes
 /// The longest that a stopping node waits for its peers to acknowledge its last messages.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(1);
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
-/// The [steps](MeshInboundHandler::receive) after which the receiver of a link yields, in a cluster with several
-/// tenants.
-const SHARED_STEPS_MAX: usize = 16 * 1024;
-/// The same for a sole tenant. The more messages a subscriber finds when it runs, the fewer writes it needs.
-const SOLE_STEPS_MAX: usize = 256 * 1024;
-/// The steps that reading a frame takes, and those that each of its items adds.
-const FRAME_STEPS: usize = 16;
-const ITEM_STEPS: usize = 4;
-/// Reading this many bytes adds one step.
-const BYTES_PER_STEP: usize = 512;
 /// The number of one client's filters after which other clients may change this node's interest.
 const FILTERS_PER_LOCK: usize = 256;
 
 /// Handles messages and refused offers from other nodes.
 pub(crate) trait MeshInboundHandler: Send + Sync {
-    /// Delivers a message to local clients. Returns its cost in *steps*, each of which is about as much work as
-    /// putting it in one mailbox.
-    fn receive(&self, publish: ForwardedMessage, from: &Arc<MeshPeer>) -> usize;
+    /// Delivers a message to local clients.
+    fn receive(&self, publish: ForwardedMessage, from: &Arc<MeshPeer>);
     /// Charges another node's traffic to a tenant's rate quota.
     fn handle_report(&self, report: &TrafficReport);
     /// Re-offers a message that a shared subscription on another node did not accept.
@@ -156,14 +145,6 @@ enum AckUrgency {
     Soon,
     /// The peer is waiting for it.
     Now,
-}
-
-/// The result of [`Mesh::deliver`].
-struct DeliveredMessages {
-    steps: usize,
-    /// Present if more items can be acknowledged.
-    ack: Option<AckUrgency>,
-    has_more: bool,
 }
 
 impl Mesh {
@@ -417,14 +398,15 @@ impl Mesh {
     }
 
     /// Handles an incoming frame. Its messages wait for [`Mesh::deliver`], and so does its acknowledgement.
-    /// Returns the steps that this took.
+    /// `start_delivery` gets each tenant for which that must now be called.
     fn receive(
         &self,
         inbound: &dyn MeshInboundHandler,
         peer: &Arc<MeshPeer>,
         stream: u64,
         frame: MeshFrame,
-    ) -> Result<usize, Status> {
+        start_delivery: impl FnMut(TenantName),
+    ) -> Result<(), Status> {
         let mut receiving = peer.receiving.lock();
         if !receiving.is_current(stream) {
             return Err(Status::aborted("a newer stream has replaced this one"));
@@ -445,15 +427,18 @@ impl Mesh {
         } else {
             peer.sending.lock().acknowledge(stream, frame.received, clock::tick(clock::now()));
         }
-        let mut steps = FRAME_STEPS + frame.items.len() / BYTES_PER_STEP;
+        let mut started = Vec::new();
+        let mut handled = Ok(());
         if !frame.items.is_empty() && (frame.last == 0 || receiving.record_received(frame.last)) {
             let mut received = ReceivedFrame::new(frame.last, frame.items.len());
-            let items = self.handle_items(inbound, peer, frame.items, &mut received);
-            // An invalid frame is acknowledged too, because it would be no better when resent.
-            receiving.inbox.push(received);
-            steps += ITEM_STEPS * items?;
+            // The messages before an invalid item are delivered, and the frame is acknowledged, because it would be no
+            // better when resent.
+            handled = self.handle_items(inbound, peer, frame.items, &mut received);
+            started = receiving.inbox.push(received);
         }
-        peer.sending.lock().record_received(receiving.inbox.completed());
+        acknowledge_delivered(peer, &mut receiving.inbox);
+        started.into_iter().for_each(start_delivery);
+        handled?;
         if frame.is_announced {
             self.others.write().complete_resync(peer.slot);
         }
@@ -466,30 +451,32 @@ impl Mesh {
         for offered in orphans {
             inbound.offer_again(offered);
         }
-        Ok(steps)
+        Ok(())
     }
 
-    /// Delivers a bounded number of the messages that have arrived from a peer.
-    fn deliver(&self, inbound: &dyn MeshInboundHandler, peer: &Arc<MeshPeer>) -> DeliveredMessages {
+    /// Delivers a tenant's messages from a peer: at least one, and then until `must_yield`. Returns whether any are left.
+    fn deliver(
+        &self,
+        inbound: &dyn MeshInboundHandler,
+        peer: &Arc<MeshPeer>,
+        tenant: &TenantName,
+        must_yield: impl Fn() -> bool,
+    ) -> bool {
         let inbox = &mut peer.receiving.lock().inbox;
-        let steps = inbox.deliver(self.steps_max(), |publish| inbound.receive(publish, peer));
-        let ack = inbox.complete_frames();
-        if ack.is_some() {
-            peer.sending.lock().record_received(inbox.completed());
+        let has_more = inbox.deliver(tenant, |publish| {
+            inbound.receive(publish, peer);
+            !must_yield()
+        });
+        acknowledge_delivered(peer, inbox);
+        if self.has_room(inbox) {
+            peer.has_room.notify_one();
         }
-        DeliveredMessages { steps, ack, has_more: inbox.backlog().is_some() }
+        has_more
     }
 
-    /// The steps after which the receiver of a link yields.
-    fn steps_max(&self) -> usize {
-        if self.tenancy().is_shared() { SHARED_STEPS_MAX } else { SOLE_STEPS_MAX }
-    }
-
-    /// Whether the next frame may be read from a peer. Reading ahead only helps other tenants. An inbox may use as
-    /// much memory as an outbox.
-    fn may_read(&self, peer: &MeshPeer) -> bool {
-        let backlog = peer.receiving.lock().inbox.backlog();
-        backlog.is_none_or(|bytes| self.tenancy().is_shared() && bytes < self.outbox_limit.bytes_max)
+    /// Whether another frame may be read. An inbox may use as much memory as an outbox.
+    fn has_room(&self, inbox: &MeshInbox) -> bool {
+        inbox.backlog().is_none_or(|bytes| bytes < self.outbox_limit.bytes_max)
     }
 
     /// Drops the undelivered messages of a peer's process that has gone. They were never acknowledged.
@@ -499,18 +486,15 @@ impl Mesh {
         }
     }
 
-    /// Adds a frame's messages to `received`, and handles its other items, which do not depend on them. Returns the
-    /// number of items.
+    /// Adds a frame's messages to `received`, and handles its other items, which do not depend on them.
     fn handle_items(
         &self,
         inbound: &dyn MeshInboundHandler,
         peer: &Arc<MeshPeer>,
         items: Bytes,
         received: &mut ReceivedFrame,
-    ) -> Result<usize, Status> {
-        let mut count = 0;
-        let mut items =
-            MeshItemDecoder::new(items, clock::now(), &self.epoch).inspect(|_| count += 1).peekable();
+    ) -> Result<(), Status> {
+        let mut items = MeshItemDecoder::new(items, clock::now(), &self.epoch).peekable();
         while let Some(item) = items.next() {
             match item.map_err(|error| Status::invalid_argument(error.to_string()))? {
                 MeshItem::Publish(publish) => received.push(publish),
@@ -533,8 +517,7 @@ impl Mesh {
                 }
             }
         }
-        drop(items);
-        Ok(count)
+        Ok(())
     }
 
     fn apply_notice(&self, others: &mut PeerInterest, slot: u8, notice: &InterestNotice) {
@@ -622,6 +605,16 @@ impl Mesh {
         for offered in self.discard_peer_state(peer, true) {
             inbound.offer_again(offered);
         }
+    }
+}
+
+/// Makes the next frame to a peer acknowledge what has been delivered, and sends one now if the peer waits for it.
+fn acknowledge_delivered(peer: &MeshPeer, inbox: &mut MeshInbox) {
+    let urgency = inbox.complete_frames();
+    let mut sending = peer.sending.lock();
+    sending.record_received(inbox.completed());
+    if urgency == Some(AckUrgency::Now) {
+        sending.schedule_frame();
     }
 }
 

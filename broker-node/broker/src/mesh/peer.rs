@@ -5,6 +5,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use parking_lot::Mutex;
 use revoq_credentials::Peer as PeerRecord;
 use revoq_proto::v1::mesh_frame::Hello;
+use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
 
 use super::inbox::MeshInbox;
@@ -31,6 +32,8 @@ pub(crate) struct MeshPeer {
     /// Locked while a frame is handled or messages are delivered, so that a frame of an older stream is never
     /// handled after a frame of a newer stream.
     pub(super) receiving: Mutex<MeshLinkReceiveState>,
+    /// Notified when a delivery leaves room in the inbox.
+    pub(super) has_room: Notify,
     /// Cancelled when the node is gone.
     pub(super) gone: CancellationToken,
     /// Counts the peer's incarnations.
@@ -55,6 +58,7 @@ impl MeshPeer {
             own: rand::random(),
             sending: Mutex::new(MeshLinkSendState::new(limit)),
             receiving: Mutex::default(),
+            has_room: Notify::new(),
             gone: CancellationToken::new(),
             processes: AtomicU64::new(0),
         }

@@ -155,9 +155,11 @@ impl NodeMessageRouter {
 }
 
 impl MeshInboundHandler for NodeMessageRouter {
-    fn receive(&self, publish: ForwardedMessage, from: &Arc<MeshPeer>) -> usize {
+    fn receive(&self, publish: ForwardedMessage, from: &Arc<MeshPeer>) {
         // A tenant that has never had a client here has no subscribers.
-        self.existing(&publish.tenant).map_or(0, |tenant_router| tenant_router.receive(&publish, from))
+        if let Some(tenant_router) = self.existing(&publish.tenant) {
+            tenant_router.receive(&publish, from);
+        }
     }
 
     fn handle_report(&self, report: &TrafficReport) {

@@ -34,9 +34,6 @@ use crate::pool::{AtomicPool, TenantAccount};
 use crate::registry::{ConnectionEntry, WakeBatch};
 use crate::scheduler::Scheduler;
 
-/// The [steps](crate::mesh::MeshInboundHandler::receive) that an offer to a shared subscription takes.
-const OFFER_STEPS: usize = 8;
-
 thread_local! {
     /// A scratch buffer, reused between messages.
     static MATCHES: RefCell<Vec<SubscriptionMatch>> = const { RefCell::new(Vec::new()) };
@@ -375,7 +372,7 @@ impl TenantRouter {
         let Some(position) = self.retain(&inner, message, retention) else {
             return PublishOutcome { is_refused: true, ..PublishOutcome::default() };
         };
-        let mut delivered = self.deliver(&inner, message, position, from.target).delivered;
+        let mut delivered = self.deliver(&inner, message, position, from.target);
         let sent = mesh.publish(&self.name, message, position, owners, draw, |group| {
             self.deliver_to_group(&inner, group, message, draw, None)
         });
@@ -416,17 +413,14 @@ impl TenantRouter {
         );
     }
 
-    /// Delivers a message that was published on another node, and returns the steps that this took.
-    pub(crate) fn receive(&self, publish: &ForwardedMessage, from: &Arc<MeshPeer>) -> usize {
+    /// Delivers a message that was published on another node.
+    pub(crate) fn receive(&self, publish: &ForwardedMessage, from: &Arc<MeshPeer>) {
         let message = &publish.message;
         let position = publish.position;
         self.context.mesh.record_retained(position);
         let inner = self.inner.read();
-        let FanOut { mut delivered, steps } = if publish.is_for_non_shared {
-            self.deliver(&inner, message, position, None)
-        } else {
-            FanOut::default()
-        };
+        let mut delivered =
+            if publish.is_for_non_shared { self.deliver(&inner, message, position, None) } else { 0 };
         let mut refused = Vec::new();
         for SharedSubscriptionOffer { group, publisher, id } in &publish.offers {
             let draw = MemberSelectionInput { publisher: *publisher, random: rand::random() };
@@ -443,7 +437,6 @@ impl TenantRouter {
         for (group, receipt) in refused {
             self.refuse(group, message, receipt.as_ref());
         }
-        steps + OFFER_STEPS * publish.offers.len()
     }
 
     /// Whether, as far as this node knows, a persistent session in the log wants this QoS 1 or 2 message.
@@ -486,14 +479,14 @@ impl TenantRouter {
         Some(Position::START)
     }
 
-    /// Delivers one copy to each local client with a non-shared subscription.
+    /// Delivers one copy to each local client with a non-shared subscription. Returns the number delivered.
     fn deliver(
         &self,
         inner: &RoutingTables,
         message: &Arc<Message>,
         position: Position,
         publisher: Option<usize>,
-    ) -> FanOut {
+    ) -> u64 {
         let position_guard = (position != Position::START).then(|| retained_position_guard(position));
         MATCHES.with_borrow_mut(|matches| {
             matches.clear();
@@ -524,9 +517,8 @@ impl TenantRouter {
                     delivered += u64::from(self.post(target, delivery, &mut wakeups));
                 }
             }
-            let steps = visited + matches.len();
-            self.stats.count_matching(steps - copies);
-            FanOut { delivered, steps }
+            self.stats.count_matching(visited + matches.len() - copies);
+            delivered
         })
     }
 
@@ -735,14 +727,6 @@ impl DeliveryTarget {
     fn is_offline(&self) -> bool {
         matches!(self, DeliveryTarget::Offline(_))
     }
-}
-
-/// The result of delivering a message to non-shared subscriptions.
-#[derive(Default)]
-struct FanOut {
-    delivered: u64,
-    /// The levels of wildcard filters that were visited, plus the subscriptions that matched.
-    steps: usize,
 }
 
 /// A subscription that matches a message's topic.

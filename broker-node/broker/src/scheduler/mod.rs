@@ -41,7 +41,7 @@ pub(crate) struct Scheduler {
     runners: JoinSet<()>,
 }
 
-/// The tenant that pays for the tasks of a connection, once it is known.
+/// The tenant that pays for a task, once it is known. The tasks of one connection share it.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Owner(Arc<OnceLock<Share>>);
 
@@ -150,6 +150,10 @@ async fn suspend(arrange: impl FnOnce(&Waker)) {
 }
 
 impl Owner {
+    pub(crate) fn of(share: Share) -> Owner {
+        Owner(Arc::new(OnceLock::from(share)))
+    }
+
     /// Returns the owner of the current task, or a new one outside the scheduler.
     pub(crate) fn current() -> Owner {
         TASK.try_with(|task| task.owner.clone()).unwrap_or_default()

@@ -4,9 +4,7 @@ use super::runner::SLICES_PER_TURN;
 use super::*;
 
 fn owner(tenant: &str) -> Owner {
-    let owner = Owner::default();
-    owner.identify(Share::of(tenant));
-    owner
+    Owner::of(Share::of(tenant))
 }
 
 /// Uses up a time slice, and yields.

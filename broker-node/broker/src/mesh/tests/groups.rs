@@ -11,9 +11,7 @@ struct RefusedOfferCounter(Mutex<usize>);
 impl MeshInboundHandler for RefusedOfferCounter {
     fn handle_report(&self, _: &TrafficReport) {}
 
-    fn receive(&self, _: ForwardedMessage, _: &Arc<MeshPeer>) -> usize {
-        0
-    }
+    fn receive(&self, _: ForwardedMessage, _: &Arc<MeshPeer>) {}
 
     fn offer_again(&self, _: OfferedMessage) {
         *self.0.lock() += 1;

@@ -27,17 +27,16 @@ const QUEUE_BYTES_MAX: usize = 64 * 1024 * 1024;
 #[derive(Default)]
 struct MockClients {
     received: Mutex<Vec<u32>>,
-    /// The cost of each message.
-    steps: usize,
+    /// Whether each message uses up a time slice.
+    is_slow: bool,
 }
 
 impl MeshInboundHandler for MockClients {
     fn handle_report(&self, _: &TrafficReport) {}
 
-    fn receive(&self, publish: ForwardedMessage, _: &Arc<MeshPeer>) -> usize {
+    fn receive(&self, publish: ForwardedMessage, _: &Arc<MeshPeer>) {
         let payload = publish.message.payload()[..].try_into().expect("a number");
         self.received.lock().push(u32::from_be_bytes(payload));
-        self.steps
     }
 
     fn offer_again(&self, _: OfferedMessage) {
@@ -56,6 +55,8 @@ struct TestNode {
     stream: u64,
     /// Frames that the other node has sent and this one has not read yet.
     inbox: VecDeque<MeshFrame>,
+    /// The tenants for which a task delivers messages.
+    delivering: Mutex<Vec<TenantName>>,
 }
 
 impl TestNode {
@@ -70,7 +71,15 @@ impl TestNode {
         let listed = listed(other);
         let clients = MockClients::default();
         let peer = mesh.update(&clients, &mut [&listed].into_iter()).pop().expect("the peer is new");
-        TestNode { mesh, clients, listed, peer, stream: 0, inbox: VecDeque::new() }
+        TestNode {
+            mesh,
+            clients,
+            listed,
+            peer,
+            stream: 0,
+            inbox: VecDeque::new(),
+            delivering: Mutex::default(),
+        }
     }
 
     /// Removes the peer and adds it again.
@@ -90,13 +99,19 @@ impl TestNode {
     }
 
     fn read_frame(&self, frame: MeshFrame) {
-        self.mesh.receive(&self.clients, &self.peer, self.stream, frame).expect("the frame is valid");
+        let start = |tenant| self.delivering.lock().push(tenant);
+        self.mesh.receive(&self.clients, &self.peer, self.stream, frame, start).expect("the frame is valid");
     }
 
-    /// Reads a frame, and delivers as much as the link's task would before it yields.
+    /// Gives each task that delivers messages one time slice.
+    fn deliver(&self) {
+        let is_slow = || self.clients.is_slow;
+        self.delivering.lock().retain(|tenant| self.mesh.deliver(&self.clients, &self.peer, tenant, is_slow));
+    }
+
     fn receive_frame(&self, frame: MeshFrame) {
         self.read_frame(frame);
-        self.mesh.deliver(&self.clients, &self.peer);
+        self.deliver();
         self.peer.sending.lock().schedule_frame();
     }
 
@@ -186,11 +201,6 @@ fn action() -> impl proptest::strategy::Strategy<Value = SimulationAction> {
             .prop_map(|(is_back, leave, arrive)| SimulationAction::TransferFrames { is_back, leave, arrive }),
         1 => Just(SimulationAction::Break),
     ]
-}
-
-/// The cost of a message: nothing, or so much that the receiver yields after each.
-fn steps() -> impl proptest::strategy::Strategy<Value = usize> {
-    prop_oneof![Just(0), Just(SOLE_STEPS_MAX)]
 }
 
 fn remove_peer() -> impl proptest::strategy::Strategy<Value = SimulationAction> {
@@ -304,9 +314,9 @@ impl NodePair {
 
 proptest! {
     #[test]
-    fn a_broken_link_does_not_lose_duplicate_or_reorder_messages(actions in vec(action(), 0..200), steps in steps()) {
+    fn a_broken_link_does_not_lose_duplicate_or_reorder_messages(actions in vec(action(), 0..200), is_slow in any::<bool>()) {
         let mut pair = NodePair::new();
-        pair.to.clients.steps = steps;
+        pair.to.clients.is_slow = is_slow;
         actions.iter().for_each(|action| pair.act(action));
         pair.settle();
         let came = pair.to.clients.received.lock();
@@ -318,10 +328,10 @@ proptest! {
     #[test]
     fn every_message_lost_with_a_peer_process_is_counted(
         actions in vec(prop_oneof![20 => action(), 1 => Just(SimulationAction::Restart), 2 => remove_peer()], 0..300),
-        steps in steps(),
+        is_slow in any::<bool>(),
     ) {
         let mut pair = NodePair::new();
-        pair.to.clients.steps = steps;
+        pair.to.clients.is_slow = is_slow;
         actions.iter().for_each(|action| pair.act(action));
         pair.settle();
         let came = pair.to.clients.received.lock();

@@ -1,9 +1,7 @@
-//! Tests that tenants take turns at both ends of a link, and that its receiver works in bounded steps.
+//! Tests that tenants take turns at both ends of a link.
 
 use super::*;
 
-/// The steps of a message to 300 subscribers.
-const FAN_OUT: usize = 300;
 /// The number of the quiet tenant's message.
 const QUIET: u32 = u32::MAX;
 
@@ -15,7 +13,7 @@ fn flooded(messages: u32) -> NodePair {
     _ = pair.to.mesh.subscribe(quiet.key, std::iter::once((&filter, SubscriptionInterest::EVERYTHING)));
     pair.settle();
     pair.to.mesh.tenancy().set_tenants(2);
-    pair.to.clients.steps = FAN_OUT;
+    pair.to.clients.is_slow = true;
     for number in 1..=messages {
         pair.from.publish("always/1", number);
     }
@@ -23,7 +21,7 @@ fn flooded(messages: u32) -> NodePair {
     let draw = MemberSelectionInput { publisher: 0, random: 0 };
     pair.from.mesh.publish(&quiet, &message, Position::START, None, draw, |_| false);
     while let Some(frame) = pair.from.next_frame() {
-        assert!(pair.to.mesh.may_read(&pair.to.peer));
+        assert!(pair.to.mesh.has_room(&pair.to.peer.receiving.lock().inbox));
         pair.to.read_frame(frame);
     }
     pair
@@ -31,15 +29,13 @@ fn flooded(messages: u32) -> NodePair {
 
 #[test]
 fn a_message_does_not_wait_for_the_backlog_of_another_tenant() {
-    let delivered = |messages| {
+    for messages in [1_000, 10_000] {
         let pair = flooded(messages);
-        pair.to.mesh.deliver(&pair.to.clients, &pair.to.peer);
-        let received = pair.to.clients.received.lock();
-        (received.iter().position(|number| *number == QUIET).expect("it has had its turn"), received.len())
-    };
-    let (ahead, in_one_call) = delivered(1_000);
-    assert_eq!(delivered(10_000), (ahead, in_one_call));
-    assert!(ahead <= 4 && in_one_call * FAN_OUT <= 2 * SHARED_STEPS_MAX, "{ahead}, {in_one_call}");
+        pair.to.deliver();
+        let mut received = pair.to.clients.received.lock();
+        received.sort_unstable();
+        assert_eq!(*received, [1, QUIET]);
+    }
 }
 
 #[test]
@@ -56,12 +52,13 @@ fn a_flush_waits_until_the_messages_are_delivered() {
 }
 
 #[test]
-fn a_sole_tenant_is_read_no_faster_than_it_is_delivered() {
-    let pair = flooded(1);
-    pair.to.mesh.tenancy().set_tenants(1);
-    assert!(!pair.to.mesh.may_read(&pair.to.peer));
-    pair.to.mesh.deliver(&pair.to.clients, &pair.to.peer);
-    assert!(pair.to.mesh.may_read(&pair.to.peer));
+fn a_full_inbox_is_not_read_until_a_delivery_makes_room() {
+    let mut pair = flooded(1);
+    pair.to.mesh.outbox_limit.bytes_max = 1;
+    assert!(!pair.to.mesh.has_room(&pair.to.peer.receiving.lock().inbox));
+    pair.to.deliver();
+    assert!(futures_util::FutureExt::now_or_never(pair.to.peer.has_room.notified()).is_some());
+    assert!(pair.to.mesh.has_room(&pair.to.peer.receiving.lock().inbox));
 }
 
 #[test]
@@ -69,7 +66,7 @@ fn the_undelivered_messages_of_a_removed_peer_are_counted_as_lost() {
     let mut pair = flooded(10);
     let removed = pair.to.peer.clone();
     pair.to.remove_peer();
-    assert!(!pair.to.mesh.deliver(&pair.to.clients, &removed).has_more);
+    assert!(!pair.to.mesh.deliver(&pair.to.clients, &removed, &tenant_key().name, || false));
     assert_eq!((pair.to.clients.received.lock().len(), pair.to.lost()), (0, 11));
 }
 
@@ -163,9 +160,9 @@ proptest! {
     #![proptest_config(proptest::test_runner::Config::with_cases(64))]
 
     #[test]
-    fn each_tenant_keeps_its_order_and_a_flush_covers_all(actions in vec(tenant_action(), 0..200), steps in steps()) {
+    fn each_tenant_keeps_its_order_and_a_flush_covers_all(actions in vec(tenant_action(), 0..200), is_slow in any::<bool>()) {
         let mut tenants = TenantPair::new();
-        tenants.pair.to.clients.steps = steps;
+        tenants.pair.to.clients.is_slow = is_slow;
         let mut flushes = Vec::new();
         for action in actions {
             match action {
