@@ -29,6 +29,16 @@ struct TraversalCursor<'a> {
     after: Option<&'a [&'a [u8]]>,
 }
 
+/// What one traversal shares among all nodes.
+struct Traversal<'a, F> {
+    visit: F,
+    steps: usize,
+    /// The levels of the current node.
+    path: Vec<&'a [u8]>,
+    /// The node at which the steps were used up.
+    stopped_at: Option<Topic>,
+}
+
 impl<V> Default for RetainedTrie<V> {
     fn default() -> RetainedTrie<V> {
         RetainedTrie { root: RetainedNode::default(), len: 0 }
@@ -94,7 +104,8 @@ impl<V> RetainedTrie<V> {
     }
 
     /// Calls `visit` for each topic that matches `filter` and sorts after `after`, until `visit` returns
-    /// false.
+    /// false. Each node of the trie takes one of `steps`, whether or not it matches. If they are used up, returns the
+    /// value of `after` with which to continue.
     ///
     /// Topics are ordered level by level. Wildcards do not match a first level that starts with `$`
     /// ([MQTT-4.7.2-1]). A shared subscription prefix is not stripped from `filter`.
@@ -102,11 +113,15 @@ impl<V> RetainedTrie<V> {
         &'a self,
         filter: &TopicFilter,
         after: Option<&Topic>,
-        mut visit: impl FnMut(&'a Topic, &'a V) -> bool,
-    ) {
+        steps: &mut usize,
+        visit: impl FnMut(&'a Topic, &'a V) -> bool,
+    ) -> Option<Topic> {
         let filter: Vec<Level<'_>> = filter.levels().collect();
         let after: Option<Vec<&[u8]>> = after.map(|topic| topic.levels().collect());
-        self.root.walk(TraversalCursor { filter: &filter, after: after.as_deref() }, true, &mut visit);
+        let mut traversal = Traversal { visit, steps: *steps, path: Vec::new(), stopped_at: None };
+        self.root.walk(TraversalCursor { filter: &filter, after: after.as_deref() }, &mut traversal);
+        *steps = traversal.steps;
+        traversal.stopped_at
     }
 }
 
@@ -123,61 +138,67 @@ impl<V> RetainedNode<V> {
         removed
     }
 
-    /// Returns false once `visit` has asked to stop.
+    /// Walks the descendants. Returns false once the traversal must stop.
     fn walk<'a>(
         &'a self,
         cursor: TraversalCursor<'_>,
-        is_root: bool,
-        visit: &mut impl FnMut(&'a Topic, &'a V) -> bool,
+        traversal: &mut Traversal<'a, impl FnMut(&'a Topic, &'a V) -> bool>,
     ) -> bool {
-        let Some((level, rest)) = cursor.filter.split_first() else { return self.visit_entry(cursor, visit) };
-        match level {
-            Level::Name(name) => {
+        let filter = match cursor.filter {
+            [] => return true,
+            [Level::Name(name), filter @ ..] => {
                 let Some(after) = cursor.descend(name) else { return true };
-                let child = self.children.get(*name);
-                child.is_none_or(|child| child.walk(TraversalCursor { filter: rest, after }, false, visit))
+                let Some((name, child)) = self.children.get_key_value(*name) else { return true };
+                return child.enter(name, TraversalCursor { filter, after }, traversal);
             }
-            Level::Single => self.walk_children(cursor, rest, is_root, visit),
+            [Level::Single, rest @ ..] => rest,
             // `#` also matches all descendants, so it stays in the filter.
-            Level::Multi => {
-                (is_root || self.visit_entry(cursor, visit))
-                    && self.walk_children(cursor, cursor.filter, is_root, visit)
-            }
-        }
-    }
-
-    fn walk_children<'a>(
-        &'a self,
-        cursor: TraversalCursor<'_>,
-        filter: &[Level<'_>],
-        is_root: bool,
-        visit: &mut impl FnMut(&'a Topic, &'a V) -> bool,
-    ) -> bool {
-        let from = match cursor.after.and_then(<[_]>::first) {
-            Some(first) => Bound::Included(*first),
-            None => Bound::Unbounded,
+            [Level::Multi, ..] => cursor.filter,
         };
-        for (name, child) in self.children.range::<[u8], _>((from, Bound::Unbounded)) {
-            if is_root && name.starts_with(b"$") {
-                continue;
-            }
-            let Some(after) = cursor.descend(name) else { continue };
-            if !child.walk(TraversalCursor { filter, after }, false, visit) {
+        let from =
+            cursor.after.and_then(<[_]>::first).map_or(Bound::Unbounded, |first| Bound::Included(*first));
+        let mut children = self.children.range::<[u8], _>((from, Bound::Unbounded));
+        while let Some((name, child)) = children.next() {
+            if traversal.path.is_empty() && name.starts_with(b"$") {
+                children = self.children.range::<[u8], _>((Bound::Included(&b"%"[..]), Bound::Unbounded));
+            } else if let Some(after) = cursor.descend(name)
+                && !child.enter(name, TraversalCursor { filter, after }, traversal)
+            {
                 return false;
             }
         }
         true
     }
 
-    fn visit_entry<'a>(
+    /// Visits this node, unless an earlier traversal has, and then walks its descendants.
+    fn enter<'a>(
         &'a self,
+        name: &'a [u8],
         cursor: TraversalCursor<'_>,
-        visit: &mut impl FnMut(&'a Topic, &'a V) -> bool,
+        traversal: &mut Traversal<'a, impl FnMut(&'a Topic, &'a V) -> bool>,
     ) -> bool {
-        match &self.entry {
-            Some((topic, value)) if cursor.after.is_none() => visit(topic, value),
-            _ => true,
+        traversal.path.push(name);
+        if cursor.after.is_none() {
+            let entry = self.entry.as_ref().filter(|_| matches!(cursor.filter, [] | [Level::Multi]));
+            if entry.is_some_and(|(topic, value)| !(traversal.visit)(topic, value)) || !traversal.take_step()
+            {
+                return false;
+            }
         }
+        let goes_on = self.walk(cursor, traversal);
+        traversal.path.pop();
+        goes_on
+    }
+}
+
+impl<F> Traversal<'_, F> {
+    /// Returns false if the traversal stops at the current node. It cannot stop at an empty first level, which is no topic.
+    fn take_step(&mut self) -> bool {
+        self.steps = self.steps.saturating_sub(1);
+        if self.steps == 0 {
+            self.stopped_at = str::from_utf8(&self.path.join(&b'/')).ok().and_then(|path| path.parse().ok());
+        }
+        self.stopped_at.is_none()
     }
 }
 

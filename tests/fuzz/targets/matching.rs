@@ -106,7 +106,8 @@ impl RoutingTablesUnderTest {
         loop {
             let after = found.last().map(|(topic, _)| topic.clone());
             let before = found.len();
-            self.retained.matches(filter, after.as_ref(), |topic, value| {
+            let mut steps = usize::MAX;
+            self.retained.matches(filter, after.as_ref(), &mut steps, |topic, value| {
                 found.push((topic.clone(), *value));
                 found.len() < before + page
             });

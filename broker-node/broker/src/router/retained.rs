@@ -16,8 +16,8 @@ use crate::clock;
 use crate::config::Limits;
 use crate::pool::{AtomicPool, Tenancy, TenantAccount};
 
-/// The maximum number of messages per page. A page holds references, not copies.
-const PAGE_MESSAGES: usize = 4096;
+/// The maximum number of topic levels that one page visits, whether or not they match. A page holds references, not copies.
+const PAGE_STEPS: usize = 4096;
 /// The most of a node's memory, or of its cgroup's limit, that the retained messages of several tenants may use with
 /// `sessions` = `node`, in percent. They may always use twice `retained_bytes_max`.
 const MEMORY_PERCENT_MAX: usize = 25; // limit: storage
@@ -80,7 +80,7 @@ impl RetainedStore {
         let filter = "#".parse().expect("a valid filter");
         let mut after = None;
         loop {
-            let mut room = PAGE_MESSAGES;
+            let mut room = PAGE_STEPS;
             // No message has version 0, so the page stays empty.
             after = self.read_filter(&filter, after.as_ref(), 0, now, &mut room).next;
             if after.is_none() {
@@ -142,7 +142,7 @@ impl RetainedStore {
     /// Reads a page of the unexpired messages that were stored up to `version`.
     pub(crate) fn read(&self, read: &SnapshotRead, version: u64, now: MonotonicMillis) -> SnapshotPage {
         let mut filters = Vec::new();
-        let mut room = PAGE_MESSAGES;
+        let mut room = PAGE_STEPS;
         for filter in &read.filters {
             let after = read.after.as_ref().filter(|_| filters.is_empty());
             filters.push(self.read_filter(filter, after, version, now, &mut room));
@@ -163,16 +163,13 @@ impl RetainedStore {
     ) -> FilterPage {
         let mut messages = Vec::new();
         let mut expired = Vec::new();
-        let mut next = None;
-        self.inner.read().messages.matches(filter, after, |topic, (stored, message)| {
+        let next = self.inner.read().messages.matches(filter, after, room, |topic, (stored, message)| {
             if message.is_expired(now) {
                 expired.push(topic.clone());
             } else if *stored <= version {
                 messages.push((Position::START, message.clone()));
             }
-            *room -= 1;
-            next = (*room == 0).then(|| topic.clone());
-            next.is_none()
+            true
         });
         self.remove_expired(&expired, now);
         FilterPage { filter: filter.clone(), messages, next }
@@ -269,6 +266,18 @@ mod tests {
     }
 
     #[test]
+    fn a_page_ends_after_a_bounded_search_even_if_nothing_matches() {
+        let store = store(&Limits::default());
+        assert!((0..PAGE_STEPS / 4).all(|device| store.insert(&message(&format!("{device}/a"), "1", None))));
+        for filters in [10, 100] {
+            let filters = vec!["+/b".parse().expect("a filter"); filters];
+            let source = revoq_ordering::RetainedSource::Node(0);
+            let read = SnapshotRead { request: Default::default(), source, filters, after: None, at: None };
+            assert_eq!(store.read(&read, store.version(), MonotonicMillis(0)).filters.len(), 4);
+        }
+    }
+
+    #[test]
     fn a_message_that_does_not_fit_changes_nothing() {
         let limits = Limits { retained_messages_max: 2, retained_bytes_max: 10, ..Limits::default() };
         let store = store(&limits);
@@ -304,11 +313,7 @@ mod tests {
         let store = RetainedStore::new(&Limits::default(), &pool);
         assert!(store.insert(&message("kept", "1", None)));
         let kept = pool.used();
-        assert!((0..3 * PAGE_MESSAGES).all(|number| store.insert(&message(
-            &number.to_string(),
-            "1",
-            Some(1)
-        ))));
+        assert!((0..3 * PAGE_STEPS).all(|number| store.insert(&message(&number.to_string(), "1", Some(1)))));
         store.sweep(MonotonicMillis(2_000)).await;
         assert_eq!((store.len().0, pool.used()), (1, kept));
         store.clear();

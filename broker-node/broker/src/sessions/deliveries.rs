@@ -16,6 +16,9 @@ use crate::log_client::{MemoryTurn, StorageResponse};
 use crate::registry::ConnectionEntry;
 use crate::router::TenantRouter;
 
+/// The node's store responds at once, and any number of its pages may be empty. A connection yields after this many.
+const READS_PER_POLL: usize = 4;
+
 /// A read of retained messages that storage has not answered yet.
 pub(crate) struct PendingRead {
     read: SnapshotRead,
@@ -158,9 +161,15 @@ impl ClientSubscriptions {
     /// Reads the pages that the snapshots need next. Returns whether anything changed.
     pub(super) fn poll_snapshots(&mut self, cx: &mut Context<'_>, session: &mut Session) -> bool {
         let mut is_progress = self.read.take().is_some_and(|pending| self.poll_read(cx, *pending));
+        let mut reads = 0;
         while let Some(read) = self.snapshots.next_read() {
             let page = self.storage.read_retained(&self.tenant_router, &read);
             is_progress |= self.poll_read(cx, PendingRead { read, page, unavailable: None });
+            reads += 1;
+            if reads == READS_PER_POLL {
+                cx.waker().wake_by_ref();
+                break;
+            }
         }
         if let Some(pending) = self.read.as_mut().filter(|_| self.snapshots.waits_for_log()) {
             let unavailable = pending.unavailable.get_or_insert_with(|| self.storage.until_unavailable());

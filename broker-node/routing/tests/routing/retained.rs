@@ -19,16 +19,35 @@ fn all_matches(retained: &RetainedTrie<u32>, filter: &str, page: usize) -> Vec<(
     loop {
         let mut last = None;
         let mut count = 0;
-        retained.matches(&filter, after.as_ref(), |topic, value| {
+        let mut steps = page + 1;
+        let stopped_at = retained.matches(&filter, after.as_ref(), &mut steps, |topic, value| {
             count += 1;
             found.push((topic.to_string(), *value));
             last = Some(topic.clone());
             count < page
         });
-        match last {
-            Some(last) if count == page => after = Some(last),
-            _ => return found,
+        after = stopped_at.or(last.filter(|_| count == page));
+        if after.is_none() {
+            return found;
         }
+    }
+}
+
+#[test]
+fn a_traversal_takes_a_step_for_each_level_that_could_match_and_stops_without_steps() {
+    for devices in [100, 1_000] {
+        let mut retained = RetainedTrie::default();
+        for (device, name) in (0..devices).flat_map(|device| ["$x", "d"].map(|name| (device, name))) {
+            retained.insert(&topic(&format!("{name}/{device}/state")), 0).expect("the topic is short");
+        }
+        let run = |filter: &str, mut steps| {
+            let stopped_at =
+                retained.matches(&filter.parse().expect("a filter"), None, &mut steps, |_, _| true);
+            (stopped_at.is_some(), steps)
+        };
+        assert_eq!(run("d/7/state", 50), (false, 47));
+        assert_eq!(run("+/+/alarm", 50), (true, 0));
+        assert_eq!(run("+/+/alarm", devices + 2), (false, 1));
     }
 }
 
