@@ -5,6 +5,7 @@
 //! already have received them with QoS 2 ([MQTT-4.8.2-5]). This runs in timer-driven steps: see
 //! [`redistribute`].
 
+use std::collections::BTreeSet;
 use std::ops::Range;
 
 use bytes::Bytes;
@@ -229,6 +230,7 @@ pub(super) fn matching(
         let filters = group_filters(transaction, tenant)?;
         transaction.group_filters.insert(tenant.to_owned(), filters);
     }
+    let routed: BTreeSet<_> = routed.iter().collect();
     let is_wanted = |(group, filter): &&(u64, TopicFilter)| matches(filter, topic) && !routed.contains(group);
     Ok(transaction.group_filters[tenant].iter().filter(is_wanted).map(|(group, _)| *group).collect())
 }
@@ -272,6 +274,9 @@ pub(super) fn next_member(
 ) -> Result<Option<(SharedSubscriptionRow, QueueRow)>, ReadError> {
     let row = transaction.row::<SharedSubscriptionRow>(&keys::group(tenant, group))?;
     let Some(row) = row.filter(|row| row.members > 0) else { return Ok(None) };
+    if let Some(queue) = only_offline_member(transaction, tenant, group, &row)? {
+        return Ok(Some((row, queue)));
+    }
     let after = row.last.0 + 1;
     for range in [after..u64::MAX, 0..after] {
         if let Some(queue) = first_member(transaction, tenant, group, row.present, range)? {
@@ -279,6 +284,19 @@ pub(super) fn next_member(
         }
     }
     Ok(None)
+}
+
+/// Returns the queue of a group's only member without a scan, if that member is offline and had the last turn.
+fn only_offline_member(
+    transaction: &LogEntryTransaction<'_>,
+    tenant: &str,
+    group: u64,
+    row: &SharedSubscriptionRow,
+) -> Result<Option<QueueRow>, ReadError> {
+    if row.members > 1 || row.present > 0 || compat::limits_member_search(transaction)? {
+        return Ok(None);
+    }
+    Ok(transaction.queue(&keys::member(tenant, group, row.last))?.filter(|queue| queue.subscribers > 0))
 }
 
 /// Returns the first member in a range of queue numbers, among the `present` connected members if there are
@@ -291,6 +309,13 @@ fn first_member(
     Range { start: mut from, end: to }: Range<u64>,
 ) -> Result<Option<QueueRow>, ReadError> {
     let key = |number| keys::member(tenant, group, Position(number));
+    if present == 0 {
+        // The first row is usually that of a member, which spares reading the others.
+        let Some((first, _)) = transaction.scan(&key(from), &key(to), 1)?.pop() else { return Ok(None) };
+        if let Some(queue) = transaction.queue(&first)?.filter(|queue| queue.subscribers > 0) {
+            return Ok(Some(queue));
+        }
+    }
     let most = if present > 0 { 1 } else { STEP_ROWS };
     loop {
         let (connected, all): (Option<Position>, Vec<Position>);

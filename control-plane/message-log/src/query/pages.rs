@@ -1,6 +1,6 @@
 //! Reads the queued messages of a persistent session in order.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use revoq_rows::{ReadError, Reader, Rows, decode_row};
 
@@ -152,7 +152,19 @@ pub(super) fn scan_page(
 
 type MergedQueues = BTreeMap<Position, Vec<Position>>;
 
-/// Merges the queues of a session's filters, up to the position at which the result is still complete.
+/// A queue from which a session reads.
+struct QueueCursor {
+    number: Position,
+    /// The number of the filter for which the queue holds messages.
+    filter: Position,
+    /// The position after which rows have yet to be read.
+    after: Position,
+    /// Doubles with each scan.
+    rows_per_scan: usize,
+}
+
+/// Returns the first `messages_max` messages in the queues of a session's filters, and the position up to which they are
+/// complete. Reads about one row for each queue and two for each result.
 fn merged(
     reader: &dyn Reader,
     session: SessionRef<'_>,
@@ -160,24 +172,50 @@ fn merged(
     applied: u64,
     messages_max: usize,
 ) -> Result<(MergedQueues, Position), ReadError> {
-    let mut merged = MergedQueues::new();
+    let mut cursors = cursors(reader, session, after)?;
+    let share = messages_max.div_ceil(cursors.len().max(1));
+    cursors.iter_mut().for_each(|cursor| cursor.rows_per_scan = share);
+    // The queues that may have more rows, starting with the one that is furthest behind.
+    let mut behind: BTreeSet<_> = cursors.iter().map(|cursor| cursor.after).zip(0..).collect();
+    let mut found = BTreeMap::<Position, Vec<usize>>::new();
     let mut until = Position::end_of(applied);
+    while let Some((_, index)) = behind.pop_first().filter(|(after, _)| *after < until) {
+        let cursor: &mut QueueCursor = &mut cursors[index];
+        let source = QueueRef { tenant: session.tenant, number: cursor.number };
+        let positions = queue(reader, source, cursor.after, cursor.rows_per_scan)?;
+        if let Some(last) = positions.get(cursor.rows_per_scan - 1) {
+            cursor.after = *last;
+            cursor.rows_per_scan = messages_max.min(2 * cursor.rows_per_scan);
+            behind.insert((*last, index));
+        }
+        positions.into_iter().for_each(|position| found.entry(position).or_default().push(index));
+        while found.len() > messages_max {
+            found.pop_last();
+        }
+        if let Some((last, _)) = found.last_key_value().filter(|_| found.len() == messages_max) {
+            until = until.min(*last);
+        }
+    }
+    let with_filters =
+        found.into_iter().filter(|(position, _)| *position <= until).map(|(position, mut indexes)| {
+            indexes.sort_unstable();
+            (position, indexes.into_iter().map(|index| cursors[index].filter).collect())
+        });
+    Ok((with_filters.collect(), until))
+}
+
+fn cursors(
+    reader: &dyn Reader,
+    session: SessionRef<'_>,
+    after: Position,
+) -> Result<Vec<QueueCursor>, ReadError> {
+    let mut cursors = Vec::new();
     each_with_prefix(reader, keys::subscriptions(session.tenant, session.number), |key, bytes| {
-        let SubscriptionRow { filter: Some(filter), since, fetched, .. } = decode_row(key, bytes)? else {
-            return Ok(true);
-        };
-        for number in [filter].into_iter().chain(fetched) {
-            let positions =
-                queue(reader, QueueRef { tenant: session.tenant, number }, after.max(since), messages_max)?;
-            if positions.len() == messages_max {
-                until = until.min(positions[messages_max - 1]);
-            }
-            for position in positions {
-                merged.entry(position).or_default().push(filter);
-            }
+        if let SubscriptionRow { filter: Some(filter), since, fetched, .. } = decode_row(key, bytes)? {
+            let cursor = |number| QueueCursor { number, filter, after: after.max(since), rows_per_scan: 1 };
+            cursors.extend([filter].into_iter().chain(fetched).map(cursor));
         }
         Ok(true)
     })?;
-    merged.retain(|position, _| *position <= until);
-    Ok((merged, until))
+    Ok(cursors)
 }

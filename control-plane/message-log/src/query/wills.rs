@@ -1,5 +1,6 @@
 //! Wills that await authorization.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -7,8 +8,15 @@ use revoq_message::{ClockEpoch, Message};
 use revoq_rows::{ReadError, Reader, decode_row};
 
 use super::pages::scan_page;
-use crate::records::{PendingWillRow, WillAuthor};
+use super::row;
+use crate::records::{FilterShapesRow, PendingWillRow, WillAuthor};
+use crate::topics::TopicLevels;
+use crate::webhook::split_prefix;
 use crate::{Position, WILLS_MAX, keys};
+
+/// One command publishes a page of wills, and looks each up once for every shape of filter that fits its topic. A page ends
+/// with the will that reaches this many lookups.
+const LOOKUPS_MAX: usize = 4 * WILLS_MAX;
 
 /// A will that has fired, with everything that its authorization depends on.
 #[derive(Debug, Clone)]
@@ -24,8 +32,8 @@ pub struct PendingWill {
     pub message: Arc<Message>,
 }
 
-/// Returns the first pending wills after a position, in order: at most [`WILLS_MAX`], and about 1 MiB. Wills
-/// that fire later have higher positions.
+/// Returns the first pending wills after a position, in order: at most [`WILLS_MAX`], and about 1 MiB, but fewer if
+/// each may match many filters. Wills that fire later have higher positions.
 ///
 /// # Errors
 /// Fails if a row cannot be read.
@@ -38,5 +46,21 @@ pub fn pending_wills(reader: &dyn Reader, after: Position) -> Result<Vec<Pending
         let message = message.map_err(|error| ReadError(format!("invalid pending will: {error}")))?;
         Ok(PendingWill { position: keys::last_number(&key)?, tenant, author, message: Arc::new(message) })
     };
-    rows.into_iter().map(pending).collect()
+    let mut wills = Vec::new();
+    let mut shapes = BTreeMap::<String, FilterShapesRow>::new();
+    let mut lookups = 0;
+    for will in rows.into_iter().map(pending) {
+        let will: PendingWill = will?;
+        if !shapes.contains_key(&will.tenant) {
+            shapes.insert(will.tenant.clone(), row(reader, &keys::shapes(&will.tenant))?.unwrap_or_default());
+        }
+        let levels = TopicLevels::of(will.message.topic());
+        lookups +=
+            shapes[&will.tenant].shapes.iter().filter(|(shape, _)| levels.fit(split_prefix(shape).1)).count();
+        wills.push(will);
+        if lookups >= LOOKUPS_MAX {
+            break;
+        }
+    }
+    Ok(wills)
 }
