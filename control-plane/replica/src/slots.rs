@@ -1,12 +1,12 @@
 //! Divides a replica's concurrent requests or streams among tenants, by the rule of [`revoq_credentials::share`].
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
-use parking_lot::Mutex;
+use parking_lot::{Mutex, MutexGuard};
 use revoq_credentials::TenantName;
 use revoq_credentials::share::Pool;
-use tokio::sync::Notify;
+use tokio::sync::oneshot;
 
 use crate::locks::TenantLocks;
 
@@ -18,10 +18,16 @@ pub struct SharedSlots(Arc<Slots>);
 
 struct Slots {
     capacity: u64,
-    held: Mutex<BTreeMap<Option<TenantName>, u64>>,
-    /// Only one request of each tenant waits for `released`, so that tenants take turns.
+    state: Mutex<SlotsState>,
+    /// Only one request of each tenant is in [`SlotsState::waiting`], so that tenants take turns.
     turns: TenantLocks,
-    released: Notify,
+}
+
+#[derive(Default)]
+struct SlotsState {
+    held: BTreeMap<Option<TenantName>, u64>,
+    /// Released slots are handed to these requests in order, so that their previous holder cannot take them again first.
+    waiting: VecDeque<(Option<TenantName>, oneshot::Sender<Slot>)>,
 }
 
 /// A part of a pool, which is returned when this is dropped.
@@ -35,23 +41,14 @@ impl SharedSlots {
     pub fn new(capacity: usize) -> SharedSlots {
         SharedSlots(Arc::new(Slots {
             capacity: capacity as u64,
-            held: Mutex::default(),
+            state: Mutex::default(),
             turns: TenantLocks::default(),
-            released: Notify::new(),
         }))
     }
 
     /// Returns `None` if the pool is full, or the holder would exceed its share.
     pub fn try_take(&self, holder: Option<&TenantName>, amount: usize) -> Option<Slot> {
-        let amount = amount as u64;
-        let mut held = self.0.held.lock();
-        let pool = Pool { capacity: self.0.capacity, used: held.values().sum(), is_shared: true };
-        let held_by = |holder: Option<&TenantName>| held.get(&holder.cloned()).copied().unwrap_or(0);
-        if !pool.admits_beside_cluster(holder.map(|_| held_by(holder)), held_by(None), amount) {
-            return None;
-        }
-        *held.entry(holder.cloned()).or_default() += amount;
-        Some(Slot { slots: Arc::clone(&self.0), holder: holder.cloned(), amount })
+        self.0.try_take(&mut self.0.state.lock(), holder, amount as u64)
     }
 
     /// Takes one slot. If it must wait for that, it first calls `on_wait`.
@@ -62,13 +59,42 @@ impl SharedSlots {
         }
         on_wait();
         let _first = turn.lock().await;
-        loop {
-            let released = self.0.released.notified();
-            if let Some(slot) = self.try_take(holder, 1) {
-                return slot;
-            }
-            released.await;
+        let (sender, granted) = oneshot::channel();
+        self.0.state.lock().waiting.push_back((holder.cloned(), sender));
+        self.0.grant(self.0.state.lock());
+        granted.await.expect("a request waits until it is granted or abandoned")
+    }
+}
+
+impl Slots {
+    fn try_take(
+        self: &Arc<Slots>,
+        SlotsState { held, .. }: &mut SlotsState,
+        holder: Option<&TenantName>,
+        amount: u64,
+    ) -> Option<Slot> {
+        let pool = Pool { capacity: self.capacity, used: held.values().sum(), is_shared: true };
+        let held_by = |holder: Option<&TenantName>| held.get(&holder.cloned()).copied().unwrap_or(0);
+        if !pool.admits_beside_cluster(holder.map(|_| held_by(holder)), held_by(None), amount) {
+            return None;
         }
+        *held.entry(holder.cloned()).or_default() += amount;
+        Some(Slot { slots: Arc::clone(self), holder: holder.cloned(), amount })
+    }
+
+    /// Serves the waiting requests that the rule admits.
+    fn grant(self: &Arc<Slots>, mut state: MutexGuard<'_, SlotsState>) {
+        let mut grants = Vec::new();
+        let waiting = std::mem::take(&mut state.waiting);
+        for (holder, sender) in waiting.into_iter().filter(|(_, sender)| !sender.is_closed()) {
+            match self.try_take(&mut state, holder.as_ref(), 1) {
+                Some(slot) => grants.push((sender, slot)),
+                None => state.waiting.push_back((holder, sender)),
+            }
+        }
+        // A slot that cannot be delivered takes the lock when it is dropped.
+        drop(state);
+        grants.into_iter().for_each(|(sender, slot)| drop(sender.send(slot)));
     }
 }
 
@@ -80,13 +106,12 @@ impl Slot {
 
 impl Drop for Slot {
     fn drop(&mut self) {
-        let mut held = self.slots.held.lock();
-        let left = held.remove(&self.holder).unwrap_or(0).saturating_sub(self.amount);
+        let mut state = self.slots.state.lock();
+        let left = state.held.remove(&self.holder).unwrap_or(0).saturating_sub(self.amount);
         if left > 0 {
-            held.insert(self.holder.take(), left);
+            state.held.insert(self.holder.take(), left);
         }
-        drop(held);
-        self.slots.released.notify_waiters();
+        self.slots.grant(state);
     }
 }
 
@@ -104,7 +129,7 @@ mod tests {
                 Vec::from_iter(std::iter::from_fn(|| slots.try_take(holder.parse().ok().as_ref(), 1)))
             };
             assert_eq!(["a", "b", ""].map(fill).map(|held| held.len()), expected);
-            assert!(slots.0.held.lock().is_empty());
+            assert!(slots.0.state.lock().held.is_empty());
         }
     }
 
@@ -118,5 +143,18 @@ mod tests {
         let _other = slots.take(quiet.as_ref(), || panic!("a slot is kept")).await;
         drop(first);
         second.await;
+    }
+
+    #[tokio::test]
+    async fn a_released_slot_goes_to_the_tenant_that_has_waited_longest() {
+        let slots = SharedSlots::new(1);
+        let [busy, quiet] = ["busy", "quiet"].map(|name| name.parse::<TenantName>().ok());
+        let first = slots.take(busy.as_ref(), || ()).await;
+        assert!(slots.take(None, || ()).now_or_never().is_none(), "this request is abandoned");
+        let mut waiting = Box::pin(slots.take(quiet.as_ref(), || ()));
+        assert!(waiting.as_mut().now_or_never().is_none());
+        drop(first);
+        assert!(slots.take(busy.as_ref(), || ()).now_or_never().is_none());
+        assert!(waiting.now_or_never().is_some());
     }
 }

@@ -13,6 +13,7 @@ mod presence;
 mod quotas;
 mod resume;
 mod retained;
+mod retained_scan;
 mod rewind;
 mod subscribers;
 mod sweeps;
@@ -51,6 +52,7 @@ pub use quotas::{
 };
 pub use resume::{are_drained, in_flight, in_flight_copy, queues_of, resume_state, subscriptions};
 pub use retained::{MessageContent, StoredRetainedMessage, retained, retained_matching};
+pub use retained_scan::{RetainedPage, RetainedScan};
 pub use rewind::rewind_audit_cursor;
 pub use subscribers::{OfflineSubscriber, offline_subscribers};
 pub use sweeps::{SweepFinder, SweepableQueue, sweepable_queues};

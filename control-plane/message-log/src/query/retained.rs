@@ -12,12 +12,12 @@ use crate::records::RetainedRow;
 /// A page ends early once the number of rows scanned reaches this factor times the page's message limit.
 const SCAN_FACTOR: usize = 16;
 /// A page ends with the message that brings it to this size, in bytes.
-const PAGE_BYTES: usize = 512 * 1024;
+pub(super) const PAGE_BYTES: usize = 512 * 1024;
 
 /// The number of rows to read at a time while small messages match.
-const ROWS_PER_SCAN: usize = 16;
+pub(super) const ROWS_PER_SCAN: usize = 16;
 /// The size of a small message, in bytes.
-const SMALL_BYTES: usize = 4096;
+pub(super) const SMALL_BYTES: usize = 4096;
 
 /// The retained message of a topic.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -135,7 +135,7 @@ pub fn retained_matching(
 }
 
 /// Returns a key range that contains every topic that the filter matches.
-fn range(tenant: &str, filter: &TopicFilter) -> (Vec<u8>, Vec<u8>) {
+pub(super) fn range(tenant: &str, filter: &TopicFilter) -> (Vec<u8>, Vec<u8>) {
     let names = keys::retained(tenant, &names(filter));
     if filter.has_wildcard() {
         return prefix(names);
@@ -184,7 +184,7 @@ fn names(filter: &TopicFilter) -> Vec<u8> {
     names
 }
 
-fn topic(levels: &[u8]) -> Result<Topic, ReadError> {
+pub(super) fn topic(levels: &[u8]) -> Result<Topic, ReadError> {
     let topic: Vec<u8> = levels.iter().map(|byte| if *byte == 0 { b'/' } else { *byte }).collect();
     let name = |_| ReadError(format!("invalid retained topic {}", levels.escape_ascii()));
     Topic::try_from(Bytes::from(topic)).map_err(name)

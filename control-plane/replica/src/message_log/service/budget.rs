@@ -4,6 +4,9 @@
 //! reserves the size of its result. If not enough memory is free, the result is dropped, and the read is
 //! repeated once enough memory is free. The reservation lasts until HTTP/2 has written the response to the
 //! socket.
+//!
+//! Tenants take turns at those few reads. A long read takes one turn for each of its parts, and ends with the part during
+//! which its call is cancelled.
 
 use std::collections::HashMap;
 use std::sync::{Arc, Weak};
@@ -16,6 +19,7 @@ use futures_util::future::MapOk;
 use http_body_util::BodyExt as _;
 use parking_lot::Mutex;
 use prometheus_client::metrics::gauge::Gauge;
+use revoq_credentials::TenantName;
 use revoq_proto::client::with_small_frames;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Instant, timeout_at};
@@ -28,6 +32,7 @@ use tower::Service;
 use crate::blocking::run_blocking;
 use crate::counts::{LimitKind, ReplicaCounters};
 use crate::error::Error;
+use crate::slots::SharedSlots;
 
 /// The number of concurrent reads on a small machine.
 const READS_MIN: usize = 4;
@@ -43,7 +48,7 @@ const WAIT_MAX: Duration = Duration::from_secs(2); // limit: storage
 
 /// Limits the total size of unsent responses.
 pub(super) struct ResponseBudget {
-    reads: Arc<Semaphore>,
+    reads: SharedSlots,
     shared: MemoryPool,
     /// For small responses while `shared` is exhausted, so that one tenant's large messages do not stop the
     /// reads of others.
@@ -75,18 +80,20 @@ impl ResponseBudget {
     pub(super) fn new(bytes: usize, counts: ReplicaCounters) -> ResponseBudget {
         let cpus = std::thread::available_parallelism().map_or(1, usize::from);
         ResponseBudget {
-            reads: Arc::new(Semaphore::new(cpus.min(bytes / BYTES_PER_READ).max(READS_MIN))),
+            reads: SharedSlots::new(cpus.min(bytes / BYTES_PER_READ).max(READS_MIN)),
             shared: MemoryPool::new(bytes),
             reserve: MemoryPool::new(bytes / RESERVE_DIVISOR as usize),
             counts,
         }
     }
 
-    /// Runs `read`, possibly more than once, and returns a response that holds its reservation.
+    /// Runs `read`, possibly more than once, and returns a response that holds its reservation. `read` returns `None` if it
+    /// needs another turn. `tenant` is `None` if the read serves several tenants.
     pub(super) async fn respond<T: prost::Message + 'static>(
         &self,
         node: u64,
-        read: impl Fn() -> Result<T, Error> + Send + Sync + 'static,
+        tenant: Option<&TenantName>,
+        read: impl Fn() -> Result<Option<T>, Error> + Send + Sync + 'static,
     ) -> Result<Response<T>, Error> {
         let read = Arc::new(read);
         let share = self.shared.share_of(node);
@@ -94,8 +101,9 @@ impl ResponseBudget {
         let mut deadline = None;
         loop {
             let read = Arc::clone(&read);
-            let turn = Arc::clone(&self.reads).acquire_owned().await;
+            let turn = self.reads.take(tenant, || ()).await;
             let (reply, turn) = run_blocking(move || Ok((read()?, turn))).await?;
+            let Some(reply) = reply else { continue };
             let bytes = reply.encoded_len();
             let charge = u32::try_from(bytes).unwrap_or(u32::MAX).min(self.shared.share);
             let enough = reserved.take().filter(|[permit, _]| permit.num_permits() >= charge as usize);
@@ -220,7 +228,31 @@ mod tests {
     const BUDGET: usize = 4_000;
 
     async fn respond(budget: &ResponseBudget, node: u64, bytes: usize) -> Result<Response<Bytes>, Error> {
-        budget.respond(node, move || Ok(Bytes::from(vec![0; bytes]))).await
+        budget.respond(node, None, move || Ok(Some(Bytes::from(vec![0; bytes])))).await
+    }
+
+    #[tokio::test]
+    async fn endless_reads_leave_turns_for_another_tenant_and_stop_with_their_calls() {
+        let budget = Arc::new(ResponseBudget::new(BUDGET, ReplicaCounters::default()));
+        let (running, mut turns) = tokio::sync::mpsc::channel(1);
+        let mut calls = tokio::task::JoinSet::new();
+        for number in 0..12 * READS_MIN {
+            let budget = Arc::clone(&budget);
+            let running = running.clone();
+            let tenant = format!("busy-{}", number % READS_MIN).parse::<TenantName>().ok();
+            let read = move || {
+                _ = running.try_send(());
+                Ok(None::<Bytes>)
+            };
+            calls.spawn(async move { budget.respond(1, tenant.as_ref(), read).await.is_ok() });
+        }
+        turns.recv().await;
+        for tenant in ["quiet".parse::<TenantName>().ok(), None] {
+            budget.respond(1, tenant.as_ref(), || Ok(Some(Bytes::new()))).await.expect("it gets a turn");
+        }
+        drop((calls, running));
+        // The channel closes with the last read.
+        while turns.recv().await.is_some() {}
     }
 
     #[tokio::test(start_paused = true)]

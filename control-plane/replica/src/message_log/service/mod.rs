@@ -2,6 +2,7 @@
 
 mod budget;
 mod replies;
+mod retained;
 mod statistics;
 
 use std::pin::Pin;
@@ -10,6 +11,7 @@ use std::time::Duration;
 
 use revoq_api::AuthenticatedCaller;
 use revoq_consensus::StateReader;
+use revoq_credentials::TenantName;
 use revoq_message_log::{COMMAND_BYTES_MAX, Position};
 use revoq_proto::v1::MessagesFrame;
 use revoq_proto::v1::message_reads_server::{MessageReads, MessageReadsServer};
@@ -26,6 +28,7 @@ use crate::counts::{LimitKind, ReplicaCounters};
 use crate::error::Error;
 use crate::peers::caller;
 use budget::{HoldUntilSent, ResponseBudget};
+use retained::RetainedRead;
 use statistics::OfflineSessionStatistics;
 
 /// How long a read waits for this replica to apply the requested position.
@@ -61,6 +64,7 @@ impl MessagesService {
     async fn read<Q: Send + Sync + 'static, T: prost::Message + 'static>(
         &self,
         at_least: u64,
+        tenant: Option<TenantName>,
         request: Request<Q>,
         reply: impl Fn(&StateReader, &Q) -> Result<T, Error> + Send + Sync + 'static,
     ) -> Result<Response<T>, Status> {
@@ -68,7 +72,10 @@ impl MessagesService {
         let request = request.into_inner();
         let group = self.messages.serving()?;
         group.wait_applied(Position(at_least).index(), CATCH_UP_TIMEOUT).await.map_err(Error::from)?;
-        Ok(self.budget.respond(node, move || reply(&group.reader()?, &request)).await?)
+        Ok(self
+            .budget
+            .respond(node, tenant.as_ref(), move || reply(&group.reader()?, &request).map(Some))
+            .await?)
     }
 }
 
@@ -93,12 +100,14 @@ impl Service for MessagesService {
     }
 
     async fn resume(&self, request: Request<v1::ResumeRequest>) -> Result<Response<v1::ResumeReply>, Status> {
-        self.read(request.get_ref().at_least, request, replies::resume).await
+        let tenant = request.get_ref().tenant.parse().ok();
+        self.read(request.get_ref().at_least, tenant, request, replies::resume).await
     }
 
     async fn pages(&self, request: Request<v1::PagesRequest>) -> Result<Response<v1::PagesReply>, Status> {
         let at_least = request.get_ref().pages.iter().map(|page| page.at_least).max().unwrap_or_default();
-        self.read(at_least, request, replies::pages).await
+        let tenant = only_tenant(request.get_ref().pages.iter().map(|page| page.tenant.as_str()));
+        self.read(at_least, tenant, request, replies::pages).await
     }
 
     async fn retained(
@@ -123,8 +132,10 @@ impl Service for MessagesService {
         };
         let state = Arc::clone(&reader);
         let further = request.further_filters.len();
-        let response = self.budget.respond(node, move || replies::retained(&state, &request)).await?;
-        let has_more = replies::has_more(response.get_ref(), further);
+        let tenant = request.tenant.parse().ok();
+        let read = RetainedRead::new(request);
+        let response = self.budget.respond(node, tenant.as_ref(), move || read.take_turn(&state)).await?;
+        let has_more = retained::has_more(response.get_ref(), further);
         if is_current && has_more && snapshots.pinned.pin(Instant::now(), reader.applied(), reader) {
             self.counts.limit(LimitKind::RetainedStates, 1);
         }
@@ -137,7 +148,7 @@ impl Service for MessagesService {
     ) -> Result<Response<v1::StatisticsReply>, Status> {
         let statistics = Arc::clone(&self.statistics);
         statistics.refresh(self.messages.serving()?);
-        self.read(0, request, move |reader, request| statistics.reply(reader, request)).await
+        self.read(0, None, request, move |reader, request| statistics.reply(reader, request)).await
     }
 }
 
@@ -161,9 +172,17 @@ impl MessageReads for MessagesService {
         if is_current {
             self.messages.snapshots()?.read_barrier(&self.messages.serving()?).await?;
         }
-        MessagesService::read(self, at_least, request, |reader, request| Ok(replies::small(reader, request)))
-            .await
+        let tenant = only_tenant(request.get_ref().reads.iter().map(replies::tenant));
+        MessagesService::read(self, at_least, tenant, request, |reader, request| {
+            Ok(replies::small(reader, request))
+        })
+        .await
     }
+}
+
+/// Returns the tenant of a batch of reads, unless it has several.
+fn only_tenant<'a>(mut tenants: impl Iterator<Item = &'a str>) -> Option<TenantName> {
+    tenants.next().filter(|first| tenants.all(|other| other == *first))?.parse().ok()
 }
 
 /// Returns the number of the calling broker node.

@@ -1,63 +1,81 @@
 //! Builds the replies to reads. Each is limited in bytes, but may exceed its limit by one message.
 
+use std::collections::BTreeMap;
+
 use prost::Message as _;
 use revoq_consensus::StateReader;
-use revoq_message_log::query::{
-    self, MessageLimits, QueuedMessage, SessionResumeState, StoredRetainedMessage,
-};
+use revoq_message_log::query::{self, MessageLimits, QueuedMessage, SessionResumeState};
 use revoq_message_log::{Client, Position, SessionRef};
-use revoq_mqtt::{Topic, TopicFilter};
 use revoq_proto::v1::resume_reply::{Exchange, Subscription};
-use revoq_proto::v1::retained_reply::RetainedMessage;
 use revoq_proto::v1::small_read::Read;
 use revoq_proto::v1::small_reply::Reply;
 use revoq_proto::v1::{self, StoredMessage};
 
+use super::retained::{self, SpareSteps};
 use crate::error::Error;
 
 /// The maximum number of messages per page.
-const PAGE_MESSAGES_MAX: usize = 1_000;
+pub(super) const PAGE_MESSAGES_MAX: usize = 1_000;
 /// The size in bytes at which a reply is full.
 const PAGE_BYTES_MAX: usize = 1024 * 1024;
 /// The size limit of the reply when a session is resumed by a broker node of an earlier release, which cannot
 /// request further pages.
 const UNPAGED_BYTES_MAX: usize = 20 * 1024 * 1024;
-/// The maximum number of queries for one page of retained messages, while none matches.
-const RETAINED_QUERIES_MAX: usize = 64;
-/// The maximum number of further filters that one reply covers.
-const FURTHER_FILTERS_MAX: usize = 1_000;
+/// The size at which a session's subscriptions and in-flight messages continue in a call of their own, if its read shares a
+/// call with others.
+const SMALL_SESSION_BYTES_MAX: usize = 32 * 1024;
 /// The maximum number of filters, and of retained messages, in a read that shares its call with others.
-const SMALL_READ_MAX: usize = 16;
+pub(super) const SMALL_READ_MAX: usize = 16;
 
 pub(super) fn small(reader: &StateReader, request: &v1::SmallReadsRequest) -> v1::SmallReadsReply {
+    let mut replies = vec![v1::SmallReply::default(); request.reads.len()];
+    let mut spare = BTreeMap::<_, SpareSteps>::new();
     let mut bytes = 0;
-    let replies = request.reads.iter().map(|read| {
-        let reply = read.read.as_ref().filter(|_| bytes <= PAGE_BYTES_MAX).and_then(|read| match read {
-            Read::Session(request) => resume(reader, request).ok().map(Reply::Session),
-            Read::Retained(request) if request.further_filters.len() >= SMALL_READ_MAX => None,
+    for index in in_turns(request.reads.iter().map(tenant)) {
+        let reply = request.reads[index].read.as_ref().and_then(|read| match read {
+            Read::Session(request) => {
+                resume_within(reader, request, SMALL_SESSION_BYTES_MAX).ok().map(Reply::Session)
+            }
             Read::Retained(request) => {
-                retained_within(reader, request, SMALL_READ_MAX, 1).ok().map(Reply::Retained)
+                retained::small(reader, request, spare.entry(&request.tenant).or_default())
+                    .map(Reply::Retained)
             }
         });
-        // A result that is left out counts too, which bounds the work of the call.
         bytes += reply.as_ref().map_or(0, Reply::encoded_len);
-        let needs_pinning = match (&read.read, &reply) {
-            (Some(Read::Retained(request)), Some(Reply::Retained(reply))) => {
-                has_more(reply, request.further_filters.len())
-            }
-            _ => false,
-        };
-        v1::SmallReply { reply: reply.filter(|_| bytes <= PAGE_BYTES_MAX && !needs_pinning) }
-    });
-    v1::SmallReadsReply { replies: replies.collect() }
+        if bytes > PAGE_BYTES_MAX {
+            break;
+        }
+        replies[index].reply = reply;
+    }
+    v1::SmallReadsReply { replies }
 }
 
-/// Whether more pages follow the reply to a request with this many further filters.
-pub(super) fn has_more(reply: &v1::RetainedReply, further_filters: usize) -> bool {
-    reply.further.len() < further_filters || !reply.further.last().unwrap_or(reply).next.is_empty()
+pub(super) fn tenant(read: &v1::SmallRead) -> &str {
+    match &read.read {
+        Some(Read::Session(request)) => &request.tenant,
+        Some(Read::Retained(request)) => &request.tenant,
+        None => "",
+    }
+}
+
+/// Returns the indexes of a batch's reads such that their tenants take turns, and one tenant cannot fill the reply.
+fn in_turns<'a>(tenants: impl Iterator<Item = &'a str>) -> impl Iterator<Item = usize> {
+    let mut reads = BTreeMap::<_, usize>::new();
+    let rounds = tenants.map(|tenant| *reads.entry(tenant).and_modify(|earlier| *earlier += 1).or_default());
+    let mut order: Vec<_> = rounds.zip(0..).collect();
+    order.sort_unstable();
+    order.into_iter().map(|(_, index)| index)
 }
 
 pub(super) fn resume(reader: &StateReader, request: &v1::ResumeRequest) -> Result<v1::ResumeReply, Error> {
+    resume_within(reader, request, if request.is_paged { PAGE_BYTES_MAX } else { UNPAGED_BYTES_MAX })
+}
+
+fn resume_within(
+    reader: &StateReader,
+    request: &v1::ResumeRequest,
+    bytes_max: usize,
+) -> Result<v1::ResumeReply, Error> {
     let v1::ResumeRequest { tenant, session, device, client_id, is_paged, after, .. } = request;
     let session = SessionRef { tenant, number: Position(*session) };
     let stored = query::session(reader, &Client { tenant, device, id: client_id })?;
@@ -66,7 +84,6 @@ pub(super) fn resume(reader: &StateReader, request: &v1::ResumeRequest) -> Resul
     if !request.messages.is_empty() {
         return Ok(v1::ResumeReply { messages: messages(reader, request)?, ..Default::default() });
     }
-    let bytes_max = if *is_paged { PAGE_BYTES_MAX } else { UNPAGED_BYTES_MAX };
     let (subscriptions, has_more) = query::subscriptions(reader, session, after, bytes_max)?;
     let queues = (after.is_empty() && !has_more).then(|| query::queues_of(&subscriptions));
     let mut reply = v1::ResumeReply {
@@ -174,16 +191,15 @@ fn stored_message(waiting: QueuedMessage) -> StoredMessage {
 }
 
 pub(super) fn pages(reader: &StateReader, request: &v1::PagesRequest) -> Result<v1::PagesReply, Error> {
-    let mut pages = Vec::with_capacity(request.pages.len());
+    let empty = |request: &v1::PageRequest| v1::PageReply { messages: Vec::new(), until: request.after };
+    let mut pages: Vec<_> = request.pages.iter().map(empty).collect();
     let mut bytes = 0;
-    for request in &request.pages {
-        let next = if bytes < PAGE_BYTES_MAX {
-            page(reader, request)?
-        } else {
-            v1::PageReply { messages: Vec::new(), until: request.after }
-        };
-        bytes += next.encoded_len();
-        pages.push(next);
+    for index in in_turns(request.pages.iter().map(|page| page.tenant.as_str())) {
+        pages[index] = page(reader, &request.pages[index])?;
+        bytes += pages[index].encoded_len();
+        if bytes >= PAGE_BYTES_MAX {
+            break;
+        }
     }
     Ok(v1::PagesReply { pages })
 }
@@ -205,72 +221,19 @@ fn page(reader: &StateReader, request: &v1::PageRequest) -> Result<v1::PageReply
 }
 
 /// Clamps a requested limit to the maximum. A request of 0 selects the maximum.
-fn at_most(wanted: u32, most: usize) -> usize {
+pub(super) fn at_most(wanted: u32, most: usize) -> usize {
     match usize::try_from(wanted) {
         Ok(0) | Err(_) => most,
         Ok(wanted) => wanted.min(most),
     }
 }
 
-pub(super) fn retained(
-    reader: &StateReader,
-    request: &v1::RetainedRequest,
-) -> Result<v1::RetainedReply, Error> {
-    retained_within(reader, request, PAGE_MESSAGES_MAX, RETAINED_QUERIES_MAX)
-}
+#[cfg(test)]
+mod tests {
+    use super::*;
 
-fn retained_within(
-    reader: &StateReader,
-    request: &v1::RetainedRequest,
-    limit: usize,
-    queries: usize,
-) -> Result<v1::RetainedReply, Error> {
-    let v1::RetainedRequest { tenant, filter, after, messages_max, further_filters, .. } = request;
-    let limit = at_most(*messages_max, limit);
-    let mut reply = retained_page(reader, tenant, filter, after, limit, queries)?;
-    let mut messages = reply.messages.len();
-    let mut bytes = reply.encoded_len();
-    for filter in further_filters.iter().take(FURTHER_FILTERS_MAX) {
-        let is_incomplete = !reply.further.last().unwrap_or(&reply).next.is_empty();
-        if is_incomplete || messages >= limit || bytes >= PAGE_BYTES_MAX / 2 {
-            break;
-        }
-        let further = retained_page(reader, tenant, filter, "", limit - messages, queries)?;
-        messages += further.messages.len();
-        bytes += further.encoded_len();
-        reply.further.push(further);
+    #[test]
+    fn the_tenants_of_a_batch_take_turns() {
+        assert_eq!(Vec::from_iter(in_turns(["a", "a", "a", "b", "c", "b"].into_iter())), [0, 3, 4, 1, 5, 2]);
     }
-    Ok(reply)
-}
-
-fn retained_page(
-    reader: &StateReader,
-    tenant: &str,
-    filter: &str,
-    after: &str,
-    limit: usize,
-    queries: usize,
-) -> Result<v1::RetainedReply, Error> {
-    let filter: TopicFilter =
-        filter.parse().map_err(|_| Error::invalid("filter", filter, "it must be a topic filter"))?;
-    let next = Some(after).filter(|after| !after.is_empty()).map(str::parse::<Topic>).transpose();
-    let mut next =
-        next.map_err(|_| Error::invalid("after", after, "it must be `next` of an earlier reply"))?;
-    let mut found = Vec::new();
-    for _ in 0..queries {
-        (found, next) = query::retained(reader, tenant, &filter, next.as_ref(), limit)?;
-        if !found.is_empty() || next.is_none() {
-            break;
-        }
-    }
-    let message = |StoredRetainedMessage { position, message, .. }| RetainedMessage {
-        position: position.0,
-        message: message.into(),
-    };
-    Ok(v1::RetainedReply {
-        messages: found.into_iter().map(message).collect(),
-        next: next.as_ref().map_or_default(ToString::to_string),
-        at: Position::end_of(reader.applied()).0,
-        further: Vec::new(),
-    })
 }
