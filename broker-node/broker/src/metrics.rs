@@ -252,6 +252,8 @@ pub(crate) struct LimitCounters {
     pub(crate) queue_buffer: Counter,
     /// QoS 0 messages for webhooks that were dropped, because the message log was behind.
     pub(crate) webhook_qos_0: Counter,
+    /// Commands for the message log that waited, because their tenant had much work in flight.
+    pub(crate) log_work: Counter,
 }
 
 /// A family of counters with one label.
@@ -562,6 +564,7 @@ impl LimitCounters {
             pending_claims: limits.of("pending_claims"),
             webhook_qos_0: limits.of("webhook_qos_0"),
             queue_buffer: limits.of("queue_buffer"),
+            log_work: limits.of("log_work"),
         }
     }
 }

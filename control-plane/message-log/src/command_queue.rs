@@ -17,7 +17,7 @@ const BYTES_MAX: usize = 8 * 1024 * 1024; // limit: waiting
 /// number of positions.
 const FRAME_COMMANDS_MAX: u64 = 500;
 /// More than [`NodeToLeader::Commands`] adds to its commands.
-const ITEM_HEADER_BYTES: usize = 48;
+const ITEM_HEADER_BYTES: usize = 56;
 
 /// The number of concurrent commands that one message can cause: at QoS 2, one each for its publisher and its
 /// subscriber. Up to this load, commands are not held back for batching.
@@ -72,6 +72,7 @@ struct QueuedCommand {
     number: u64,
     bytes: Vec<u8>,
     is_deferrable: bool,
+    work: u64,
 }
 
 /// The output that has accumulated since everything was last sent.
@@ -145,8 +146,27 @@ impl CommandQueue {
         self.unsent.commands += 1;
         self.unsent.bytes += command.len();
         self.unsent.is_awaited |= !is_deferrable;
-        self.unanswered.push_back(QueuedCommand { number: self.last, bytes: command, is_deferrable });
+        self.unanswered.push_back(QueuedCommand {
+            number: self.last,
+            bytes: command,
+            is_deferrable,
+            work: 0,
+        });
         self.last
+    }
+
+    /// Sets the work of the command that was just added, and returns its sequence number.
+    pub(crate) fn set_last_work(&mut self, work: u64) -> u64 {
+        if let Some(last) = self.unanswered.back_mut() {
+            last.work = work;
+        }
+        self.last
+    }
+
+    /// The sequence number that the next command will get.
+    #[must_use]
+    pub fn next_number(&self) -> u64 {
+        self.last + 1
     }
 
     /// Whether every command is answered.
@@ -281,8 +301,9 @@ impl CommandQueue {
         let mut first = 0;
         let mut count = 0;
         let mut deferrable = 0;
+        let mut total_work = 0;
         let mut has_more = false;
-        for QueuedCommand { number, bytes, is_deferrable } in self.unanswered.range(begin..) {
+        for QueuedCommand { number, bytes, is_deferrable, work } in self.unanswered.range(begin..) {
             let bytes = match self.command_bytes_max {
                 None if bytes.len() > COMMAND_BYTES_PORTABLE => break,
                 Some(max) if bytes.len() > max => PLACEHOLDER_COMMAND,
@@ -309,6 +330,7 @@ impl CommandQueue {
             count += 1;
             self.sent = *number;
             deferrable += u64::from(*is_deferrable);
+            total_work += work;
         }
         if has_more {
             self.unsent.has_backlog = true;
@@ -318,8 +340,12 @@ impl CommandQueue {
         if count > 0 {
             debug_assert_eq!(first + count - 1, self.sent, "a frame's commands are consecutive");
             let deferrable = (deferrable > 0).then_some(deferrable);
+            let work = (total_work > 0).then_some(total_work);
             frame.reserve(ITEM_HEADER_BYTES + commands.len());
-            wire::put(&NodeToLeader::Commands { first, count, commands: &commands, deferrable }, &mut frame);
+            wire::put(
+                &NodeToLeader::Commands { first, count, commands: &commands, deferrable, work },
+                &mut frame,
+            );
         }
         (!frame.is_empty()).then_some(frame)
     }

@@ -35,6 +35,10 @@ pub enum NodeToLeader<'b> {
         /// The number of those commands that no client waits for. Absent in release 0.2.0.
         #[n(3)]
         deferrable: Option<u64>,
+        /// Their [work](crate::LogCommand::work), if they have any and the cluster has several tenants. Release 0.7.0
+        /// neither sends nor reads it.
+        #[n(4)]
+        work: Option<u64>,
     },
     /// Requests the new messages of these filters' queues, for sessions connected to this node.
     #[n(1)]
@@ -285,7 +289,13 @@ mod tests {
 
     #[test]
     fn commands_are_compatible_with_the_previous_release() {
-        let current = |deferrable| NodeToLeader::Commands { first: 5, count: 1, commands: &[7], deferrable };
+        let current = |added| NodeToLeader::Commands {
+            first: 5,
+            count: 1,
+            commands: &[7],
+            deferrable: added,
+            work: added,
+        };
         let released = Released::Commands(5, 1, vec![7]);
         let frame = revoq_rows::encode(&released);
         assert_eq!(FrameDecoder::new(&frame).take().expect("an item"), Some(current(None)));

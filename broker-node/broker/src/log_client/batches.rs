@@ -59,7 +59,7 @@ impl BatchedReads {
     }
 }
 
-async fn read_pages(replicas: ControlChannel, pages: Vec<v1::PageRequest>) -> Vec<v1::PageReply> {
+pub(super) async fn read_pages(replicas: ControlChannel, pages: Vec<v1::PageRequest>) -> Vec<v1::PageReply> {
     let call = |channel| {
         let request = v1::PagesRequest { pages: pages.clone() };
         unless_stalled(channel, |channel| async move { client(channel).pages(request).await })

@@ -443,10 +443,14 @@ impl SessionClaim {
         if self.commands_sent.try_update(Ordering::Relaxed, Ordering::Relaxed, count).is_err() {
             return EncodedCommand::new(command).following(self.claim);
         }
-        let encoded = self.log_client.gathered(command);
+        let mut encoded = self.log_client.gathered(command);
         let needs_credit = matches!(command, LogCommand::Subscribe(_) | LogCommand::Publish(_))
             && encoded.size() <= CONNECT_COMMAND_BYTES_MAX
             && clock::now().boot < self.connect_ends_at;
+        if needs_credit && matches!(command, LogCommand::Subscribe(_)) {
+            // Credit already follows the cost of a storm's subscriptions.
+            encoded.work = 0;
+        }
         if needs_credit { encoded.paced(Pacing::Connect(self.claim)) } else { encoded.following(self.claim) }
     }
 
@@ -457,7 +461,17 @@ impl SessionClaim {
 
     /// Submits a command, unless the log that granted the claim has been replaced.
     pub(super) fn command(&self, command: &LogCommand<'_>) -> oneshot::Receiver<LogCommandResult> {
+        self.command_with_work(command, 0)
+    }
+
+    /// Like [`SessionClaim::command`], for a command that causes this much more work than it shows.
+    pub(super) fn command_with_work(
+        &self,
+        command: &LogCommand<'_>,
+        work: usize,
+    ) -> oneshot::Receiver<LogCommandResult> {
         let mut encoded = self.encode(command);
+        encoded.work += work;
         encoded.is_deferrable |= matches!(command, LogCommand::Publish(_))
             && self.last_message.may_defer(&self.log_client.last_sparse_message, clock::now().boot);
         self.log_client.command_in_generation(self.generation, encoded)

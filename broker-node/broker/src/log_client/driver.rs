@@ -14,6 +14,7 @@ use revoq_message_log::{
     StreamResumption,
 };
 use revoq_mqtt::PACKET_SIZE_MAX;
+use revoq_overload::Share;
 use revoq_proto::tunnel;
 use revoq_proto::v1::MessagesFrame;
 use revoq_proto::v1::messages_client::MessagesClient;
@@ -22,6 +23,7 @@ use tokio::time::{Instant, Sleep, sleep_until, timeout};
 use tonic::Status;
 use tonic::transport::Channel;
 
+use super::shapes::FilterShapes;
 use super::{LogClient, LogClock, LogCommandResult};
 use crate::clock::{self, ClockReading, duration_millis};
 use crate::gate::DisconnectCause;
@@ -387,6 +389,7 @@ impl<'a> LogStreamReader<'a> {
                     self.log_client.webhooks.set(tenant, filter, is_wanted);
                 }
                 LeaderToNode::Interest { tenant, filter, is_wanted, .. } => {
+                    self.log_client.shapes.write().set(tenant, filter, is_wanted);
                     interest.extend(log_filter_notice(tenant, filter, is_wanted));
                 }
                 LeaderToNode::Announced(index) => {
@@ -401,7 +404,7 @@ impl<'a> LogStreamReader<'a> {
                 LeaderToNode::HeldClaimsEnd(until) => self.reclaim(until),
                 LeaderToNode::Will { tenant, position, message } => {
                     self.log_client.publish_will(tenant, position, frame.slice_ref(message));
-                    wills.push(position);
+                    wills.push((Share::of(tenant), position));
                 }
                 LeaderToNode::Grant { sequence, lease_ms, time } => {
                     self.log_client.state.lock().clock = LogClock::at(time);
@@ -443,6 +446,7 @@ impl<'a> LogStreamReader<'a> {
             // they are assumed to want every message.
             self.log_client.mesh.begin_log_interest();
             self.log_client.webhooks.begin();
+            *self.log_client.shapes.write() = FilterShapes::default();
             self.log_client.offline_groups.lock().clear();
         }
         if !self.is_announced

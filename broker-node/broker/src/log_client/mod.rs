@@ -10,7 +10,8 @@
 //!
 //! - [`LogClient::command`] submits a command and returns its result. Commands are sent to the current leader
 //!   in order, and resent until it responds. Those of connects and wills first wait for
-//!   [credit](revoq_message_log::PacedCommands).
+//!   [credit](revoq_message_log::PacedCommands), and a tenant's commands wait while it has
+//!   [much work](revoq_message_log::WorkLanes) in flight.
 //! - [`publishing`] decides whether the log must store a message. While the node has no lease on the interest
 //!   of persistent sessions, those sessions are assumed to want every message.
 //! - [`SessionClaim`] is a local connection's claim on a client id in the log.
@@ -31,6 +32,7 @@ mod queues;
 mod read_ahead;
 mod reads;
 mod session_commands;
+mod shapes;
 mod shares;
 mod sparse;
 mod state;
@@ -43,7 +45,7 @@ use std::time::Duration;
 
 use arc_swap::ArcSwap;
 use futures_util::future::BoxFuture;
-use parking_lot::Mutex;
+use parking_lot::{Mutex, RwLock};
 use revoq_credentials::{SessionStorageMode, View};
 use revoq_lease::LeaseFreshness;
 use revoq_message_log::{LogCommand, Outcome, Position};
@@ -83,8 +85,8 @@ use state::{CommandWaiter, EncodedCommand, LogClientState, LogGeneration, LogRes
 /// itself detects that the clients are offline.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(1);
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
-/// The maximum number of a broker node's concurrent reads of sessions and retained messages. Further clients
-/// wait.
+/// The maximum number of a broker node's concurrent reads of sessions, of retained messages, and of the
+/// backlogs of sessions with many subscriptions. Further clients wait.
 ///
 /// Waiting here takes none of the HTTP/2 streams that credential lookups need.
 const READS_MAX: usize = 64; // limit: storage
@@ -126,6 +128,7 @@ pub(crate) struct LogClient {
     pub(crate) read_ahead: Arc<ReadAheadBudget>,
     last_sparse_message: sparse::LastMessage,
     webhooks: webhooks::WebhookFilters,
+    shapes: RwLock<shapes::FilterShapes>,
     outage: Mutex<Option<LogOutage>>,
     offline_groups: Mutex<OfflineGroups>,
     /// Notified when `offline_groups` may have gained a group.
@@ -210,6 +213,7 @@ impl LogClient {
             last_sparse_message: sparse::LastMessage::default(),
             outage: Mutex::default(),
             webhooks: webhooks::WebhookFilters::default(),
+            shapes: RwLock::default(),
             offline_groups: Mutex::default(),
             groups_changed: Notify::new(),
             deferred: TaskTracker::new(),
@@ -276,7 +280,11 @@ impl LogClient {
             self.complete(waiter, LogCommandResult::LOG_REPLACED);
             return current;
         }
+        let tenant = command.tenant;
         state.submit(command, waiter);
+        if tenant.is_some_and(|tenant| state.is_waiting(tenant)) {
+            self.metrics.limits.log_work.inc();
+        }
         self.is_crowded.store(state.is_crowded(), Ordering::Relaxed);
         current
     }

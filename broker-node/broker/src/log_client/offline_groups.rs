@@ -4,7 +4,8 @@
 //! A message that is delivered at QoS 1 is removed from the log after a member has received it. One that may be
 //! delivered at QoS 2 is removed first, so that it is never delivered twice.
 
-use std::collections::HashMap;
+use std::collections::BTreeMap;
+use std::ops::Bound;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -23,6 +24,8 @@ use crate::mesh::SharedSubscriptionStore as _;
 
 /// How often the groups are checked for local members.
 const CHECK_INTERVAL: Duration = Duration::from_millis(250);
+/// The number of groups that are checked before other tasks run.
+const CHECKS_PER_POLL: usize = 256;
 /// The longest interval between two reads for a group. It doubles with each read that finds nothing.
 const READ_INTERVAL_MAX: Duration = Duration::from_secs(8);
 /// The number of messages that the members hold at a time.
@@ -34,7 +37,7 @@ type GroupKey = (TenantName, TopicFilter);
 
 /// The shared subscriptions that have persistent members, none of them connected.
 #[derive(Default)]
-pub(crate) struct OfflineGroups(HashMap<GroupKey, OfflineGroup>);
+pub(crate) struct OfflineGroups(BTreeMap<GroupKey, OfflineGroup>);
 
 struct OfflineGroup {
     /// If false, the entry remains only until its messages are no longer being moved.
@@ -88,19 +91,33 @@ impl LogClient {
                 self.groups_changed.notified().await;
             }
             sleep(CHECK_INTERVAL).await;
-            let now = Instant::now();
-            for (key, group) in &mut self.offline_groups.lock().0 {
-                if !group.is_moving && group.read_at <= now && self.mesh.is_first_owner(&key.0, &key.1) {
-                    group.is_moving = true;
-                    let log_client = self.clone();
-                    let key = key.clone();
-                    tokio::spawn(async move {
-                        while log_client.move_page(&key).await {}
-                        log_client.offline_groups.lock().finish(&key);
-                    });
-                }
+            let mut from = Bound::Unbounded;
+            while let Some(last) = self.check_groups(from) {
+                from = Bound::Excluded(last);
+                tokio::task::yield_now().await;
             }
         }
+    }
+
+    /// Starts to move the messages of the next few groups, where that is due. Returns the last one if more may follow.
+    fn check_groups(self: &Arc<LogClient>, from: Bound<GroupKey>) -> Option<GroupKey> {
+        let now = Instant::now();
+        let mut groups = self.offline_groups.lock();
+        for (count, (key, group)) in (1..).zip(groups.0.range_mut((from, Bound::Unbounded))) {
+            if !group.is_moving && group.read_at <= now && self.mesh.is_first_owner(&key.0, &key.1) {
+                group.is_moving = true;
+                let log_client = self.clone();
+                let key = key.clone();
+                tokio::spawn(async move {
+                    while log_client.move_page(&key).await {}
+                    log_client.offline_groups.lock().finish(&key);
+                });
+            }
+            if count == CHECKS_PER_POLL {
+                return Some(key.clone());
+            }
+        }
+        None
     }
 
     /// Moves one page of messages, and waits until the members have them. Returns whether to continue.
@@ -115,7 +132,7 @@ impl LogClient {
             at_least: self.committed().0,
             ..PageRequest::default()
         };
-        let Some(page) = self.batches.page(request).await else { return false };
+        let Some(page) = self.read_page_alone(request).await else { return false };
         let moved =
             join_all(page.messages.into_iter().map(|stored| self.move_message(tenant, group, stored))).await;
         !moved.is_empty() && !moved.contains(&None)

@@ -14,7 +14,8 @@ use tokio::time::timeout;
 
 use super::pending_publish::PendingLogResult;
 use super::{
-    LogClient, LogCommandResult, PendingAcknowledgement, PendingPublish, PublishStage, SessionClaim,
+    EncodedCommand, LogClient, LogCommandResult, PendingAcknowledgement, PendingPublish, PublishStage,
+    SessionClaim,
 };
 use crate::clock;
 use crate::mesh::{GroupOwners, GroupStoreResponse, SharedSubscriptionStore};
@@ -63,7 +64,7 @@ impl SessionClaim {
         let session = self.is_persistent().then(|| self.session());
         let packet_id = token.and_then(|token| token.packet_id()).filter(|_| session.is_some());
         let is_fenced = session.is_none() && message.retain() && self.claim != Position::START;
-        let log_result = self.command(&LogCommand::Publish(PublishCommand {
+        let publish = LogCommand::Publish(PublishCommand {
             tenant: self.tenant(),
             session,
             packet_id: packet_id.map_or(0, PacketId::get),
@@ -72,7 +73,9 @@ impl SessionClaim {
             claimant: is_fenced.then(|| (self.client(), self.claim)),
             routed_groups: owners.and_then(GroupOwners::skipped_by_log),
             must_retain: must_retain.then_some(true),
-        }));
+        });
+        let log_result =
+            self.command_with_work(&publish, self.log_client().matching_work(self.tenant(), message));
         if token.is_none() {
             return timeout(QOS_0_LOG_TIMEOUT, log_result).map(|log_result| log_result.ok()?.ok()).boxed();
         }
@@ -117,6 +120,12 @@ impl LogClient {
         })
     }
 
+    /// Estimates the work of adding a message to the queues of persistent sessions, if other tenants could wait for it.
+    fn matching_work(&self, tenant: &str, message: &Message) -> usize {
+        let is_counted = self.mesh.tenancy().is_shared() && message.qos() > QoS::AtMostOnce;
+        if is_counted { self.shapes.read().work(tenant, message.topic()) } else { 0 }
+    }
+
     /// Whether the interest table has every acknowledged subscription of a persistent session.
     #[inline]
     pub(super) fn has_lease(&self) -> bool {
@@ -159,7 +168,7 @@ impl LogClient {
             return PublishStage::Logged(Some(LogCommandResult { position: Position::START, outcome }));
         }
         self.ensure_started();
-        let log_result = self.command(&LogCommand::Publish(PublishCommand {
+        let mut command = EncodedCommand::new(&LogCommand::Publish(PublishCommand {
             tenant,
             session: None,
             packet_id: 0,
@@ -169,6 +178,8 @@ impl LogClient {
             routed_groups: owners.and_then(GroupOwners::skipped_by_log),
             must_retain: message.retain().then_some(true),
         }));
+        command.work += self.matching_work(tenant, message);
+        let log_result = self.command_in_generation(None, command);
         PublishStage::LogFirst(
             log_result.map(|result| Some(result.unwrap_or(LogCommandResult::LOG_REPLACED))).boxed(),
         )

@@ -148,6 +148,10 @@ impl QueueReader {
         self.state.lock().queues.keys().copied().collect()
     }
 
+    pub(super) fn queue_count(&self) -> usize {
+        self.state.lock().queues.len()
+    }
+
     /// Releases the buffer of a session that has disconnected, and returns its queues. A subscription that
     /// completes later gets no queue.
     pub(crate) fn close(&self) -> Vec<Position> {

@@ -21,6 +21,7 @@ use tokio_util::task::AbortOnDropHandle;
 use tonic::Status;
 use tonic::transport::Channel;
 
+use super::batches::read_pages;
 use super::driver::client;
 use super::queue_reader::StoredMessageRef;
 use super::{ClaimError, LogClient, QueueReader, SessionClaim};
@@ -39,6 +40,8 @@ const RETRY_TIMEOUT: Duration = Duration::from_secs(5);
 const PAGE_MESSAGES: u32 = 256;
 /// The maximum page size in bytes.
 const PAGE_BYTES: u32 = 256 * 1024;
+/// A replica searches each of a session's queues for every page. A session with more queues does not share its calls.
+const BATCHED_QUEUES_MAX: usize = 64;
 /// The maximum number of retained messages in a subscription's first page.
 const RETAINED_FIRST_PAGE: u32 = 256;
 /// The maximum in each later page, which is read once the client has taken the previous one.
@@ -231,9 +234,24 @@ impl LogClient {
         }
     }
 
+    /// Reads a page whose cost is not bounded by its size, so that no other tenant waits for the same call.
+    pub(super) async fn read_page_alone(&self, request: v1::PageRequest) -> Option<v1::PageReply> {
+        let _permit = self.reads.acquire(Share::of(&request.tenant), 1).await;
+        read_pages(self.replicas.clone(), vec![request]).await.pop()
+    }
+
     /// Reads a page and passes it to the queue reader. After a failure, the caller must retry.
     pub(crate) async fn read_page(self: Arc<LogClient>, reader: Arc<QueueReader>, request: v1::PageRequest) {
-        let Some(page) = self.batches.page(request).await else {
+        let page = match reader.queue_count() {
+            ..=BATCHED_QUEUES_MAX => self.batches.page(request).await,
+            // In a task of its own: a connection that stops polling must not hold a read permit.
+            _ => {
+                let log_client = self.clone();
+                let read = tokio::spawn(async move { log_client.read_page_alone(request).await });
+                AbortOnDropHandle::new(read).await.ok().flatten()
+            }
+        };
+        let Some(page) = page else {
             return tokio::time::sleep(FAILURE_RETRY_DELAY).await;
         };
         let is_empty = page.messages.is_empty();

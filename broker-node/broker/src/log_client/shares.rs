@@ -23,15 +23,10 @@ pub(super) struct CommandShares {
     weight_max: usize,
 }
 
-/// Returns the tenant of a command for which its client waits until there is room.
-pub(super) fn tenant<'a>(command: &LogCommand<'a>) -> Option<&'a str> {
-    match command {
-        LogCommand::Publish(publish) => Some(publish.tenant),
-        LogCommand::PublishShared(publish) => Some(publish.tenant),
-        LogCommand::Subscribe(subscribe) => Some(subscribe.session.tenant),
-        LogCommand::Unsubscribe { session, .. } => Some(session.tenant),
-        _ => None,
-    }
+/// Whether the client of a command waits until there is room.
+pub(super) fn is_counted(command: &LogCommand<'_>) -> bool {
+    use LogCommand::{Publish, PublishShared, Subscribe, Unsubscribe};
+    matches!(command, Publish(_) | PublishShared(_) | Subscribe(_) | Unsubscribe { .. })
 }
 
 impl CommandShares {
@@ -88,6 +83,11 @@ impl CommandShares {
     pub(super) fn has_spare_room(&self, share: Share) -> bool {
         let amount = self.in_flight.of(share) + 2 * self.next_weight(share);
         self.is_shared() && self.in_flight.admits(&self.tenancy, CommandQueue::WEIGHT_MAX, share, amount)
+    }
+
+    /// Whether a tenant's waiting commands take less memory than a quarter of those in flight may.
+    pub(super) fn has_spare_room_to_wait(&self, share: Share) -> bool {
+        self.waiting.of(share) < CommandQueue::WEIGHT_MAX / 4
     }
 
     /// Whether a tenant may add to the waiting commands, which may have `bytes_max` together.

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use revoq_lease::MonotonicTime;
 use revoq_message_log::{
     CommandQueue, FirstOrDuplicate, LogCommand, NodeToLeader, Outcome, PLACEHOLDER_COMMAND, PacedCommands,
-    Pacing, Position,
+    Pacing, Position, WorkLanes,
 };
 use revoq_mqtt::TopicFilter;
 use revoq_overload::Share;
@@ -42,6 +42,9 @@ pub(crate) struct LogClientState {
     shares: CommandShares,
     /// Commands that do not fit in `commands` yet.
     overflow: VecDeque<UnsentCommand>,
+    /// Commands that have left `overflow` or `paced`, and wait for earlier work of their tenant.
+    lanes: WorkLanes<Share, UnsentCommand>,
+    /// The memory of the commands in `overflow` and `lanes`.
     overflow_bytes: usize,
     /// Clients may fill `overflow` up to this size. It is zero unless the log has stalled, because in a log that
     /// is merely busy, a longer queue would delay the commands of subscribers and new connections.
@@ -70,6 +73,17 @@ pub(crate) struct LogClientState {
     until_open: Vec<oneshot::Sender<()>>,
     /// Dropped when there is room for more commands.
     until_room: Vec<oneshot::Sender<()>>,
+    /// Dropped when the tenant's lane is empty.
+    until_turn: HashMap<Share, Vec<oneshot::Sender<()>>>,
+}
+
+/// The parts of a [`LogClientState`] that change when a command leaves a queue.
+struct Dispatcher<'a> {
+    lanes: &'a mut WorkLanes<Share, UnsentCommand>,
+    shares: &'a mut CommandShares,
+    overflow_bytes: &'a mut usize,
+    waiters: &'a mut HashMap<u64, CommandWaiter>,
+    clock: LogClock,
 }
 
 /// Counts the times that the log was replaced. Positions from one generation mean nothing in the next.
@@ -79,8 +93,12 @@ pub(crate) struct LogGeneration(u32);
 /// A command that was encoded before the state is locked.
 pub(crate) struct EncodedCommand {
     bytes: Vec<u8>,
-    /// The tenant against whose share it counts.
+    /// The tenant whose earlier commands it must follow.
+    pub(super) tenant: Option<Share>,
+    /// The same tenant, if the command counts against its share.
     share: Option<Share>,
+    /// See [`LogCommand::work`].
+    pub(super) work: usize,
     pub(crate) is_deferrable: bool,
     pacing: Option<Pacing>,
     /// The claim of the connection whose earlier commands it must follow.
@@ -94,9 +112,12 @@ impl EncodedCommand {
         let message = if let LogCommand::Publish(publish) = command { publish.message.len() } else { 0 };
         let mut bytes = Vec::with_capacity(COMMAND_CAPACITY + message);
         command.encode(&mut bytes);
+        let tenant = command.tenant().map(Share::of);
         EncodedCommand {
             bytes,
-            share: shares::tenant(command).map(Share::of),
+            tenant,
+            share: tenant.filter(|_| shares::is_counted(command)),
+            work: command.work(),
             is_deferrable: command.is_deferrable(),
             pacing: None,
             follows: None,
@@ -154,7 +175,10 @@ impl LogClientState {
     }
 
     pub(crate) fn submit(&mut self, mut command: EncodedCommand, waiter: Option<CommandWaiter>) {
-        command.share.take_if(|_| !self.shares.is_shared());
+        if !self.shares.is_shared() {
+            command.share = None;
+            command.work = 0;
+        }
         if let Some(claim) = command.follows {
             self.paced.take_connect(claim).into_iter().for_each(|earlier| self.append(earlier));
         }
@@ -186,7 +210,13 @@ impl LogClientState {
 
     /// Whether a tenant may submit a command that is dropped rather than take the room of others.
     pub(super) fn has_spare_room(&self, share: Share) -> bool {
-        self.commands.has_spare_room() || (self.has_room_in_flight() && self.shares.has_spare_room(share))
+        (self.commands.has_spare_room() || (self.has_room_in_flight() && self.shares.has_spare_room(share)))
+            && (!self.lanes.is_waiting(share) || self.shares.has_spare_room_to_wait(share))
+    }
+
+    /// Whether commands of a tenant wait for its earlier work.
+    pub(super) fn is_waiting(&self, share: Share) -> bool {
+        self.lanes.is_waiting(share)
     }
 
     pub(super) fn generation(&self) -> LogGeneration {
@@ -210,9 +240,10 @@ impl LogClientState {
         self.generation.0 += 1;
         self.committed = Position::START;
         self.known_queues = Position::START;
-        self.until_room.clear();
+        self.wake_clients();
         let mut waiters: Vec<_> = self.waiters.drain().map(|(_, waiter)| waiter).collect();
         let unsent = self.overflow.drain(..).chain(std::mem::take(&mut self.paced).take_all());
+        let unsent = std::mem::take(&mut self.lanes).into_waiting().chain(unsent);
         waiters.extend(unsent.filter_map(|(_, waiter)| waiter));
         (self.claims.drain().map(|(_, entry)| entry).collect(), waiters)
     }
@@ -234,7 +265,7 @@ impl LogClientState {
         }
         if std::mem::take(&mut self.overflow_bytes_max) > 0 {
             // Clients that have to wait again start the next check for a stall.
-            self.until_room.clear();
+            self.wake_clients();
         }
         self.drain_overflow();
         let waiter = self.waiters.remove(&number)?;
@@ -247,33 +278,34 @@ impl LogClientState {
     }
 
     fn drain_overflow(&mut self) {
-        let mut send =
-            |commands: &mut CommandQueue, shares: &mut CommandShares, (command, waiter): UnsentCommand| {
-                let bytes = command.update.map_or(command.bytes, |update| update(self.clock).bytes);
-                let size = bytes.len();
-                let number = commands.enqueue(bytes, command.is_deferrable);
-                if let Some(share) = command.share {
-                    shares.add_in_flight(share, number, size);
-                }
-                self.waiters.extend(waiter.map(|waiter| (number, waiter)));
-                number
-            };
-        while self.commands.has_room()
+        let commands = &mut self.commands;
+        let mut dispatcher = Dispatcher {
+            lanes: &mut self.lanes,
+            shares: &mut self.shares,
+            overflow_bytes: &mut self.overflow_bytes,
+            waiters: &mut self.waiters,
+            clock: self.clock,
+        };
+        while let Some(unsent) = dispatcher.lanes.next_due(commands) {
+            if let Some(tenant) = unsent.0.tenant.filter(|tenant| !dispatcher.lanes.is_waiting(*tenant)) {
+                self.until_turn.remove(&tenant);
+            }
+            dispatcher.remove_waiting(&unsent.0);
+            dispatcher.send(commands, unsent);
+        }
+        while commands.has_room()
             && let Some(unsent) = self.overflow.pop_front()
         {
-            self.overflow_bytes -= unsent.0.memory();
-            if let Some(share) = unsent.0.share {
-                self.shares.remove_waiting(share, unsent.0.memory());
-            }
-            send(&mut self.commands, &mut self.shares, unsent);
+            dispatcher.remove_waiting(&unsent.0);
+            dispatcher.dispatch(commands, unsent);
         }
-        if self.commands.has_room() {
+        if commands.has_room() {
             self.overflow.shrink_to(OVERFLOW_IDLE_CAPACITY);
             // Without overflow, no paced command overtakes an earlier one of its own connection.
-            self.paced
-                .send_due(&mut self.commands, |commands, unsent| send(commands, &mut self.shares, unsent));
+            self.paced.send_due(commands, |commands, unsent| dispatcher.dispatch(commands, unsent));
             self.until_room.clear();
         }
+        self.lanes.probe(commands);
         self.wake_if_due_sooner();
     }
 
@@ -284,7 +316,7 @@ impl LogClientState {
 
     /// Whether a tenant's clients may submit more commands.
     pub(crate) fn has_room(&self, share: Share) -> bool {
-        (self.has_room_in_flight() && self.shares.may_send(share))
+        (self.has_room_in_flight() && self.shares.may_send(share) && !self.lanes.is_waiting(share))
             || (self.overflow_bytes < self.overflow_bytes_max
                 && self.shares.may_wait(share, self.overflow_bytes_max))
     }
@@ -292,7 +324,7 @@ impl LogClientState {
     /// Whether [`LogClientState::has_room`] may be false for any tenant.
     pub(super) fn is_crowded(&self) -> bool {
         if self.shares.is_shared() {
-            !self.has_room_in_flight() || self.shares.is_crowded()
+            !self.has_room_in_flight() || self.shares.is_crowded() || !self.lanes.is_empty()
         } else {
             !self.has_room_in_flight() && self.overflow_bytes >= self.overflow_bytes_max
         }
@@ -320,17 +352,27 @@ impl LogClientState {
         if acknowledged == self.last_acknowledged() {
             self.overflow_bytes_max = bytes_max;
         }
+        self.wake_clients();
+    }
+
+    /// Makes all clients that wait for room check again.
+    fn wake_clients(&mut self) {
         self.until_room.clear();
+        self.until_turn.clear();
     }
 
     pub(crate) fn until_room(&mut self, share: Share) -> oneshot::Receiver<()> {
         let (sender, receiver) = oneshot::channel();
         if !self.has_room(share) {
-            if self.overflow_bytes_max > 0 && self.until_room.len() == self.until_room.capacity() {
+            let clients = match self.lanes.is_waiting(share) {
+                true => self.until_turn.entry(share).or_default(),
+                false => &mut self.until_room,
+            };
+            if self.overflow_bytes_max > 0 && clients.len() == clients.capacity() {
                 // A stall can outlast many connections.
-                self.until_room.retain(|waiting| !waiting.is_closed());
+                clients.retain(|waiting| !waiting.is_closed());
             }
-            self.until_room.push(sender);
+            clients.push(sender);
         }
         receiver
     }
@@ -448,6 +490,47 @@ impl LogClientState {
     pub(super) fn lose(&mut self, claim: Position) -> Option<Arc<ConnectionEntry>> {
         self.paced.expedite_departure(claim);
         self.claims.remove(&claim)
+    }
+}
+
+impl Dispatcher<'_> {
+    /// Numbers a command, unless it must wait in its tenant's lane. Returns its number, or else a lower bound.
+    fn dispatch(&mut self, commands: &mut CommandQueue, unsent: UnsentCommand) -> u64 {
+        let work = unsent.0.work;
+        let Some(tenant) = unsent.0.tenant.filter(|tenant| self.lanes.must_wait(*tenant, work)) else {
+            return self.send(commands, unsent);
+        };
+        self.add_waiting(&unsent.0);
+        self.lanes.push(tenant, work, unsent);
+        commands.next_number()
+    }
+
+    fn send(&mut self, commands: &mut CommandQueue, (command, waiter): UnsentCommand) -> u64 {
+        let bytes = command.update.map_or(command.bytes, |update| update(self.clock).bytes);
+        let size = bytes.len();
+        let number = commands.enqueue(bytes, command.is_deferrable);
+        if let Some(tenant) = command.tenant {
+            self.lanes.record(commands, tenant, command.work);
+        }
+        if let Some(share) = command.share {
+            self.shares.add_in_flight(share, number, size);
+        }
+        self.waiters.extend(waiter.map(|waiter| (number, waiter)));
+        number
+    }
+
+    fn add_waiting(&mut self, command: &EncodedCommand) {
+        *self.overflow_bytes += command.memory();
+        if let Some(share) = command.share {
+            self.shares.add_waiting(share, command.memory());
+        }
+    }
+
+    fn remove_waiting(&mut self, command: &EncodedCommand) {
+        *self.overflow_bytes -= command.memory();
+        if let Some(share) = command.share {
+            self.shares.remove_waiting(share, command.memory());
+        }
     }
 }
 
@@ -574,6 +657,47 @@ mod tests {
             submitted += 1;
         }
         submitted
+    }
+
+    fn publish_to_groups(tenant: &str, groups: u64) -> EncodedCommand {
+        EncodedCommand::new(&LogCommand::PublishShared(revoq_message_log::SharedPublishCommand {
+            tenant,
+            message: &[],
+            groups: (0..groups).collect(),
+            routed_groups: None,
+        }))
+    }
+
+    #[test]
+    fn a_tenant_whose_commands_cause_much_work_does_not_delay_another() {
+        let busy = Share::of("a");
+        for (tenancy, expected) in [(Tenancy::default(), 102), (Tenancy::shared(), 3)] {
+            let mut state = LogClientState::new(tenancy);
+            (0..100).for_each(|_| state.submit(publish_to_groups("a", 1_000), None));
+            drop(request(&mut state, publish_to_groups("a", 0).paced(Pacing::Claim)));
+            drop(request(&mut state, publish_to_groups("b", 2)));
+            assert_eq!(state.waiters.keys().max(), Some(&expected), "the second command is a probe");
+            assert!(state.has_room(Share::of("b")));
+            assert_eq!([state.is_crowded(), !state.has_room(busy)], [expected == 3; 2]);
+
+            let mut room = state.until_room(busy);
+            let mut number = 0;
+            while !state.is_idle() {
+                number += 1;
+                let is_last_of_tenant = state.handle_response(number, &DONE).is_some() && number != expected;
+                assert!(!is_last_of_tenant || number > 100, "a claim does not overtake the messages");
+            }
+            assert_eq!(room.try_recv(), Err(oneshot::error::TryRecvError::Closed));
+            assert!(!state.is_crowded() && state.overflow_bytes == 0 && state.waiters.is_empty());
+        }
+    }
+
+    #[test]
+    fn a_replaced_log_fails_the_commands_that_wait_for_earlier_work() {
+        let mut state = LogClientState::new(Tenancy::shared());
+        (0..10).for_each(|_| drop(request(&mut state, publish_to_groups("a", 1_000))));
+        assert_eq!(state.reset().1.len(), 10);
+        assert!(state.has_room(Share::of("a")));
     }
 
     #[test]

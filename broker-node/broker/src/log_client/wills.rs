@@ -6,6 +6,7 @@ use bytes::Bytes;
 use revoq_credentials::TenantName;
 use revoq_credentials::admission::will::WillDenial;
 use revoq_message_log::{LogCommand, Pacing, Position, SharedPublishCommand};
+use revoq_overload::Share;
 
 use super::LogClient;
 use crate::router::{PublisherIdentity, Retention};
@@ -39,15 +40,17 @@ impl LogClient {
     }
 
     /// Confirms wills once every node has them. The log then lets their clients connect again.
-    pub(super) fn confirm_wills(self: &Arc<LogClient>, wills: Vec<Position>) {
+    pub(super) fn confirm_wills(self: &Arc<LogClient>, wills: Vec<(Share, Position)>) {
         let log_client = self.clone();
         let flushed = self.mesh.flush();
         self.deferred.spawn(async move {
             if let Some(flushed) = flushed {
                 flushed.await;
             }
-            for will in wills {
-                let confirmation = log_client.gathered(&LogCommand::ConfirmWill(will));
+            for (tenant, will) in wills {
+                let mut confirmation = log_client.gathered(&LogCommand::ConfirmWill(will));
+                // It must not overtake the will's copies for shared subscriptions.
+                confirmation.tenant = Some(tenant);
                 log_client.submit(None, confirmation.paced(Pacing::Confirmation), None);
             }
         });

@@ -8,8 +8,11 @@
 //! | a large batch | when no entry is in flight |
 //! | any that a client waits for | as above, after an interval that grows with the size of the previous entry |
 //! | only deferrable ones | with the next entry, or after [`DEFERRAL_MAX`] |
+//!
+//! An entry also has at most [`WORK_MAX`] of [work](LogCommand::work), unless one batch has more. The batches of other nodes
+//! pass a batch that does not fit, and those without work get an entry of their own after each full one.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -18,7 +21,7 @@ use revoq_lease::MonotonicTime;
 use crate::command_queue::{FLUSH_BYTES, FLUSH_COMMANDS, LONE_COMMANDS_MAX};
 use crate::entry::{CommandBatch, MessageLogEntry, TenantLimits};
 use crate::process::Process;
-use crate::{LogCommand, Outcome};
+use crate::{LogCommand, Outcome, WORK_MAX};
 
 /// The maximum number of entries in flight.
 const IN_FLIGHT_MAX: usize = 4;
@@ -51,6 +54,8 @@ pub(super) struct EntryBatcher {
     next_at: MonotonicTime,
     /// The number of entries submitted.
     entries: u64,
+    /// The work of the last entry.
+    last_work: u64,
     /// The leader's own unapplied commands, by sequence number. Some take several steps.
     own: BTreeMap<u64, Bytes>,
     last_own: u64,
@@ -62,6 +67,7 @@ struct QueuedBatch {
     first: u64,
     count: u64,
     awaited: u64,
+    work: u64,
     /// When the batch needs an entry even if no client waits for it.
     deadline: MonotonicTime,
     commands: Bytes,
@@ -74,6 +80,7 @@ pub(super) struct ReceivedBatch {
     pub(super) count: u64,
     /// The number of commands that no client waits for.
     pub(super) deferrable: u64,
+    pub(super) work: u64,
     pub(super) commands: Bytes,
 }
 
@@ -89,19 +96,21 @@ impl EntryBatcher {
             in_flight: VecDeque::new(),
             next_at: MonotonicTime::ZERO,
             entries: 0,
+            last_work: 0,
             own: BTreeMap::new(),
             last_own: term << 32,
         }
     }
 
     pub(super) fn push(&mut self, now: MonotonicTime, batch: ReceivedBatch) {
-        let ReceivedBatch { from, first, count, deferrable, commands } = batch;
+        let ReceivedBatch { from, first, count, deferrable, work, commands } = batch;
         let awaited = count.saturating_sub(deferrable);
         self.add(QueuedBatch {
             from: Some(from),
             first,
             count,
             awaited,
+            work,
             deadline: now + DEFERRAL_MAX,
             commands,
         });
@@ -120,7 +129,7 @@ impl EntryBatcher {
         self.own.insert(self.last_own, commands.clone());
         let first = self.last_own;
         let deadline = MonotonicTime::ZERO;
-        self.add(QueuedBatch { from: None, first, count: 1, awaited: 1, deadline, commands });
+        self.add(QueuedBatch { from: None, first, count: 1, awaited: 1, work: 0, deadline, commands });
     }
 
     fn add(&mut self, waiting: QueuedBatch) {
@@ -200,6 +209,41 @@ impl EntryBatcher {
         }
     }
 
+    /// Removes the batches of the next entry. Those with work are left for later, unless `takes_work`.
+    fn pack(&mut self, takes_work: bool) -> Vec<QueuedBatch> {
+        let mut packed = Vec::new();
+        let mut passed = Vec::new();
+        let mut passed_senders = BTreeSet::new();
+        let mut commands = 0;
+        let mut bytes = 0;
+        let mut steps = 0;
+        let mut work = 0;
+        while let Some(next) = self.waiting.front() {
+            let has_room =
+                next.work == 0 || (takes_work && (work == 0 || work + next.work <= WORK_MAX as u64));
+            if !has_room || passed_senders.contains(&next.from) {
+                passed_senders.insert(next.from);
+                passed.extend(self.waiting.pop_front());
+                continue;
+            }
+            let fits = commands + next.count <= COMMANDS_MAX && bytes + next.commands.len() <= ENTRY_BYTES;
+            // One step of a leader command may fire a thousand wills.
+            let is_second_step = next.from.is_none() && steps > 0;
+            // It may also rely on the earlier commands of any node.
+            let would_pass = next.from.is_none() && !passed.is_empty();
+            if would_pass || (!packed.is_empty() && (!fits || is_second_step)) {
+                break;
+            }
+            commands += next.count;
+            bytes += next.commands.len();
+            steps += u64::from(next.from.is_none());
+            work += next.work;
+            packed.extend(self.waiting.pop_front());
+        }
+        passed.into_iter().rev().for_each(|batch| self.waiting.push_front(batch));
+        packed
+    }
+
     pub(super) fn next_entry(
         &mut self,
         now: MonotonicTime,
@@ -209,25 +253,16 @@ impl EntryBatcher {
         if !self.is_due(now) {
             return None;
         }
-        let mut packed = Vec::new();
-        let mut commands = 0;
-        let mut bytes = 0;
-        let mut steps = 0;
-        while let Some(next) = self.waiting.front() {
-            let fits = commands + next.count <= COMMANDS_MAX && bytes + next.commands.len() <= ENTRY_BYTES;
-            // One step of a leader command may fire a thousand wills.
-            let is_second_step = next.from.is_none() && steps > 0;
-            if !packed.is_empty() && (!fits || is_second_step) {
-                break;
-            }
-            commands += next.count;
-            bytes += next.commands.len();
-            steps += u64::from(next.from.is_none());
-            packed.extend(self.waiting.pop_front());
+        let mut packed = self.pack(self.last_work < WORK_MAX as u64 / 2);
+        if packed.is_empty() {
+            packed = self.pack(true);
         }
+        let commands: u64 = packed.iter().map(|batch| batch.count).sum();
+        let bytes: usize = packed.iter().map(|batch| batch.commands.len()).sum();
+        self.last_work = packed.iter().map(|batch| batch.work).sum();
         self.commands -= commands;
         self.bytes -= bytes;
-        let awaited: u64 = packed.iter().map(|batch: &QueuedBatch| batch.awaited).sum();
+        let awaited: u64 = packed.iter().map(|batch| batch.awaited).sum();
         self.awaited -= awaited;
         debug_assert!(
             !self.waiting.is_empty() || (self.commands, self.awaited, self.bytes) == (0, 0, 0),
@@ -262,7 +297,7 @@ mod tests {
     const NOW: MonotonicTime = MonotonicTime::ZERO;
 
     fn batch(first: u64, count: u64, bytes: usize) -> ReceivedBatch {
-        ReceivedBatch { from: FROM, first, count, deferrable: 0, commands: vec![0; bytes].into() }
+        ReceivedBatch { from: FROM, first, count, deferrable: 0, work: 0, commands: vec![0; bytes].into() }
     }
 
     #[test]
@@ -273,6 +308,31 @@ mod tests {
         assert!(batcher.next_entry(NOW, 0, LIMITS).is_none());
         batcher.entry_completed();
         assert!(batcher.next_entry(NOW, 0, LIMITS).is_some());
+    }
+
+    #[test]
+    fn an_entry_has_bounded_work_and_other_nodes_pass_what_does_not_fit() {
+        let mut batcher = EntryBatcher::new(1);
+        let push = |batcher: &mut EntryBatcher, node, first, work| {
+            batcher.push(NOW, ReceivedBatch { from: Process { node, ..FROM }, work, ..batch(first, 1, 1) });
+        };
+        let next = |batcher: &mut EntryBatcher| {
+            let entry = batcher.next_entry(batcher.next_at, 0, LIMITS).expect("an entry is due");
+            batcher.entry_completed();
+            let entry = revoq_rows::decode::<MessageLogEntry<'_>>(&entry).expect("a valid entry");
+            entry.batches.iter().map(|batch| batch.first).collect::<Vec<_>>()
+        };
+        for (node, first, work) in
+            [(1, 10, 999), (2, 20, 500), (2, 21, 0), (3, 30, 0), (1, 11, 12), (1, 12, 1)]
+        {
+            push(&mut batcher, node, first, work);
+        }
+        assert_eq!(next(&mut batcher), [10, 30]);
+        push(&mut batcher, 3, 31, 0);
+        assert_eq!(next(&mut batcher), [31], "it waits for one entry with work");
+        push(&mut batcher, 3, 32, 0);
+        assert_eq!(next(&mut batcher), [20, 21, 11, 32]);
+        assert_eq!(next(&mut batcher), [12]);
     }
 
     #[test]

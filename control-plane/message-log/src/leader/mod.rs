@@ -288,11 +288,12 @@ impl LogLeader {
         let mut items = FrameDecoder::new(frame);
         while let Some(item) = items.take::<NodeToLeader<'_>>()? {
             match item {
-                NodeToLeader::Commands { first, count, commands, deferrable } => {
+                NodeToLeader::Commands { first, count, commands, deferrable, work } => {
                     let commands = revoq_rows::share_if_large(frame, commands);
                     let deferrable = deferrable.unwrap_or(0);
-                    self.batcher
-                        .push(self.now, ReceivedBatch { from: process, first, count, deferrable, commands });
+                    let work = work.unwrap_or(0);
+                    let batch = ReceivedBatch { from: process, first, count, deferrable, work, commands };
+                    self.batcher.push(self.now, batch);
                 }
                 NodeToLeader::StartDelivery(filters) => self.start_delivery(node, &filters),
                 NodeToLeader::StopDelivery(filters) => self.stop_delivery(node, &filters),

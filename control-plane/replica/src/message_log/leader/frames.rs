@@ -35,10 +35,16 @@ fn limit_to(frame: Bytes, bytes_max: usize) -> Result<Bytes, Error> {
     let mut fitting = Vec::new();
     while let Some(item) = items.take::<NodeToLeader<'_>>()? {
         let item = match item {
-            NodeToLeader::Commands { first, count: 1, commands, deferrable }
+            NodeToLeader::Commands { first, count: 1, commands, deferrable, .. }
                 if commands.len() > bytes_max =>
             {
-                NodeToLeader::Commands { first, count: 1, commands: PLACEHOLDER_COMMAND, deferrable }
+                NodeToLeader::Commands {
+                    first,
+                    count: 1,
+                    commands: PLACEHOLDER_COMMAND,
+                    deferrable,
+                    work: None,
+                }
             }
             NodeToLeader::Commands { commands, .. } if commands.len() > bytes_max => {
                 return Err(Error::message("more commands than an entry can hold"));
@@ -57,7 +63,14 @@ mod tests {
     const LIMIT: usize = 1000;
 
     fn frame(commands: &[u8], count: u64) -> Bytes {
-        revoq_rows::encode(&NodeToLeader::Commands { first: 1, count, commands, deferrable: None }).into()
+        revoq_rows::encode(&NodeToLeader::Commands {
+            first: 1,
+            count,
+            commands,
+            deferrable: None,
+            work: None,
+        })
+        .into()
     }
 
     #[test]
