@@ -7,8 +7,10 @@ use std::sync::Arc;
 
 use criterion::{Criterion, criterion_group, criterion_main};
 use revoq_credentials::policy::{QoS, Value};
+use revoq_credentials::{
+    Attachment, Policy, Principal, Subject, TenantName, TenantPolicies, TransportCredential,
+};
 use revoq_credentials::{Change, Denial, Event, Fingerprint, Millis, Revision, State, View};
-use revoq_credentials::{CompiledPolicyRules, Policy, Principal, Subject, TenantName, TransportCredential};
 
 fn denial(n: u32) -> Change {
     Change::Denied(Denial {
@@ -84,7 +86,10 @@ fn publish(c: &mut Criterion) {
     ] {
         let text: String = ('a'..='t').map(|level| format!("allow publish {before}{level}/#\n")).collect();
         let policy = Policy::parse("devices".parse().expect("a name"), &text).expect("a policy");
-        let rules = CompiledPolicyRules::compile(policy.statements(), &subject);
+        let mut policies = TenantPolicies::default();
+        policies.attach(policy.name.clone(), Attachment::Tenant);
+        policies.set(policy);
+        let rules = policies.rules(None, subject.labels, &subject);
         assert_eq!(rules.publish(topic, QoS::AtMostOnce, false).by, Some(19));
         c.bench_function(&format!("publish under 20 statements whose {place} levels differ"), |b| {
             b.iter(|| rules.publish(black_box(topic), QoS::AtMostOnce, false));

@@ -62,5 +62,5 @@ pub use qos::QoS;
 pub use reason::{ConnectReturnCode, ReasonCode};
 pub use text::{ClientId, Text};
 pub use topic::{Level, Topic, TopicFilter, matches};
-pub use topic_maps::{ClientMap, Meant, TopicMaps};
+pub use topic_maps::{ClientMap, MappedPrefix, Meant, PrefixPart, TopicMaps};
 pub use version::Version;

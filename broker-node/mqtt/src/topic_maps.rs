@@ -3,6 +3,7 @@
 //! A map translates between the *client-side* name, which one client uses on the wire, and the *broker-side*
 //! name, which routing and all other clients use.
 
+use std::iter::once;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -13,10 +14,55 @@ use crate::topic::{Topic, TopicFilter};
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ClientMap {
     /// The client-side prefix, such as `v1/devices/me`.
-    pub theirs: String,
+    pub theirs: Arc<str>,
     /// The broker-side prefix, such as `devices/pump`. If `None`, the client may neither publish nor
     /// subscribe under the client-side prefix.
-    pub ours: Option<String>,
+    pub ours: Option<MappedPrefix>,
+}
+
+/// A broker-side prefix, made of parts that all clients share and of one client's values. It is never held as one
+/// text, which could repeat a long value many times.
+#[derive(Clone, Debug, Eq)]
+pub struct MappedPrefix {
+    parts: Arc<[PrefixPart]>,
+    values: Box<[Arc<str>]>,
+}
+
+/// A part of a [`MappedPrefix`].
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub enum PrefixPart {
+    /// The same text for all clients.
+    Text(Box<str>),
+    /// The client's value with this index.
+    Value(usize),
+}
+
+impl MappedPrefix {
+    /// `values` must have every index that `parts` refers to.
+    pub fn new(parts: Arc<[PrefixPart]>, values: Box<[Arc<str>]>) -> MappedPrefix {
+        MappedPrefix { parts, values }
+    }
+
+    fn pieces(&self) -> impl Iterator<Item = &str> + Clone {
+        self.parts.iter().map(|part| match part {
+            PrefixPart::Text(text) => &**text,
+            PrefixPart::Value(index) => &*self.values[*index],
+        })
+    }
+}
+
+/// Compares the texts.
+impl PartialEq for MappedPrefix {
+    fn eq(&self, other: &MappedPrefix) -> bool {
+        (self.parts == other.parts && self.values == other.values)
+            || self.pieces().flat_map(str::bytes).eq(other.pieces().flat_map(str::bytes))
+    }
+}
+
+impl From<&str> for MappedPrefix {
+    fn from(text: &str) -> MappedPrefix {
+        MappedPrefix::new([PrefixPart::Text(text.into())].into(), [].into())
+    }
 }
 
 /// The topic maps of one client. The first map whose prefix matches applies.
@@ -100,21 +146,22 @@ impl TopicMaps {
     }
 
     fn to_broker_side<T: TryFrom<Bytes>>(&self, name: &[u8], from: usize) -> Meant<T> {
-        let found = self.maps().find_map(|map| Some((map, strip_levels(&name[from..], &map.theirs)?)));
+        let found = self.maps().find_map(|map| Some((map, strip_levels(&name[from..], once(&*map.theirs))?)));
         match found {
             None => Meant::Same,
             Some((map, rest)) => {
-                let ours = map.ours.as_deref().and_then(|ours| join(&name[..from], ours, rest));
+                let ours = map.ours.as_ref().and_then(|ours| join(&name[..from], ours.pieces(), rest));
                 ours.map_or(Meant::Nothing, Meant::Other)
             }
         }
     }
 
     fn to_client_side<T: TryFrom<Bytes>>(&self, name: &[u8], from: usize) -> Option<T> {
-        let found =
-            self.maps().find_map(|map| Some((map, strip_levels(&name[from..], map.ours.as_deref()?)?)));
+        let found = self
+            .maps()
+            .find_map(|map| Some((map, strip_levels(&name[from..], map.ours.as_ref()?.pieces())?)));
         let (map, rest) = found?;
-        join(&name[..from], &map.theirs, rest)
+        join(&name[..from], once(&*map.theirs), rest)
     }
 
     fn maps(&self) -> impl Iterator<Item = &ClientMap> {
@@ -127,14 +174,25 @@ fn share_prefix_len(filter: &TopicFilter) -> usize {
     filter.inner().map_or(0, |inner| filter.len() - inner.len())
 }
 
-/// Returns the rest of `name` if it starts with the whole levels in `levels`.
-fn strip_levels<'a>(name: &'a [u8], levels: &str) -> Option<&'a [u8]> {
-    name.strip_prefix(levels.as_bytes()).filter(|rest| rest.first().is_none_or(|next| *next == b'/'))
+/// Returns the rest of `name` if it starts with the whole levels that `pieces` make up.
+fn strip_levels<'a, 'b>(name: &'a [u8], mut pieces: impl Iterator<Item = &'b str>) -> Option<&'a [u8]> {
+    let rest = pieces.try_fold(name, |rest, piece| rest.strip_prefix(piece.as_bytes()));
+    rest.filter(|rest| rest.first().is_none_or(|next| *next == b'/'))
 }
 
 /// Concatenates the parts. Returns `None` if the result would be too long.
-fn join<T: TryFrom<Bytes>>(start: &[u8], levels: &str, rest: &[u8]) -> Option<T> {
-    T::try_from(Bytes::from([start, levels.as_bytes(), rest].concat())).ok()
+fn join<'a, T: TryFrom<Bytes>>(
+    start: &[u8],
+    pieces: impl Iterator<Item = &'a str> + Clone,
+    rest: &[u8],
+) -> Option<T> {
+    let length =
+        u16::try_from(start.len() + pieces.clone().map(str::len).sum::<usize>() + rest.len()).ok()?;
+    let mut name = Vec::with_capacity(length.into());
+    name.extend_from_slice(start);
+    pieces.for_each(|piece| name.extend_from_slice(piece.as_bytes()));
+    name.extend_from_slice(rest);
+    T::try_from(Bytes::from(name)).ok()
 }
 
 #[cfg(test)]
@@ -143,8 +201,8 @@ mod tests {
 
     fn maps() -> TopicMaps {
         let map = |theirs: &str, ours: Option<&str>| ClientMap {
-            theirs: theirs.to_owned(),
-            ours: ours.map(str::to_owned),
+            theirs: theirs.into(),
+            ours: ours.map(MappedPrefix::from),
         };
         [map("v1/me/site", None), map("v1/me", Some("devices/pump"))].into_iter().collect()
     }

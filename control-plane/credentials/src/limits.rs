@@ -74,6 +74,10 @@ pub const POLICIES_PER_TENANT_INITIAL: usize = 100;
 pub const POLICY_BYTES_PER_TENANT_MAX: u64 = 16_777_216; // limit: cluster
 /// The maximum number of policies that are attached to one device, to one label or to all clients.
 pub const POLICIES_PER_ATTACHMENT_MAX: usize = 100; // limit: cluster
+/// The maximum number of policies that one device could get through its labels, whichever labels it has.
+///
+/// It is checked before an attachment is proposed. `apply` must not check it, because earlier releases do not.
+pub const LABEL_POLICIES_PER_DEVICE_MAX: usize = 256; // limit: cluster
 /// The maximum number of policy attachments per tenant.
 pub const ATTACHMENTS_PER_TENANT_MAX: u64 = 10_000; // limit: cluster
 /// The maximum number of topic maps per tenant.

@@ -21,6 +21,7 @@ pub use crate::compat::query::*;
 pub use crate::counts::counts;
 pub use crate::format::*;
 pub use crate::logins::query::*;
+pub use crate::policies::label_limit::LabelAttachments;
 pub use crate::policies::query::*;
 pub use crate::read::Page;
 pub use crate::recovery::query::*;

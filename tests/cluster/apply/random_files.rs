@@ -5,7 +5,7 @@ use std::fmt::Write as _;
 use anyhow::{Context, Result, ensure};
 use rand::rngs::ChaCha8Rng;
 use rand::{RngExt as _, SeedableRng as _};
-use revoq_credentials::policy::{CompiledPolicyRules, QoS, Subject, Value};
+use revoq_credentials::policy::{QoS, Subject, Value};
 use revoq_credentials::{Attachment, Change, DeviceName, Event, Labels, Policy, TenantPolicies};
 use revoq_proto::v1;
 use revoq_proto::v1::credentials_client::CredentialsClient;
@@ -44,9 +44,7 @@ impl Rights {
                 certificate_name: unset,
                 certificate_uri: unset,
             };
-            let policies = self.policies.of(Some(&name.parse()?), labels);
-            let rules =
-                CompiledPolicyRules::compile(policies.iter().flat_map(|(_, it)| it.statements()), &subject);
+            let rules = self.policies.rules(Some(&name.parse()?), labels, &subject);
             let is_open = !self.policies.are_in_force();
             decisions
                 .extend(TOPICS.map(|topic| is_open || rules.publish(topic, QoS::AtMostOnce, false).allowed));

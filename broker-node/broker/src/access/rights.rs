@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use revoq_credentials::policy::{self, ClientLimits, Value};
 use revoq_credentials::{
-    CompiledPolicyRules, DeviceName, Principal, SecretKind, Subject, TenantPolicies, View,
+    CompiledPolicyRules, DeviceName, Policy, Principal, SecretKind, Subject, TenantPolicies, View,
 };
 use revoq_mqtt::{ClientId, QoS, TopicFilter};
 use revoq_proto::cause::{CauseCode, CauseField};
@@ -50,9 +50,9 @@ impl TopicTokenRestriction {
 /// The result of recomputing a client's rights.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum RightsUpdate {
-    /// The policies have not changed.
+    /// The client's rules, limits and topic maps have not changed.
     Same,
-    /// The policies have changed.
+    /// They have changed.
     Changed,
     /// The policies have changed, and the client's subscriptions would map to other topics, so its session
     /// ends.
@@ -81,10 +81,21 @@ impl ClientRights {
         }
         self.has_new_details = false;
         self.policies = policies.cloned();
-        (self.rules, self.limits, self.topic_maps) = match policies {
+        let (rules, limits, topic_maps) = match policies {
             None => Default::default(),
             Some(policies) => self.compile(policies, principal, client_id),
         };
+        let has_same_rules = match (&rules, &self.rules) {
+            (Some(new), Some(old)) => new.is_same(old),
+            (new, old) => new.is_none() && old.is_none(),
+        };
+        // A change for other clients must not make this one authorize its subscriptions and messages again.
+        if has_same_rules && limits == self.limits && topic_maps == self.topic_maps {
+            return RightsUpdate::Same;
+        }
+        self.rules = rules;
+        self.limits = limits;
+        self.topic_maps = topic_maps;
         RightsUpdate::Changed
     }
 
@@ -111,12 +122,12 @@ impl ClientRights {
             certificate_name: details.common_name.as_deref().into(),
             certificate_uri: details.uri.as_deref().into(),
         };
-        let of_client = policies.of(principal.device.as_ref(), &details.labels);
-        let statements = of_client.iter().flat_map(|(_, policy)| policy.statements());
+        let device = principal.device.as_ref();
         let rules =
-            policies.are_in_force().then(|| Arc::new(CompiledPolicyRules::compile(statements, &subject)));
-        let maps = policies.maps().map(|map| map.resolve(&subject)).collect();
-        let limits = ClientLimits::of(of_client.iter().map(|(_, policy)| *policy));
+            policies.are_in_force().then(|| Arc::new(policies.rules(device, &details.labels, &subject)));
+        let maps = policies.maps_of(&subject);
+        let limits =
+            ClientLimits::of(policies.of(device, &details.labels).into_iter().map(|(_, policy)| policy));
         (rules, (limits != ClientLimits::default()).then(|| Arc::new(limits)), maps)
     }
 
@@ -132,17 +143,14 @@ impl ClientRights {
     /// Names the statement that denies a request, or returns `None` if the statements allow it.
     pub(crate) fn denying_statement(
         &self,
-        device: Option<&DeviceName>,
         decide: impl FnOnce(&CompiledPolicyRules) -> policy::AuthorizationDecision,
     ) -> Option<Explanation> {
-        let decision = Some(decide(self.rules.as_ref()?)).filter(|decision| !decision.allowed)?;
+        let rules = self.rules.as_ref()?;
+        let decision = Some(decide(rules)).filter(|decision| !decision.allowed)?;
         let Some(index) = decision.by else {
             return Some(Explanation::new(CauseCode::NoStatement, "no statement allows it"));
         };
-        let own = self.policies.as_ref()?.of(device, &self.details.clone().unwrap_or_default().labels);
-        let mut statements =
-            own.iter().flat_map(|(_, policy)| policy.statements().iter().map(|one| (&policy.name, one)));
-        let (name, statement) = statements.nth(index)?;
+        let (Policy { name, .. }, statement) = rules.statement(index)?;
         let cause =
             CauseCode::Statement.with(CauseField::Policy, name).with(CauseField::Statement, statement);
         Some(Explanation::new(cause, format!("policy {name}: `{statement}`")))
@@ -194,9 +202,7 @@ impl ClientRights {
 
 #[cfg(test)]
 mod tests {
-    use revoq_credentials::{
-        Attachment, Change, Event, Millis, Policy, Revision, TenantName, TransportCredential,
-    };
+    use revoq_credentials::{Attachment, Change, Event, Millis, Revision, TenantName, TransportCredential};
 
     use super::*;
 
@@ -241,6 +247,35 @@ mod tests {
         let other = view("allow connect", Attachment::Device("valve".parse().expect("a name")));
         assert_eq!(rights.renew(&other, &pump, &client_id), RightsUpdate::Changed);
         assert!(!rights.may_connect() && !may(&rights, "x"), "only others have a policy");
+    }
+
+    #[test]
+    fn a_change_for_other_clients_leaves_the_rights_as_they_are() {
+        let client_id = "c".parse().expect("a client id");
+        let pump = principal(Some("pump"));
+        let mut view = view("allow subscribe ${device}/#", Attachment::Tenant);
+        let mut rights = ClientRights::default();
+        assert_eq!(rights.renew(&view, &pump, &client_id), RightsUpdate::Changed);
+        for (revision, device, expected) in
+            [(2, "valve", RightsUpdate::Same), (3, "pump", RightsUpdate::Changed)]
+        {
+            let policy =
+                Policy::parse(device.parse().expect("a name"), "deny subscribe #").expect("a policy");
+            let attachment = Attachment::Device(device.parse().expect("a name"));
+            let attached = Change::Attached(TenantName::default(), policy.name.clone(), attachment);
+            view.apply(&Event {
+                revision: Revision(revision),
+                time: Millis(1),
+                actor: String::new(),
+                action: String::new(),
+                changes: [Change::Policy(TenantName::default(), policy), attached].into(),
+            });
+            assert_eq!(rights.renew(&view, &pump, &client_id), expected, "{device}");
+            assert_eq!(
+                rights.may_subscribe(&filter("pump/a"), QoS::AtMostOnce),
+                expected == RightsUpdate::Same
+            );
+        }
     }
 
     #[test]

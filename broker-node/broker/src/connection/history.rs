@@ -169,9 +169,7 @@ impl MqttServer {
         is_request: bool,
     ) {
         if !rights.may_subscribe(filter, qos) {
-            let why = rights.denying_statement(entry.device.as_ref(), |rules| {
-                rules.subscribe(filter.as_bytes(), qos.into())
-            });
+            let why = rights.denying_statement(|rules| rules.subscribe(filter.as_bytes(), qos.into()));
             let why = why.unwrap_or_else(|| {
                 Explanation::new(CauseCode::NoStatement, "events need a statement that allows them")
             });
@@ -195,13 +193,11 @@ impl MqttServer {
 
 fn why_denied(entry: &ConnectionEntry, rights: &ClientRights, message: &Message) -> Explanation {
     let topic = message.topic();
-    let device = entry.device.as_ref();
     let qos = message.qos().into();
     if topic.is_reserved_for(entry.client_id.as_bytes()) {
         return Explanation::new(CauseCode::ReservedTopic, "the topic is reserved");
     }
-    let statement =
-        rights.denying_statement(device, |rules| rules.publish(topic.as_bytes(), qos, message.retain()));
+    let statement = rights.denying_statement(|rules| rules.publish(topic.as_bytes(), qos, message.retain()));
     statement.unwrap_or_else(|| {
         Explanation::new(CauseCode::ForeignToken, "the topic has the token of another client")
     })

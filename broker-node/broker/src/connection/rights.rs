@@ -39,7 +39,7 @@ impl MqttServer {
         let is_elsewhere =
             rights.limits.as_ref().is_some_and(|limits| !limits.allows_address(entry.address.ip()));
         let cause = if !rights.may_connect() {
-            rights.denying_statement(entry.device.as_ref(), CompiledPolicyRules::connect).unwrap_or_default()
+            rights.denying_statement(CompiledPolicyRules::connect).unwrap_or_default()
         } else if is_elsewhere {
             Explanation::new(
                 CauseCode::LimitAddresses,

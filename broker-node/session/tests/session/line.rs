@@ -206,8 +206,8 @@ impl<'a> ScenarioLine<'a> {
     pub(crate) fn topic_maps(&self) -> TopicMaps {
         let maps = self.text("map").and_then(|map| map.split_once(':'));
         let map = |(theirs, ours): (&str, &str)| ClientMap {
-            theirs: theirs.to_owned(),
-            ours: (!ours.is_empty()).then(|| ours.to_owned()),
+            theirs: theirs.into(),
+            ours: (!ours.is_empty()).then(|| ours.into()),
         };
         maps.map(map).into_iter().collect()
     }

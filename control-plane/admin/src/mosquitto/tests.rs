@@ -3,7 +3,7 @@ use std::collections::BTreeSet;
 use proptest::prelude::*;
 use proptest::sample::select;
 use revoq_credentials::policy::{QoS, Value};
-use revoq_credentials::{CompiledPolicyRules, Labels, Policy, Subject, TenantPolicies};
+use revoq_credentials::{Labels, Policy, Subject, TenantPolicies};
 use revoq_proto::v1;
 
 use super::steps::{ClusterState, Step, Surroundings};
@@ -106,9 +106,9 @@ fn rights(cluster: &ClusterState) -> BTreeSet<String> {
         let labels = name.iter().flat_map(|name| &cluster.devices[*name].labels);
         let labels: Labels =
             labels.map(|it| (it.key.parse().expect("a key"), it.value.parse().expect("a value"))).collect();
-        let own = policies.of(name.map(|name| name.parse().expect("a name")).as_ref(), &labels);
+        let device = name.map(|name| name.parse().expect("a name"));
         let subject = Subject { device: name.into(), client_id: Value::Known("c"), ..Subject::default() };
-        let rules = CompiledPolicyRules::compile(own.iter().flat_map(|(_, it)| it.statements()), &subject);
+        let rules = policies.rules(device.as_ref(), &labels, &subject);
         for topic in ["a", "a/b", "a/u", "a/v", "a/x/y", "c", "$a/b"] {
             let qos = QoS::AtMostOnce;
             let decisions =

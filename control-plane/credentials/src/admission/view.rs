@@ -183,7 +183,7 @@ impl View {
             // A rebalance is a one-time request, and the view holds no labels.
             Change::Rebalance(_) | Change::Labels(_) => None,
             Change::Policy(tenant, policy) => {
-                self.change_policies(tenant, |policies| policies.set(policy.clone()))
+                self.change_policies(tenant, |policies| policies.set_compiled(policy.clone()))
             }
             Change::PolicyGone(tenant, name) => self.change_policies(tenant, |all| all.remove(name)),
             Change::TopicMap(tenant, map) => self.change_policies(tenant, |all| all.set_map(map.clone())),

@@ -5,6 +5,11 @@ use std::collections::HashSet;
 use super::filter::SplitTopicFilter;
 use super::{Action, ClientLimits, Effect, Pattern, Policy, Statement};
 
+/// The length of a filter that counts as one more comparison.
+const BYTES_PER_COMPARISON: usize = 128;
+/// The pairs of address ranges that count as one comparison.
+const RANGES_PER_COMPARISON: usize = 16;
+
 /// A client's policies in three configurations, each in evaluation order.
 #[derive(Debug)]
 pub struct PolicyMixture<'a> {
@@ -30,11 +35,15 @@ struct Rule<'a> {
 impl<'a> PolicyMixture<'a> {
     /// An upper bound on the comparisons that [`Self::find_departure`] makes, apart from a constant factor.
     pub fn cost(&self) -> usize {
-        let count = |policies: &[&Policy]| policies.iter().map(|it| it.statements().len()).sum::<usize>();
+        let old = self.old.as_deref().unwrap_or_default();
+        let policies = old.len() + self.new.len() + self.mixed.len();
         if self.is_pure() {
-            return 0;
+            return policies;
         }
-        count(&self.mixed) * (count(self.old.as_deref().unwrap_or_default()) + count(&self.new))
+        let ranges = |policies: &[&Policy]| ClientLimits::of(policies.iter().copied()).address_ranges();
+        let statements = old.iter().chain(&self.new).map(|it| it.statements().len()).sum::<usize>();
+        let addresses = ranges(&self.mixed) * (ranges(old) + ranges(&self.new)) / RANGES_PER_COMPARISON;
+        policies + weight(old) + weight(&self.new) + weight(&self.mixed) * (statements + 1) + addresses
     }
 
     /// Returns a policy and its line that may allow what both configurations deny, or deny what both allow. It errs
@@ -74,6 +83,14 @@ impl<'a> PolicyMixture<'a> {
         let changed = self.mixed.iter().find(|policy| !old.contains(policy))?;
         Some((changed, "limit addresses".to_owned()))
     }
+}
+
+/// The number of statements, in which a long filter counts several times.
+fn weight(policies: &[&Policy]) -> usize {
+    let statements = policies.iter().flat_map(|policy| policy.statements());
+    statements
+        .map(|it| 1 + it.filter.as_ref().map_or(0, |filter| filter.as_str().len()) / BYTES_PER_COMPARISON)
+        .sum()
 }
 
 fn rules<'a>(policies: &[&'a Policy]) -> Vec<Rule<'a>> {

@@ -16,7 +16,7 @@ pub(super) fn is_within_events(filter: SplitTopicFilter<'_>) -> bool {
 #[cfg(test)]
 mod tests {
     use crate::Labels;
-    use crate::policy::{CompiledPolicyRules, Policy, QoS, Subject, Value};
+    use crate::policy::{Attachment, Policy, QoS, Subject, TenantPolicies, Value};
 
     #[test]
     fn only_a_statement_that_names_events_grants_them() {
@@ -40,7 +40,10 @@ mod tests {
             ("allow subscribe $revoq/events/presence/${device}/+", true),
         ] {
             let policy = Policy::parse("p".parse().expect("a name"), text).expect("a policy");
-            let rules = CompiledPolicyRules::compile(policy.statements(), &subject);
+            let mut policies = TenantPolicies::default();
+            policies.attach(policy.name.clone(), Attachment::Tenant);
+            policies.set(policy);
+            let rules = policies.rules(None, subject.labels, &subject);
             let topic = "$revoq/events/presence/pump/connected";
             let qos = QoS::AtLeastOnce;
             assert_eq!(rules.receive(topic, qos).allowed, expected, "{text}");

@@ -1,28 +1,17 @@
-//! Matches topic filters against topics and against each other (MQTT 4.7).
+//! Compares topic filters with each other (MQTT 4.7).
 
 /// A valid topic filter, split for comparison.
 ///
 /// A wildcard at its start matches no topic that begins with `$` ([MQTT-4.7.2-1]).
 #[derive(Clone, Copy)]
 pub(super) struct SplitTopicFilter<'a> {
-    /// The levels that every matching topic starts with, separated by `/`; `+` matches any one level. Empty
-    /// only in [`SplitTopicFilter::EVERYTHING`].
+    /// The levels that every matching topic starts with, separated by `/`; `+` matches any one level.
     pub(super) levels: &'a [u8],
     /// Whether other levels may follow.
     pub(super) is_open: bool,
 }
 
-/// The number of bytes matched so far in a filter's levels and in a topic.
-#[derive(Clone, Copy, Default)]
-pub(super) struct FilterMatchProgress {
-    pub(super) levels: usize,
-    pub(super) topic: usize,
-}
-
 impl<'a> SplitTopicFilter<'a> {
-    /// Matches every topic, including those that begin with `$`, which no MQTT filter can do.
-    pub(super) const EVERYTHING: SplitTopicFilter<'static> = SplitTopicFilter { levels: b"", is_open: true };
-
     /// Splits a valid topic filter.
     pub(super) fn of(text: &'a [u8]) -> SplitTopicFilter<'a> {
         match text {
@@ -47,37 +36,8 @@ impl<'a> SplitTopicFilter<'a> {
         SplitTopicFilter::of(behind.filter(|behind| !behind.is_empty()).unwrap_or(text))
     }
 
-    /// Resumes the comparison with a topic after the `matched` prefix, up to the first difference.
-    #[inline]
-    pub(super) fn compare(self, topic: &[u8], mut matched: FilterMatchProgress) -> FilterMatchProgress {
-        loop {
-            match (self.levels.get(matched.levels), topic.get(matched.topic)) {
-                (Some(b'+'), Some(b'$')) if matched.levels == 0 => return matched,
-                (Some(b'+'), _) => {
-                    let rest = &topic[matched.topic..];
-                    matched.topic += rest.iter().position(|&byte| byte == b'/').unwrap_or(rest.len());
-                }
-                (Some(expected), Some(found)) if expected == found => matched.topic += 1,
-                _ => return matched,
-            }
-            matched.levels += 1;
-        }
-    }
-
-    /// Whether the filter matches the topic, given the result of [`compare`](SplitTopicFilter::compare).
-    pub(super) fn is_match(self, topic: &[u8], matched: FilterMatchProgress) -> bool {
-        matched.levels == self.levels.len()
-            && match topic.get(matched.topic) {
-                None => true,
-                Some(next) => self.is_open && (*next == b'/' || self.levels.is_empty()),
-            }
-    }
-
     /// Whether some topic matches both filters.
     pub(super) fn overlaps(self, other: SplitTopicFilter<'_>) -> bool {
-        if self.levels.is_empty() {
-            return true;
-        }
         if self.hides(other) || other.hides(self) {
             return false;
         }
@@ -111,7 +71,7 @@ impl<'a> SplitTopicFilter<'a> {
         }
     }
 
-    fn levels(self) -> impl Iterator<Item = &'a [u8]> {
+    pub(super) fn levels(self) -> impl Iterator<Item = &'a [u8]> {
         self.levels.split(|&byte| byte == b'/')
     }
 

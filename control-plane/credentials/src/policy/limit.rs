@@ -64,6 +64,11 @@ impl ClientLimits {
         })
     }
 
+    /// The number of address ranges, including exceptions.
+    pub(super) fn address_ranges(&self) -> usize {
+        self.addresses.as_ref().map_or(0, |allowed| allowed.ranges.len() + allowed.exceptions.len())
+    }
+
     /// Whether `other` certainly allows every address that these limits allow.
     pub(super) fn has_addresses_within(&self, other: &ClientLimits) -> bool {
         let Some(outer) = &other.addresses else { return true };

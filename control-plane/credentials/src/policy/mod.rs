@@ -1,8 +1,9 @@
 //! Policies: what a client may do.
 //!
 //! A [`Policy`] is a list of statements. An [`Attachment`] selects the clients that it applies to, and
-//! [`TenantPolicies`] orders the policies of a client. [`CompiledPolicyRules`] are those statements with the
-//! client's values substituted. They authorize each CONNECT, PUBLISH and SUBSCRIBE.
+//! [`TenantPolicies`] orders the policies of a client. Each policy is compiled once into an index, which its clients
+//! share. [`CompiledPolicyRules`] refer to those indexes, and hold one client's values of the variables. They authorize
+//! each CONNECT, PUBLISH and SUBSCRIBE.
 //!
 //! # As text
 //!
@@ -42,18 +43,24 @@
 mod address_range;
 mod attachment;
 mod comparison;
+mod compiled;
+#[cfg(test)]
+mod costs;
 mod events;
 mod filter;
+mod filter_index;
 mod limit;
 mod lint;
 mod pattern;
 mod policies;
 mod rules;
+mod statement_set;
 mod subject;
 mod text;
 mod topic_map;
 
 use std::collections::BTreeSet;
+use std::hash::{Hash, Hasher};
 
 use minicbor::{Decode, Decoder, Encode, Encoder, decode, encode};
 
@@ -77,7 +84,7 @@ use crate::limits::STATEMENTS_PER_POLICY_MAX;
 use crate::names::PolicyName;
 
 /// A named list of statements and limits. `Display` prints them without the name.
-#[derive(Debug, Clone, PartialEq, Eq, Hash, Encode)]
+#[derive(Debug, Clone, Eq, Encode)]
 pub struct Policy {
     /// The policy name.
     #[n(0)]
@@ -88,6 +95,21 @@ pub struct Policy {
     /// `None` rather than empty, which keeps the encoding that precedes format 5.
     #[n(2)]
     limits: Option<Vec<Limit>>,
+}
+
+/// A policy that two configurations [share](TenantPolicies::share) is compared in one step.
+impl PartialEq for Policy {
+    fn eq(&self, other: &Policy) -> bool {
+        let Policy { name, statements, limits } = self;
+        std::ptr::eq(self, other)
+            || (*name == other.name && *statements == other.statements && *limits == other.limits)
+    }
+}
+
+impl Hash for Policy {
+    fn hash<H: Hasher>(&self, state: &mut H) {
+        (&self.name, &self.statements, &self.limits).hash(state);
+    }
 }
 
 impl Policy {
@@ -228,11 +250,6 @@ impl Statement {
     /// Whether the statement applies to this kind of client.
     pub fn is_for(&self, is_anonymous: bool) -> bool {
         self.anonymous.is_none_or(|wanted| wanted == is_anonymous)
-    }
-
-    /// Whether the filter depends on labels or credential fields.
-    pub(crate) fn needs_details(&self) -> bool {
-        self.filter.as_ref().is_some_and(Pattern::needs_details)
     }
 }
 

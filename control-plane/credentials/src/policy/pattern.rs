@@ -16,16 +16,19 @@ use crate::names::{LabelKey, NameError};
 /// `${label.NAME}`, `${cert.cn}` and `${cert.san.uri}`; see [`Subject`]. `${` always begins a variable. A pattern
 /// has at most [`PATTERN_BYTES_MAX`] bytes.
 #[derive(Clone, PartialEq, Eq, Hash)]
-pub struct Pattern(Vec<PatternPart>);
+pub struct Pattern(Box<str>);
 
-#[derive(Clone, PartialEq, Eq, Hash)]
-enum PatternPart {
-    Text(String),
-    Variable(PolicyVariable),
+/// A piece of a pattern.
+#[derive(Clone, Copy)]
+pub(super) enum PatternPart<'a> {
+    /// Never empty.
+    Text(&'a str),
+    /// The text between `${` and `}`.
+    Variable(&'a str),
 }
 
 /// A placeholder for a per-client value.
-#[derive(Clone, PartialEq, Eq, Hash)]
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(super) enum PolicyVariable {
     Device,
     ClientId,
@@ -43,11 +46,11 @@ impl Pattern {
     /// subscription.
     pub fn resolve(&self, subject: &Subject<'_>) -> Option<String> {
         let mut filter = String::new();
-        for part in &self.0 {
+        for part in self.parts() {
             match part {
                 PatternPart::Text(text) => filter.push_str(text),
-                PatternPart::Variable(variable) => {
-                    let value = subject.level(variable)?;
+                PatternPart::Variable(name) => {
+                    let value = subject.level(&PolicyVariable::of_valid(name))?;
                     if filter.is_empty() && value.starts_with('$') {
                         return None;
                     }
@@ -58,14 +61,49 @@ impl Pattern {
         Some(filter)
     }
 
+    pub(super) fn as_str(&self) -> &str {
+        &self.0
+    }
+
+    pub(super) fn parts(&self) -> impl Iterator<Item = PatternPart<'_>> {
+        parts(&self.0)
+    }
+
+    /// Returns the levels, with their variables, and whether others may follow. They are those of a
+    /// [`SplitTopicFilter`](super::filter::SplitTopicFilter), so there is at least one.
+    pub(super) fn levels(&self) -> (Vec<&str>, bool) {
+        let (text, is_open) = match self.as_str() {
+            "#" => ("+", true),
+            "/#" => ("/+", true),
+            text => text.strip_suffix("/#").map_or((text, false), |levels| (levels, true)),
+        };
+        let mut levels = Vec::new();
+        let mut start = 0;
+        // A label key may contain `/`.
+        let mut is_variable = false;
+        for (position, byte) in text.bytes().enumerate() {
+            match byte {
+                b'{' if text.as_bytes()[..position].ends_with(b"$") => is_variable = true,
+                b'}' => is_variable = false,
+                b'/' if !is_variable => {
+                    levels.push(&text[start..position]);
+                    start = position + 1;
+                }
+                _ => {}
+            }
+        }
+        levels.push(&text[start..]);
+        (levels, is_open)
+    }
+
     /// Returns a filter in which each variable is a literal that only the same variable equals.
     pub(super) fn with_literals(&self) -> String {
-        let text = |part: &PatternPart| match part {
-            PatternPart::Text(text) => text.clone(),
+        let text = |part| match part {
+            PatternPart::Text(text) => text.to_owned(),
             // No pattern has a control character.
-            PatternPart::Variable(variable) => format!("\0{variable}").replace('/', "\0"),
+            PatternPart::Variable(name) => format!("\0${{{name}}}").replace('/', "\0"),
         };
-        self.0.iter().map(text).collect()
+        self.parts().map(text).collect()
     }
 
     /// Returns a filter that matches what the pattern matches for any client.
@@ -75,27 +113,41 @@ impl Pattern {
             .join("/")
     }
 
-    pub(super) fn uses_label(&self, key: &LabelKey) -> bool {
-        self.0.contains(&PatternPart::Variable(PolicyVariable::Label(key.clone())))
+    pub(super) fn variables(&self) -> impl Iterator<Item = PolicyVariable> {
+        self.parts().filter_map(|part| match part {
+            PatternPart::Text(_) => None,
+            PatternPart::Variable(name) => Some(PolicyVariable::of_valid(name)),
+        })
     }
 
     pub(super) fn has_escaped_client_id(&self) -> bool {
-        self.0.contains(&PatternPart::Variable(PolicyVariable::EscapedClientId))
+        self.variables().any(|variable| variable == PolicyVariable::EscapedClientId)
     }
+}
 
-    /// Whether the pattern uses a variable other than `${device}`, `${client_id}` and `${tenant}`.
-    pub(super) fn needs_details(&self) -> bool {
-        let is_name = |variable: &PolicyVariable| {
-            matches!(
-                variable,
-                PolicyVariable::Device
-                    | PolicyVariable::ClientId
-                    | PolicyVariable::EscapedClientId
-                    | PolicyVariable::Tenant
-            )
-        };
-        self.0.iter().any(|part| matches!(part, PatternPart::Variable(variable) if !is_name(variable)))
-    }
+/// Splits a valid pattern, or some of its levels.
+pub(super) fn parts(mut rest: &str) -> impl Iterator<Item = PatternPart<'_>> {
+    std::iter::from_fn(move || {
+        if let Some((name, after)) = rest.strip_prefix("${").and_then(|variable| variable.split_once('}')) {
+            rest = after;
+            return Some(PatternPart::Variable(name));
+        }
+        let (text, after) = rest.split_at(find_variable(rest).unwrap_or(rest.len()));
+        rest = after;
+        (!text.is_empty()).then_some(PatternPart::Text(text))
+    })
+}
+
+/// Splits a level of a valid pattern before its first variable and after its last. Without variables, the first piece
+/// is the whole level.
+pub(super) fn split_at_variables(level: &str) -> [&str; 3] {
+    let (prefix, rest) = level.split_at(find_variable(level).unwrap_or(level.len()));
+    let suffix = if let Some(PatternPart::Text(text)) = parts(rest).last() { text } else { "" };
+    [prefix, &rest[..rest.len() - suffix.len()], suffix]
+}
+
+fn find_variable(text: &str) -> Option<usize> {
+    text.as_bytes().windows(2).position(|pair| pair == b"${")
 }
 
 impl FromStr for Pattern {
@@ -106,26 +158,19 @@ impl FromStr for Pattern {
         if text.len() > PATTERN_BYTES_MAX {
             return Err(error("at most 1024 bytes"));
         }
-        let mut parts = Vec::new();
         let mut rest = text;
         // The filter with each variable replaced by a letter, because a label key may contain `/`.
         let mut plain = String::new();
         while let Some((before, after)) = rest.split_once("${") {
             let (name, after) = after.split_once('}').ok_or_else(|| error("`${` has no closing `}`"))?;
-            parts.extend(literal(before));
-            parts.push(PatternPart::Variable(name.parse()?));
+            name.parse::<PolicyVariable>()?;
             plain.extend([before, "v"]);
             rest = after;
         }
-        parts.extend(literal(rest));
         plain.push_str(rest);
         check(&plain).map_err(error)?;
-        Ok(Pattern(parts))
+        Ok(Pattern(text.into()))
     }
-}
-
-fn literal(text: &str) -> Option<PatternPart> {
-    (!text.is_empty()).then(|| PatternPart::Text(text.to_owned()))
 }
 
 /// No-break and zero-width characters. A filter into which they were pasted does not match the intended
@@ -159,6 +204,24 @@ fn check(filter: &str) -> Result<(), &'static str> {
     Err("`+` and `#` must each fill a whole level, and `#` must be last, as in a/+/b/#")
 }
 
+impl PolicyVariable {
+    /// Parses the name of a variable in a valid pattern.
+    pub(super) fn of_valid(name: &str) -> PolicyVariable {
+        name.parse().expect("the variables of a pattern were checked when it was parsed")
+    }
+
+    /// Whether its value is a label or a field of a credential.
+    pub(super) fn needs_details(&self) -> bool {
+        !matches!(
+            self,
+            PolicyVariable::Device
+                | PolicyVariable::ClientId
+                | PolicyVariable::EscapedClientId
+                | PolicyVariable::Tenant
+        )
+    }
+}
+
 impl FromStr for PolicyVariable {
     type Err = NameError;
 
@@ -185,40 +248,21 @@ impl FromStr for PolicyVariable {
 }
 
 /// This text is frozen because `apply` writes it to the audit log.
-impl fmt::Display for PolicyVariable {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            PolicyVariable::Device => f.write_str("${device}"),
-            PolicyVariable::ClientId => f.write_str("${client_id}"),
-            PolicyVariable::EscapedClientId => f.write_str("${client_id.escaped}"),
-            PolicyVariable::Username => f.write_str("${username}"),
-            PolicyVariable::Tenant => f.write_str("${tenant}"),
-            PolicyVariable::Label(key) => write!(f, "${{label.{key}}}"),
-            PolicyVariable::CertificateName => f.write_str("${cert.cn}"),
-            PolicyVariable::CertificateUri => f.write_str("${cert.san.uri}"),
-        }
-    }
-}
-
-/// This text is frozen because `apply` writes it to the audit log.
 impl fmt::Display for Pattern {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.0.iter().try_for_each(|part| match part {
-            PatternPart::Text(text) => f.write_str(text),
-            PatternPart::Variable(variable) => write!(f, "{variable}"),
-        })
+        f.write_str(&self.0)
     }
 }
 
 impl fmt::Debug for Pattern {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        fmt::Debug::fmt(&self.to_string(), f)
+        fmt::Debug::fmt(&self.0, f)
     }
 }
 
 impl<C> Encode<C> for Pattern {
     fn encode<W: encode::Write>(&self, e: &mut Encoder<W>, _: &mut C) -> Result<(), encode::Error<W::Error>> {
-        e.str(&self.to_string())?.ok()
+        e.str(&self.0)?.ok()
     }
 }
 

@@ -4,15 +4,18 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use imbl::{OrdMap, OrdSet};
+use revoq_mqtt::TopicMaps;
 
-use super::{Attachment, Policy, Statement, TopicMap};
+use super::compiled::SharedPolicy;
+use super::subject::VariableValues;
+use super::{Attachment, CompiledPolicyRules, Policy, Subject, TopicMap};
 use crate::names::{DeviceName, Labels, PolicyName};
 
 /// A tenant's policies, attachments and topic maps, which determine the topics that a client can use. Clones
 /// share structure.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct TenantPolicies {
-    policies: OrdMap<PolicyName, Arc<Policy>>,
+    policies: OrdMap<PolicyName, Arc<SharedPolicy>>,
     attached: OrdMap<Attachment, BTreeSet<PolicyName>>,
     /// The number of attachments of each attached policy.
     attachment_counts: OrdMap<PolicyName, usize>,
@@ -26,13 +29,37 @@ impl TenantPolicies {
     /// Adds a policy, replacing any with the same name.
     pub fn set(&mut self, policy: Policy) {
         let name = policy.name.clone();
-        self.policies.insert(name.clone(), Arc::new(policy));
+        self.policies.insert(name.clone(), Arc::new(SharedPolicy::new(policy)));
         self.update_in_force(name);
+    }
+
+    /// Like [`set`](Self::set), but compiles the policy at once, so that its first client does not have to.
+    pub(crate) fn set_compiled(&mut self, policy: Policy) {
+        let name = policy.name.clone();
+        self.set(policy);
+        self.policies[&name].compiled();
+    }
+
+    /// Adds the instance of a policy that `other` has, if any. Comparing the two then takes one step.
+    pub fn share(&mut self, other: &TenantPolicies, name: &PolicyName) {
+        if let Some(policy) = other.policies.get(name) {
+            self.policies.insert(name.clone(), policy.clone());
+            self.update_in_force(name.clone());
+        }
+    }
+
+    /// [Shares](Self::share) each policy that is equal in `other`.
+    pub fn share_equal(&mut self, other: &TenantPolicies) {
+        for (name, policy) in &other.policies {
+            if self.policies.get(name) == Some(policy) {
+                self.share(other, name);
+            }
+        }
     }
 
     /// Looks up a policy.
     pub fn get(&self, name: &PolicyName) -> Option<&Policy> {
-        self.policies.get(name).map(|policy| &**policy)
+        self.policies.get(name).map(|shared| &shared.policy)
     }
 
     /// Removes a policy. It must already be detached.
@@ -87,6 +114,15 @@ impl TenantPolicies {
         self.maps.values().rev().map(|map| &**map)
     }
 
+    /// The topic maps of one client. They share their text with those of other clients.
+    pub fn maps_of(&self, subject: &Subject<'_>) -> TopicMaps {
+        if self.maps.is_empty() {
+            return TopicMaps::default();
+        }
+        let values = VariableValues::of(subject, |variable| self.maps().any(|map| map.uses(variable)));
+        self.maps().map(|map| map.resolve(&values)).collect()
+    }
+
     /// Whether there are no policies, attachments or topic maps.
     pub fn is_empty(&self) -> bool {
         self.policies.is_empty() && self.attached.is_empty() && self.maps.is_empty()
@@ -105,15 +141,36 @@ impl TenantPolicies {
     /// could never be the first match. Clients without a device get the tenant's policies.
     pub fn of<'a>(&'a self, device: Option<&DeviceName>, labels: &Labels) -> Vec<(Attachment, &'a Policy)> {
         let mut found = Vec::new();
+        self.visit(device, labels, |attachment, shared| found.push((attachment.clone(), &shared.policy)));
+        found
+    }
+
+    /// The rules of a client that has the policies [of](Self::of) this device and these labels.
+    pub fn rules(
+        &self,
+        device: Option<&DeviceName>,
+        labels: &Labels,
+        subject: &Subject<'_>,
+    ) -> CompiledPolicyRules {
+        let mut found = Vec::new();
+        self.visit(device, labels, |_, shared| found.push(shared.clone()));
+        CompiledPolicyRules::new(found.into(), subject)
+    }
+
+    fn visit<'a>(
+        &'a self,
+        device: Option<&DeviceName>,
+        labels: &Labels,
+        mut visit: impl FnMut(&Attachment, &'a Arc<SharedPolicy>),
+    ) {
         let mut names = BTreeSet::new();
         for attachment in TenantPolicies::attachments_of(device, labels) {
             for name in self.attached.get(&attachment).into_iter().flatten() {
                 if let Some(policy) = self.policies.get(name).filter(|_| names.insert(name)) {
-                    found.push((attachment.clone(), &**policy));
+                    visit(&attachment, policy);
                 }
             }
         }
-        found
     }
 
     /// The attachments that select a client, in evaluation order.
@@ -129,10 +186,13 @@ impl TenantPolicies {
     /// device, client and tenant names.
     pub fn need_details(&self, device: &DeviceName) -> bool {
         let last = self.attached.range(..Attachment::Tenant).next_back();
-        let has_labels = matches!(last, Some((Attachment::Label(..), _)));
-        let mut policies = self.of(Some(device), &Labels::new()).into_iter().map(|(_, policy)| policy);
-        has_labels
-            || self.maps().any(TopicMap::needs_details)
-            || policies.any(|policy| policy.statements().iter().any(Statement::needs_details))
+        let mut is_needed =
+            matches!(last, Some((Attachment::Label(..), _))) || self.maps().any(TopicMap::needs_details);
+        if !is_needed {
+            self.visit(Some(device), &Labels::new(), |_, shared| {
+                is_needed |= shared.compiled().needs_details;
+            });
+        }
+        is_needed
     }
 }

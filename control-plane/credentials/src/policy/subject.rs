@@ -1,6 +1,7 @@
 //! The client attributes that policy variables refer to.
 
 use std::borrow::Cow;
+use std::sync::Arc;
 
 use super::pattern::PolicyVariable;
 use crate::names::Labels;
@@ -90,6 +91,43 @@ impl Subject<'_> {
             Value::Known(id) if !id.is_empty() => Some(id.replace('%', "%25").replace('/', "%2F").into()),
             _ => Some("%00".into()),
         }
+    }
+}
+
+/// A client's valid values of some variables.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) struct VariableValues(
+    /// Ordered by variable.
+    Box<[(PolicyVariable, Arc<str>)]>,
+);
+
+impl VariableValues {
+    pub(super) fn of(subject: &Subject<'_>, is_used: impl Fn(&PolicyVariable) -> bool) -> VariableValues {
+        let fixed = [
+            PolicyVariable::Device,
+            PolicyVariable::ClientId,
+            PolicyVariable::EscapedClientId,
+            PolicyVariable::Username,
+            PolicyVariable::Tenant,
+            PolicyVariable::CertificateName,
+            PolicyVariable::CertificateUri,
+        ];
+        let labels = subject.labels.keys().cloned().map(PolicyVariable::Label);
+        let used = fixed.into_iter().chain(labels).filter(is_used);
+        let mut values: Box<[(PolicyVariable, Arc<str>)]> = used
+            .filter_map(|variable| subject.level(&variable).map(|value| (variable, value.into())))
+            .collect();
+        values.sort_unstable();
+        VariableValues(values)
+    }
+
+    pub(super) fn get(&self, variable: &PolicyVariable) -> Option<&Arc<str>> {
+        let position = self.0.binary_search_by(|(other, _)| other.cmp(variable)).ok()?;
+        Some(&self.0[position].1)
+    }
+
+    pub(super) fn iter(&self) -> impl Iterator<Item = &(PolicyVariable, Arc<str>)> {
+        self.0.iter()
     }
 }
 

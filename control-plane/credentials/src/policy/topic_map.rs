@@ -1,12 +1,15 @@
 //! Maps common topics to per-device topics.
 
 use std::fmt;
+use std::sync::Arc;
 
 use minicbor::{Decode, Decoder, Encode, Encoder, decode, encode};
 
-use revoq_mqtt::ClientMap;
+use revoq_mqtt::{ClientMap, MappedPrefix, PrefixPart};
 
-use super::{Pattern, Subject};
+use super::Pattern;
+use super::pattern::{PatternPart, PolicyVariable};
+use super::subject::VariableValues;
 use crate::features::Feature;
 use crate::names::{LabelKey, NameError};
 
@@ -14,8 +17,42 @@ use crate::names::{LabelKey, NameError};
 /// `devices/${device}/#`.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub struct TopicMap {
-    theirs: String,
+    theirs: Arc<str>,
     ours: Pattern,
+    /// `ours` in the form that all clients share.
+    prefix: Arc<PrefixTemplate>,
+}
+
+#[derive(Debug, PartialEq, Eq, Hash)]
+struct PrefixTemplate {
+    parts: Arc<[PrefixPart]>,
+    /// The variable of each value that `parts` refers to.
+    variables: Vec<PolicyVariable>,
+}
+
+impl PrefixTemplate {
+    fn new(pattern: &Pattern) -> PrefixTemplate {
+        let mut variables = Vec::from_iter(pattern.variables());
+        variables.sort_unstable();
+        variables.dedup();
+        let parts = pattern.parts().map(|part| match part {
+            PatternPart::Text(text) => PrefixPart::Text(text.into()),
+            PatternPart::Variable(name) => {
+                let variable = PolicyVariable::of_valid(name);
+                PrefixPart::Value(variables.partition_point(|other| *other < variable))
+            }
+        });
+        PrefixTemplate { parts: parts.collect(), variables }
+    }
+
+    /// Fails where [`Pattern::resolve`] does.
+    fn resolve(&self, values: &VariableValues) -> Option<MappedPrefix> {
+        let values: Box<[Arc<str>]> =
+            self.variables.iter().map(|variable| values.get(variable).cloned()).collect::<Option<_>>()?;
+        let is_reserved =
+            matches!(self.parts.first(), Some(PrefixPart::Value(index)) if values[*index].starts_with('$'));
+        (!is_reserved).then(|| MappedPrefix::new(self.parts.clone(), values))
+    }
 }
 
 impl TopicMap {
@@ -41,7 +78,8 @@ impl TopicMap {
         if ours.starts_with("$SYS") {
             return Err(error(ours, "topics under $SYS are reserved for the broker"));
         }
-        Ok(TopicMap { theirs: plain.to_string(), ours: levels(ours)?.parse()? })
+        let ours = levels(ours)?.parse()?;
+        Ok(TopicMap { theirs: plain.as_str().into(), prefix: Arc::new(PrefixTemplate::new(&ours)), ours })
     }
 
     /// The client-side prefix, without `/#`. It is unique within the tenant.
@@ -59,9 +97,13 @@ impl TopicMap {
         format!("{}/#", self.ours)
     }
 
-    /// Substitutes one client's values.
-    pub fn resolve(&self, subject: &Subject<'_>) -> ClientMap {
-        ClientMap { theirs: self.theirs.clone(), ours: self.ours.resolve(subject) }
+    /// Binds one client's values.
+    pub(super) fn resolve(&self, values: &VariableValues) -> ClientMap {
+        ClientMap { theirs: self.theirs.clone(), ours: self.prefix.resolve(values) }
+    }
+
+    pub(super) fn uses(&self, variable: &PolicyVariable) -> bool {
+        self.prefix.variables.binary_search(variable).is_ok()
     }
 
     /// The feature that this map requires besides [`Feature::Policies`].
@@ -71,12 +113,12 @@ impl TopicMap {
 
     /// Whether the per-client topic contains the value of this label.
     pub fn uses_label(&self, key: &LabelKey) -> bool {
-        self.ours.uses_label(key)
+        self.uses(&PolicyVariable::Label(key.clone()))
     }
 
     /// Whether the per-client topic depends on labels or credential fields.
     pub fn needs_details(&self) -> bool {
-        self.ours.needs_details()
+        self.prefix.variables.iter().any(PolicyVariable::needs_details)
     }
 }
 

@@ -52,6 +52,7 @@ use revoq_replica::expiry::ExpiryMonitor;
 use revoq_replica::fence::Fencing;
 use revoq_replica::jwks::JwksFetcher;
 use revoq_replica::kept_responses::KeptResponses;
+use revoq_replica::locks::KeyedLocks;
 use revoq_replica::message_log::MessageLogHost;
 use revoq_replica::plane::ControlPlane;
 use revoq_replica::signer::AuthoritySigner;
@@ -82,6 +83,8 @@ pub struct AdminOperations {
     brokers: Arc<BrokerNodes>,
     traces: Arc<TraceSlots>,
     web_slots: Arc<web::WebSlots>,
+    /// See [`policies::turn`].
+    policy_turns: Arc<KeyedLocks<TenantName>>,
     publish_audit: Arc<messages::PublishAudit>,
     token_patterns: Arc<token_mask::KnownPatterns>,
     archiver: Arc<Archiver>,
@@ -133,6 +136,7 @@ impl AdminOperations {
             brokers: plane.brokers.clone(),
             traces: Arc::default(),
             web_slots: Arc::default(),
+            policy_turns: Arc::default(),
             publish_audit: Arc::default(),
             token_patterns: Arc::default(),
             archiver: plane.archiver.clone(),

@@ -39,6 +39,10 @@ pub(crate) fn attachments(tenant: &TenantName) -> Vec<u8> {
     RowKeyBuilder::of(&ATTACHMENTS).text(tenant).end()
 }
 
+pub(crate) fn label_attachments(tenant: &TenantName) -> Vec<u8> {
+    RowKeyBuilder(attachments(tenant)).text("l").end()
+}
+
 /// Policies with a given attachment; the policy name follows. A label value is prefixed with `=` to
 /// distinguish an empty value from none.
 pub(crate) fn attached(tenant: &TenantName, attachment: &Attachment) -> Vec<u8> {

@@ -3,5 +3,6 @@
 pub(crate) mod apply;
 pub(crate) mod command;
 pub(crate) mod keys;
+pub(crate) mod label_limit;
 pub(crate) mod query;
 pub(crate) mod runs;

@@ -135,15 +135,30 @@ pub fn policies_of_client(
     labels: &Labels,
 ) -> Result<TenantPolicies, ReadError> {
     let mut part = TenantPolicies::default();
+    add_policies_of_client(&mut part, reader, tenant, device, labels)?;
+    Ok(part)
+}
+
+/// Extends a result of [`policies_of_client`] so that it decides for another client of the tenant too. It reads no
+/// policy that `part` already has.
+pub fn add_policies_of_client(
+    part: &mut TenantPolicies,
+    reader: &dyn Reader,
+    tenant: &TenantName,
+    device: Option<&DeviceName>,
+    labels: &Labels,
+) -> Result<(), ReadError> {
     for map in topic_maps(reader, tenant)? {
         part.set_map(map);
     }
     if attachment_count(reader, tenant)? == 0 {
-        return Ok(part);
+        return Ok(());
     }
     for attachment in TenantPolicies::attachments_of(device, labels) {
         for name in attached(reader, tenant, &attachment)? {
-            if let Some(policy) = policy(reader, tenant, &name)? {
+            if part.get(&name).is_none()
+                && let Some(policy) = policy(reader, tenant, &name)?
+            {
                 part.set(policy);
             }
             part.attach(name, attachment.clone());
@@ -156,5 +171,5 @@ pub fn policies_of_client(
         part.attach(other.name.clone(), attachment);
         part.set(other);
     }
-    Ok(part)
+    Ok(())
 }

@@ -8,6 +8,7 @@ mod bridges;
 mod cluster_authority;
 mod cluster_time;
 mod console;
+mod costs;
 mod dependents;
 mod drain;
 mod encoding;

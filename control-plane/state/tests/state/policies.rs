@@ -217,12 +217,15 @@ fn topic_maps_are_set_and_deleted() {
     assert_eq!((again.changed, plane.last_entry().before.as_str()), (1, "devices/${device}/#"));
     let policies = plane.view.policies(&TenantName::default()).expect("there are maps");
     let subject = Subject { device: policy::Value::Known("pump"), ..Subject::default() };
-    let maps: Vec<_> = policies.maps().map(|map| map.resolve(&subject)).collect();
+    let maps = policies.maps_of(&subject);
     let of = |theirs: &str, ours: Option<&str>| revoq_mqtt::ClientMap {
-        theirs: theirs.to_owned(),
-        ours: ours.map(str::to_owned),
+        theirs: theirs.into(),
+        ours: ours.map(Into::into),
     };
-    assert_eq!(maps, [of("v1/devices/me/rpc", None), of("v1/devices/me", Some("d/pump"))]);
+    assert_eq!(
+        maps,
+        [of("v1/devices/me/rpc", None), of("v1/devices/me", Some("d/pump"))].into_iter().collect()
+    );
     assert!(policies.need_details(&name("pump")), "one map uses a label");
     for theirs in ["v1/devices/me/rpc/#", "v1/devices/me/#"] {
         plane.run(set(map(theirs, "x/#"), false)).expect("deletes");

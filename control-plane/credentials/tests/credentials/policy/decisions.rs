@@ -3,13 +3,13 @@
 use revoq_credentials::policy::{QoS, Value};
 use revoq_credentials::{AuthorizationDecision, CompiledPolicyRules, Labels, Subject};
 
-use super::policy;
+use super::{policy, rules_of};
 use crate::support::name;
 
 const QOS: [QoS; 3] = QoS::ALL;
 
 fn rules(text: &str, subject: &Subject<'_>) -> CompiledPolicyRules {
-    CompiledPolicyRules::compile(policy(text).statements(), subject)
+    rules_of(&[text], subject)
 }
 
 fn allowed(by: usize) -> AuthorizationDecision {
@@ -59,7 +59,7 @@ fn the_first_statement_that_matches_decides() {
 
 #[test]
 fn requests_are_denied_by_default() {
-    let nothing = CompiledPolicyRules::compile([], &Subject::default());
+    let nothing = rules_of(&[""; 0], &Subject::default());
     assert_eq!((nothing.connect(), nothing.publish("a", QOS[0], false)), (NO_MATCH, NO_MATCH));
 }
 

@@ -4,9 +4,9 @@ use std::sync::LazyLock;
 
 use proptest::prelude::*;
 use revoq_credentials::policy::{QoS, Value};
-use revoq_credentials::{AuthorizationDecision, CompiledPolicyRules, Subject};
+use revoq_credentials::{AuthorizationDecision, Subject};
 
-use super::policy;
+use super::rules_of;
 
 /// Every topic of up to four of these levels.
 static TOPICS: LazyLock<Vec<String>> = LazyLock::new(|| {
@@ -60,9 +60,8 @@ fn matched(filter: &str) -> Vec<bool> {
 fn matching_containment_and_overlap_agree_with_the_reference() {
     let matched: Vec<Vec<bool>> = FILTERS.iter().map(|filter| matched(filter)).collect();
     for (filter, own) in FILTERS.iter().zip(&matched) {
-        let statements = policy(&format!("allow publish,subscribe {filter}\ndeny subscribe {filter}"));
-        let allow = CompiledPolicyRules::compile(&statements.statements()[..1], &Subject::default());
-        let deny = CompiledPolicyRules::compile(&statements.statements()[1..], &Subject::default());
+        let allow = rules_of(&[format!("allow publish,subscribe {filter}")], &Subject::default());
+        let deny = rules_of(&[format!("deny subscribe {filter}")], &Subject::default());
         for (topic, is_match) in TOPICS.iter().zip(own) {
             assert_eq!(allow.publish(topic, QoS::AtMostOnce, false).allowed, *is_match, "{filter} {topic}");
         }
@@ -179,7 +178,7 @@ proptest! {
     ) {
         let text: String = statements.iter().map(ReferenceStatement::text).collect();
         let subject = Subject { device: device.map_or(Value::Unset, Value::Known), ..Subject::default() };
-        let rules = CompiledPolicyRules::compile(policy(&text).statements(), &subject);
+        let rules = rules_of(&[&text], &subject);
         let usable = device.filter(|device| !device.is_empty() && !device.contains('/'));
         let expected = |request: AuthorizationRequest<'_>| {
             let by = statements.iter().position(|statement| statement.matches(request, usable));

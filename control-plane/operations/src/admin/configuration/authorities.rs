@@ -179,8 +179,8 @@ impl AdminOperations {
         config: &CrlSourceConfig,
         request: &v1::ConfigureCrlSourceRequest,
     ) -> Result<(), Error> {
-        let mut is_possible = query::tenant(&rehearsal.current, &target.tenant)?.is_some();
-        let has_same_roots = roots(&rehearsal.current, &target.tenant)? == roots(rehearsal, &target.tenant)?;
+        let mut is_possible = query::tenant(&*rehearsal.current, &target.tenant)?.is_some();
+        let has_same_roots = roots(&*rehearsal.current, &target.tenant)? == roots(rehearsal, &target.tenant)?;
         for (field, url) in [("url", config.url.clone()), ("delta_url", config.delta_url.clone())] {
             let Some(url) = url.and_then(|url| parse_url(&url).ok()) else { continue };
             is_possible &= rehearsal.check_host(field, url.host_str().unwrap_or_default()).await?;

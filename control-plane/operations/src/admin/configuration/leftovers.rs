@@ -13,6 +13,8 @@ use revoq_rows::{ReadError, Reader};
 use revoq_state::query;
 
 use super::rehearsal::Rehearsal;
+use crate::admin::policies::turn::PolicyTurn;
+use crate::admin::policies::versions::{PolicyVersions, policies_of};
 
 /// The pairs of statements that `revoqctl apply` compares for one tenant without `--prune`.
 const COMPARISONS_MAX: usize = 20_000_000; // limit: lists
@@ -42,17 +44,33 @@ struct Client {
 /// A file that declares no policy for the tenant leaves its rights to others, and always passes.
 pub(super) async fn check(
     rehearsal: &Rehearsal,
+    turn: PolicyTurn,
     tenant: &TenantName,
+    versions: &PolicyVersions,
     declarations: &[v1::Declaration],
 ) -> Result<(), Error> {
     if !declarations.iter().any(|one| matches!(one.object, Some(Object::Policy(_)))) {
         return Ok(());
     }
-    let mut all = Configurations::new(rehearsal, tenant, declarations)?;
+    let versions = versions.clone();
+    let declarations = declarations.to_vec();
+    let tenant = tenant.clone();
+    let check = move |current: &dyn Reader, proposed: &dyn Reader| {
+        compare_all(Configurations::new(versions, &declarations), current, proposed, &tenant)
+    };
+    rehearsal.read_in_turn(turn, check).await
+}
+
+fn compare_all(
+    mut all: Configurations,
+    current: &dyn Reader,
+    proposed: &dyn Reader,
+    tenant: &TenantName,
+) -> Result<(), Error> {
     all.compare(&Client { description: "every client".to_owned(), ..Client::default() })?;
     let mut devices: BTreeSet<_> = all.backends.keys().cloned().collect();
     let mut labels = BTreeMap::<Attachment, bool>::new();
-    for (attachment, name) in query::attachments(rehearsal, tenant, None)? {
+    for (attachment, name) in query::attachments(proposed, tenant, None)? {
         match attachment {
             Attachment::Device(device) => devices.extend([device]),
             Attachment::Label(..) => *labels.entry(attachment).or_default() |= all.has_denial(&name),
@@ -60,29 +78,24 @@ pub(super) async fn check(
         }
     }
     for device in devices {
-        let client = all.device(rehearsal, tenant, device)?;
+        let client = all.device(current, proposed, tenant, device)?;
         all.compare(&client)?;
-        tokio::task::coop::consume_budget().await;
     }
     for (label, has_denial) in &labels {
         all.compare(&with_labels(&[label]))?;
         // Without a denial, the policies of two labels only add up.
-        for other in labels.keys().filter(|other| *has_denial && key_of(other) != key_of(label)) {
-            all.compare(&with_labels(&[label, other]))?;
-            tokio::task::coop::consume_budget().await;
+        if *has_denial {
+            for other in labels.keys().filter(|other| key_of(other) != key_of(label)) {
+                all.compare(&with_labels(&[label, other]))?;
+            }
         }
-        tokio::task::coop::consume_budget().await;
     }
     Ok(())
 }
 
 impl Configurations {
-    fn new(
-        rehearsal: &Rehearsal,
-        tenant: &TenantName,
-        declarations: &[v1::Declaration],
-    ) -> Result<Configurations, ReadError> {
-        let mixed = query::policies_in_force(rehearsal, tenant)?;
+    fn new(versions: PolicyVersions, declarations: &[v1::Declaration]) -> Configurations {
+        let PolicyVersions { before: old, after: mixed } = versions;
         let mut new = TenantPolicies::default();
         let mut backends = BTreeMap::new();
         // An invalid declaration has its own problem.
@@ -92,7 +105,7 @@ impl Configurations {
                     let Some(policy) = declaration.name.parse().ok().and_then(|name| mixed.get(&name)) else {
                         continue;
                     };
-                    new.set(policy.clone());
+                    new.share(&mixed, &policy.name);
                     for attachment in declared.clients.iter().cloned().flat_map(Attachment::try_from) {
                         new.attach(policy.name.clone(), attachment);
                     }
@@ -105,8 +118,7 @@ impl Configurations {
                 _ => {}
             }
         }
-        let old = query::policies_in_force(&rehearsal.current, tenant)?;
-        Ok(Configurations { old, new, mixed, backends, comparisons: 0 })
+        Configurations { old, new, mixed, backends, comparisons: 0 }
     }
 
     fn has_denial(&self, name: &PolicyName) -> bool {
@@ -116,15 +128,16 @@ impl Configurations {
 
     fn device(
         &self,
-        rehearsal: &Rehearsal,
+        current: &dyn Reader,
+        proposed: &dyn Reader,
         tenant: &TenantName,
         name: DeviceName,
     ) -> Result<Client, ReadError> {
         let labels = |reader: &dyn Reader| {
             query::device(reader, tenant, &name).map(|found| found.map_or_default(|it| it.labels))
         };
-        let old_labels = labels(&rehearsal.current)?;
-        let mixed_labels = labels(rehearsal)?;
+        let old_labels = labels(current)?;
+        let mixed_labels = labels(proposed)?;
         let mut new_labels = mixed_labels.clone();
         new_labels.retain(|key, _| self.backends.get(&name).is_none_or(|keys| keys.contains(key.as_str())));
         Ok(Client {
@@ -155,14 +168,6 @@ impl Configurations {
             policy.name, client.description
         )))
     }
-}
-
-fn policies_of<'a>(
-    policies: &'a TenantPolicies,
-    device: Option<&DeviceName>,
-    labels: &Labels,
-) -> Vec<&'a Policy> {
-    policies.of(device, labels).into_iter().map(|(_, policy)| policy).collect()
 }
 
 fn key_of(attachment: &Attachment) -> Option<&str> {

@@ -70,6 +70,7 @@ impl AdminOperations {
                 self.access.permit_in(caller, AdminAction::ApplyConfiguration, &tenant)?;
             }
         }
+        check_distinct_policies(&declarations)?;
         let current = self.read(permit).await?;
         let mut revision = current.applied();
         let run = match run {
@@ -106,6 +107,8 @@ impl AdminOperations {
         let mut plan = Plan::default();
         let mut first = 0;
         for (index, declaration) in declarations.iter().enumerate() {
+            // Most comparisons never wait, and a request can have tens of thousands.
+            tokio::task::yield_now().await;
             let compared = self.compare_declared(permit, rehearsal, declaration).await;
             plan.record(permit, rehearsal, declaration, compared)?;
             let is_last = declarations.get(index + 1).is_none_or(|next| {
@@ -164,7 +167,7 @@ impl AdminOperations {
             Object::Webhook(webhook) => self.compare_webhook(rehearsal, &target, webhook).await,
             Object::Bridge(bridge) => self.compare_bridge(rehearsal, &target, bridge).await,
         };
-        let state = query::tenant(&rehearsal.current, &target.tenant)?.map(|found| found.status.state);
+        let state = query::tenant(&*rehearsal.current, &target.tenant)?.map(|found| found.status.state);
         // The destination of a suspended tenant's webhook or bridge cannot be checked.
         let is_paused = matches!(declaration.object, Some(Object::Webhook(_) | Object::Bridge(_)))
             && matches!(compared, Err(Obstacle::Failed(Error::Precondition(_))));
@@ -250,6 +253,18 @@ fn record_problem(
     result.problem = error.message().to_owned();
     result.field = error.details.field.clone().unwrap_or_default();
     Ok(())
+}
+
+/// The result for a policy lists its stored attachments, so repeating it would multiply the size of the response.
+fn check_distinct_policies(declarations: &[v1::Declaration]) -> Result<(), Error> {
+    let mut seen = BTreeSet::new();
+    let mut policies = declarations.iter().filter(|one| matches!(one.object, Some(Object::Policy(_))));
+    match policies.find(|one| !seen.insert((&one.tenant, &one.name))) {
+        Some(repeated) => {
+            Err(Error::invalid("name", &repeated.name, "declare each policy once in a request"))
+        }
+        None => Ok(()),
+    }
 }
 
 /// Fails early, and for the changes that are not committed with the run's condition, such as the import of a CRL.

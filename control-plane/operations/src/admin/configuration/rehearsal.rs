@@ -1,6 +1,7 @@
 //! The state as it would be after the declarations so far, and the result of comparing a declaration with it.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use futures_util::future::BoxFuture;
 use revoq_api::{ApiError, AuthenticatedCaller};
@@ -18,6 +19,8 @@ use tokio::time::timeout;
 use crate::access::AuthorizationProof;
 use crate::admin::cluster::outbound::allow_list;
 use crate::admin::outbound_queues::RESOLVE_TIMEOUT;
+use crate::admin::policies::turn::PolicyTurn;
+use crate::admin::proposed_state::ProposedState;
 use crate::admin::revocation::successors;
 use crate::admin::revocation::transitions::denied_session_filters;
 
@@ -29,8 +32,8 @@ pub(super) type Compared<'a> = Result<Option<Difference<'a>>, Obstacle>;
 
 /// A snapshot with the writes of the rehearsed operations.
 pub(super) struct Rehearsal {
-    pub(super) current: StateReader,
-    writes: WriteBuffer,
+    pub(super) current: Arc<StateReader>,
+    writes: Arc<WriteBuffer>,
     revision: Revision,
     actor: String,
     pub(super) time: Millis,
@@ -107,8 +110,8 @@ impl Rehearsal {
     ) -> Rehearsal {
         Rehearsal {
             revision: Revision(current.applied()),
-            current,
-            writes: WriteBuffer::default(),
+            current: Arc::new(current),
+            writes: Arc::default(),
             actor: caller.to_string(),
             time,
             prune,
@@ -132,7 +135,7 @@ impl Rehearsal {
         let mut cuts = applied.event.as_ref().map_or_default(denied_session_filters);
         successors::count(&*self, applied.event.as_ref(), &mut cuts)?;
         self.cuts.extend(cuts);
-        self.writes.extend(applied.writes);
+        Arc::make_mut(&mut self.writes).extend(applied.writes);
         Ok(())
     }
 
@@ -147,6 +150,17 @@ impl Rehearsal {
         self.perform(&operation)?;
         self.staged.push(operation);
         Ok(())
+    }
+
+    /// Runs a slow read of the current and of the rehearsed state.
+    pub(super) async fn read_in_turn<T: Send + 'static>(
+        &self,
+        turn: PolicyTurn,
+        read: impl FnOnce(&dyn Reader, &dyn Reader) -> Result<T, Error> + Send + 'static,
+    ) -> Result<T, Error> {
+        let current = self.current.clone();
+        let writes = self.writes.clone();
+        turn.run(move || read(&*current, &ProposedState::shared(&*current, writes))).await
     }
 
     pub(super) fn has_staged(&self) -> bool {
@@ -172,7 +186,7 @@ impl Rehearsal {
     /// Fails unless `outbound_allow` will allow a host. Returns whether it does already, so that the host may be
     /// contacted.
     pub(super) async fn check_host(&mut self, field: &'static str, host: &str) -> Result<bool, Error> {
-        let current = allow_list(&self.current)?;
+        let current = allow_list(&*self.current)?;
         let proposed = allow_list(&*self)?;
         if is_forbidden(&proposed, host).await {
             return Err(Error::invalid(field, host, "add its address to the setting outbound_allow"));
@@ -183,11 +197,11 @@ impl Rehearsal {
 
 impl Reader for Rehearsal {
     fn get(&self, key: &[u8]) -> Result<Option<Vec<u8>>, ReadError> {
-        self.writes.get(key, &self.current)
+        self.writes.get(key, &*self.current)
     }
 
     fn scan(&self, from: &[u8], to: &[u8], limit: usize) -> Result<Rows, ReadError> {
-        self.writes.scan(from, to, limit, &self.current)
+        self.writes.scan(from, to, limit, &*self.current)
     }
 }
 

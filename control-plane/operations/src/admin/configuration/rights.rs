@@ -10,6 +10,7 @@ use revoq_credentials::policy::Effect;
 use revoq_credentials::{Attachment, DeviceName, Policy, PolicyName, TenantName, TenantPolicies};
 use revoq_proto::v1;
 use revoq_replica::Error;
+use revoq_state::query::LabelAttachments;
 use revoq_state::{Operation, query};
 
 use super::leftovers;
@@ -17,6 +18,7 @@ use super::policies::attachments;
 use super::rehearsal::{Attachments, Rehearsal};
 use crate::admin::AdminOperations;
 use crate::admin::cluster::warnings;
+use crate::admin::policies::versions::PolicyVersions;
 
 /// The size of the policies in one command, whose event must fit in a message to a broker node.
 const BATCH_BYTES_MAX: u64 = 512 * 1024;
@@ -38,21 +40,7 @@ impl AdminOperations {
         declarations: &[v1::Declaration],
     ) -> Result<Vec<Operation>, Error> {
         let mut staged = take(&mut rehearsal.staged);
-        let were_in_force = query::are_policies_in_force(&rehearsal.current, tenant)?;
-        if were_in_force && !query::are_policies_in_force(rehearsal, tenant)? {
-            return Err(Error::Precondition(format!(
-                "tenant {tenant} would have no policy in force, so every client could do everything; if you \
-                 intend that, run `revoqctl policy detach`"
-            )));
-        }
-        let warning = warnings::of_policies(rehearsal, tenant)?;
-        rehearsal.warnings.extend(warning);
-        if rehearsal.dry_run {
-            if !rehearsal.prune {
-                leftovers::check(rehearsal, tenant, declarations).await?;
-            }
-            self.find_locked_out(rehearsal, tenant).await?;
-        }
+        let were_in_force = self.check_rights(rehearsal, tenant, declarations).await?;
         // Each deletion scans all attachments, so a batch of them would delay other commands.
         let deletions: Vec<_> =
             staged.extract_if(.., |one| matches!(one, Operation::DeletePolicy { .. })).collect();
@@ -60,8 +48,8 @@ impl AdminOperations {
         let units = if fits(&staged) {
             vec![staged]
         } else if were_in_force {
-            let old = attachments(&rehearsal.current, tenant)?;
-            if adds_up(&query::policies_in_force(rehearsal, tenant)?, &old, &staged) {
+            let old = attachments(&*rehearsal.current, tenant)?;
+            if adds_up(&self.read_versions(rehearsal, tenant).await?.after, &old, &staged) {
                 one_by_one(staged)
             } else {
                 by_client(&old, staged)
@@ -74,6 +62,53 @@ impl AdminOperations {
         };
         let batch = |operations| Operation::Batch { tenant: tenant.clone(), operations, part_of: None };
         Ok(pack(units)?.into_iter().map(batch).chain(deletions).collect())
+    }
+
+    /// Refuses the rehearsed rights, or warns about them. Returns whether policies were in force before.
+    async fn check_rights(
+        &self,
+        rehearsal: &mut Rehearsal,
+        tenant: &TenantName,
+        declarations: &[v1::Declaration],
+    ) -> Result<bool, Error> {
+        let name = tenant.clone();
+        let checked = rehearsal.read_in_turn(self.policy_turn(tenant).await, move |current, proposed| {
+            let were_in_force = query::are_policies_in_force(current, &name)?;
+            if were_in_force && !query::are_policies_in_force(proposed, &name)? {
+                return Err(Error::Precondition(format!(
+                    "tenant {name} would have no policy in force, so every client could do everything; if you \
+                     intend that, run `revoqctl policy detach`"
+                )));
+            }
+            let labels = LabelAttachments::read(current, &name)?.check_change(&LabelAttachments::read(proposed, &name)?);
+            Ok((were_in_force, labels, warnings::of_policies(proposed, &name)?))
+        });
+        let (were_in_force, labels, warning) = checked.await?;
+        labels.map_err(|refusal| self.count_limit(refusal))?;
+        rehearsal.warnings.extend(warning);
+        if rehearsal.dry_run {
+            let versions = self.read_versions(rehearsal, tenant).await?;
+            if !rehearsal.prune {
+                let turn = self.policy_turn(tenant).await;
+                leftovers::check(rehearsal, turn, tenant, &versions, declarations).await?;
+            }
+            self.find_locked_out(rehearsal, tenant, &versions).await?;
+        }
+        Ok(were_in_force)
+    }
+
+    async fn read_versions(
+        &self,
+        rehearsal: &Rehearsal,
+        tenant: &TenantName,
+    ) -> Result<PolicyVersions, Error> {
+        let turn = self.policy_turn(tenant).await;
+        let tenant = tenant.clone();
+        rehearsal
+            .read_in_turn(turn, move |current, proposed| {
+                Ok(PolicyVersions::read(current, proposed, &tenant)?)
+            })
+            .await
     }
 }
 

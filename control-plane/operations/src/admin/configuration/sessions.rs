@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use revoq_api::PolicyEffect;
 use revoq_api::view::{plural, uncounted_nodes_warning};
-use revoq_credentials::{DeviceName, Labels, Policy, TenantName, TenantPolicies, TopicMap};
+use revoq_credentials::{DeviceName, Labels, TenantName, TopicMap};
 use revoq_proto::v1;
 use revoq_replica::brokers::sessions::SessionFilter;
 use revoq_rows::{ReadError, Reader};
@@ -12,7 +12,7 @@ use revoq_state::query;
 
 use super::rehearsal::Rehearsal;
 use crate::access::AuthorizationProof;
-use crate::admin::policies::preview::effect;
+use crate::admin::policies::versions::PolicyVersions;
 use crate::admin::{AdminOperations, pages};
 
 /// The number of cut sessions that `revoqctl apply` names. It counts the others.
@@ -63,18 +63,18 @@ impl AdminOperations {
         &self,
         rehearsal: &mut Rehearsal,
         tenant: &TenantName,
+        versions: &PolicyVersions,
     ) -> Result<(), ReadError> {
         let listed = self.matching_sessions(SessionFilter::Tenant(tenant.clone()), EVALUATED_MAX).await;
         self.find_remapped(rehearsal, tenant).await?;
-        let before = query::policies_in_force(&rehearsal.current, tenant)?;
-        let after = query::policies_in_force(rehearsal, tenant)?;
         let evaluated = listed.sessions.len() as u64;
         let mut changed = 0;
         for session in listed.sessions {
             let device: Option<DeviceName> = session.device.parse().ok();
-            let old = policies_of(&rehearsal.current, &before, tenant, device.as_ref())?;
-            let new = policies_of(rehearsal, &after, tenant, device.as_ref())?;
-            match effect(device.as_ref(), old.as_deref(), new.as_deref()) {
+            let old = labels_of(&*rehearsal.current, tenant, device.as_ref())?;
+            let new = labels_of(rehearsal, tenant, device.as_ref())?;
+            tokio::task::yield_now().await;
+            match versions.effect(device.as_ref(), &old, &new) {
                 Some(PolicyEffect::LockedOut) => rehearsal.locked_out.push(session),
                 Some(_) => changed += 1,
                 None => {}
@@ -102,8 +102,9 @@ impl AdminOperations {
             let filter = SessionFilter::TopicMap(tenant.clone(), map.clone());
             for session in self.matching_sessions(filter, EVALUATED_MAX).await.sessions {
                 let device: Option<DeviceName> = session.device.parse().ok();
-                let old = labels_of(&rehearsal.current, tenant, device.as_ref())?;
+                let old = labels_of(&*rehearsal.current, tenant, device.as_ref())?;
                 let new = labels_of(rehearsal, tenant, device.as_ref())?;
+                tokio::task::coop::consume_budget().await;
                 if old.keys().chain(new.keys()).any(|key| old.get(key) != new.get(key) && map.uses_label(key))
                 {
                     rehearsal.locked_out.push(session);
@@ -121,16 +122,4 @@ fn labels_of(
 ) -> Result<Labels, ReadError> {
     let stored = device.map(|name| query::device(reader, tenant, name)).transpose()?.flatten();
     Ok(stored.map_or_default(|device| device.labels))
-}
-
-/// Returns `None` if the tenant has no policy in force.
-fn policies_of<'a>(
-    reader: &dyn Reader,
-    policies: &'a TenantPolicies,
-    tenant: &TenantName,
-    device: Option<&DeviceName>,
-) -> Result<Option<Vec<&'a Policy>>, ReadError> {
-    let labels = labels_of(reader, tenant, device)?;
-    let of_client = policies.of(device, &labels).into_iter().map(|(_, policy)| policy);
-    Ok(policies.are_in_force().then(|| of_client.collect()))
 }

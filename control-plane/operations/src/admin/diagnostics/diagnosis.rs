@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use revoq_api::{AdminAction, AuthenticatedCaller};
 use revoq_consensus::StateReader;
 use revoq_credentials::policy::ClientLimits;
-use revoq_credentials::{Device, Millis, State, TenantName};
+use revoq_credentials::{Device, Millis, State, TenantName, TenantPolicies};
 use revoq_message_log::{Client, query as log};
 use revoq_proto::cause::CauseCode;
 use revoq_proto::convert::parse;
@@ -66,7 +66,6 @@ impl AdminOperations {
         let (presence, persistent_sessions, expired, findings) = stored.unwrap_or_default();
         let Presence { is_connected, last_disconnect } =
             Presence::new(device.as_ref(), &report, presence, &reports.missing);
-        let limits = limits(&reader, &tenant, device.as_ref())?;
         let mut stolen = unrecorded::current(&reader, Some(&tenant))?;
         stolen.retain(|found| found.device.as_str() == client.device);
         let stolen = stolen.iter().map(unrecorded::finding).collect();
@@ -83,15 +82,26 @@ impl AdminOperations {
             recent: report.recent,
             total: report.total,
             findings: lists::with_actions(&reader, findings)?,
-            limits: limits.lines(),
             missing: reports.missing,
             is_log_missing,
             ..Default::default()
         };
-        let rules =
-            CurrentRules { reader: &reader, client: &client, verdicts: &verdicts, limits: &limits, now };
-        conclude(&mut diagnosis, device.as_ref(), &rules, expired)?;
-        Ok(diagnosis)
+        let turn = self.policy_turn(&tenant).await;
+        turn.run(move || {
+            let (policies, limits) = policies(&reader, &tenant, device.as_ref())?;
+            diagnosis.limits = limits.lines();
+            let rules = CurrentRules {
+                reader: &reader,
+                client: &client,
+                verdicts: &verdicts,
+                policies: &policies,
+                limits: &limits,
+                now,
+            };
+            conclude(&mut diagnosis, device.as_ref(), &rules, expired)?;
+            Ok(diagnosis)
+        })
+        .await
     }
 
     /// Returns the client that a request means. A client ID stands for its device, if only devices are connected with it.
@@ -211,9 +221,15 @@ fn stored(
     Ok((presence, sessions, expired, stored_findings(&states.messages, client, now.0)?))
 }
 
-fn limits(reader: &dyn Reader, tenant: &TenantName, device: Option<&Device>) -> Result<ClientLimits, Error> {
+/// Reads a client's policies, and combines their limits.
+fn policies(
+    reader: &dyn Reader,
+    tenant: &TenantName,
+    device: Option<&Device>,
+) -> Result<(TenantPolicies, ClientLimits), Error> {
     let name = device.map(|device| &device.name);
     let labels = device.map_or_default(|device| device.labels.clone());
     let policies = query::policies_of_client(reader, tenant, name, &labels)?;
-    Ok(ClientLimits::of(policies.of(name, &labels).into_iter().map(|(_, policy)| policy)))
+    let limits = ClientLimits::of(policies.of(name, &labels).into_iter().map(|(_, policy)| policy));
+    Ok((policies, limits))
 }

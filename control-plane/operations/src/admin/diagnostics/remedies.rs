@@ -1,19 +1,20 @@
 //! Decides whether the cause of a past event has been removed, so that its remedy is not advised again.
 
 use revoq_credentials::policy::{ClientLimits, QoS};
-use revoq_credentials::{AdmissionVerdict, DeviceCredential, Millis};
+use revoq_credentials::{AdmissionVerdict, CompiledPolicyRules, DeviceCredential, Millis, TenantPolicies};
 use revoq_proto::cause::{Cause, CauseCode, CauseField};
 use revoq_proto::current as v1;
 use revoq_replica::diagnostics::reports::ip;
 use revoq_rows::Reader;
 
-use crate::admin::policies::evaluation::{ClientIdentity, ClientPermissions, resolve_permissions};
+use crate::admin::policies::evaluation::{ClientIdentity, StoredClient};
 
 /// The credentials, policies and limits that a client has at the time of its diagnosis.
 pub(super) struct CurrentRules<'a> {
     pub(super) reader: &'a dyn Reader,
     pub(super) client: &'a v1::ClientName,
     pub(super) verdicts: &'a [(DeviceCredential, AdmissionVerdict)],
+    pub(super) policies: &'a TenantPolicies,
     pub(super) limits: &'a ClientLimits,
     pub(super) now: Millis,
 }
@@ -30,18 +31,18 @@ impl CurrentRules<'_> {
                 ip(&event.address).is_some_and(|address| self.limits.allows_address(address))
             }
             CauseCode::LimitConnections => self.limits.connections != limit.parse().ok(),
-            CauseCode::NoStatement | CauseCode::Statement => {
-                self.permissions(event).is_some_and(|permissions| is_allowed(event, cause, &permissions))
-            }
+            CauseCode::NoStatement | CauseCode::Statement => self
+                .rules(event)
+                .is_some_and(|rules| !self.policies.are_in_force() || is_allowed(event, cause, &rules)),
             _ => false,
         }
     }
 
-    fn permissions(&self, event: &v1::ClientEvent) -> Option<ClientPermissions> {
+    fn rules(&self, event: &v1::ClientEvent) -> Option<CompiledPolicyRules> {
         let tenant = self.client.tenant.parse().ok()?;
         let device = self.client.device.parse().ok();
         let client = ClientIdentity { tenant, device, client_id: Some(event.client_id.clone()) };
-        resolve_permissions(self.reader, &client, self.now).ok()
+        Some(StoredClient::read(self.reader, &client, self.now).ok()?.rules(self.policies))
     }
 }
 
@@ -71,10 +72,9 @@ pub(super) fn is_denied_in_handshake(refusal: &v1::ClientEvent) -> bool {
 
 /// An event has no QoS or RETAIN flag. Its request counts as allowed if some combination of them is, and none is
 /// denied for the recorded cause.
-fn is_allowed(event: &v1::ClientEvent, cause: &Cause, permissions: &ClientPermissions) -> bool {
-    let ClientPermissions { statements, rules, is_open, .. } = permissions;
+fn is_allowed(event: &v1::ClientEvent, cause: &Cause, rules: &CompiledPolicyRules) -> bool {
     let topic = event.topic.as_str();
-    if *is_open || (event.reason == "subscribe" && rules.accepts_filtered(topic)) {
+    if event.reason == "subscribe" && rules.accepts_filtered(topic) {
         return true;
     }
     // A long statement is shortened.
@@ -87,10 +87,12 @@ fn is_allowed(event: &v1::ClientEvent, cause: &Cause, permissions: &ClientPermis
                 "subscribe" => rules.subscribe(topic, qos),
                 _ => rules.publish(topic, qos, retain),
             };
-            let statement = decision.by.and_then(|index| statements.get(index));
-            let is_recorded = statement.map_or(cause.kind() == CauseCode::NoStatement, |one| {
-                one.policy == cause.field(CauseField::Policy) && one.text.starts_with(recorded)
-            });
+            let statement = decision.by.and_then(|index| rules.statement(index));
+            let is_recorded =
+                statement.map_or(cause.kind() == CauseCode::NoStatement, |(policy, statement)| {
+                    policy.name.as_str() == cause.field(CauseField::Policy)
+                        && statement.to_string().starts_with(recorded)
+                });
             if !decision.allowed && is_recorded {
                 return false;
             }

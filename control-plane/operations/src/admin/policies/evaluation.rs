@@ -1,9 +1,13 @@
 //! Evaluates a client's permissions with the same code as broker nodes, and reports the deciding statement.
 
+use prost::Message as _;
 use revoq_api::{AdminAction, AuthenticatedCaller};
 use revoq_credentials::limits::CLIENT_ID_BYTES_MAX;
-use revoq_credentials::policy::{Value, names_events};
-use revoq_credentials::{CompiledPolicyRules, DeviceName, Millis, Subject, TenantName, Username};
+use revoq_credentials::policy::{Statement, Value, names_events};
+use revoq_credentials::{
+    Attachment, CompiledPolicyRules, DeviceName, Millis, Policy, Refusal, Subject, TenantName,
+    TenantPolicies, Username,
+};
 use revoq_mqtt::TopicMaps;
 use revoq_proto::convert::{ConvertError, parse, parse_optional};
 use revoq_proto::v1;
@@ -15,6 +19,9 @@ use revoq_state::query;
 use super::client_request::unknown_action;
 use crate::admin::proposed_state::ProposedState;
 use crate::admin::{AdminOperations, PolicyTestRequest, ensure_tenant_exists};
+
+/// The size of the statements that `revoqctl policy explain` returns, with the client's values substituted.
+const EXPLANATION_BYTES_MAX: usize = 4 * 1_024 * 1_024; // limit: lists
 
 /// The client to evaluate. Its other attributes are taken from its device.
 pub(crate) struct ClientIdentity {
@@ -46,13 +53,104 @@ impl AdminOperations {
             v1::PolicyAction::try_from(request.action).map_err(|_| unknown_action(request.action))?;
         let request = PolicyTestRequest::new(action, &request.topic, request.qos, request.retain)?;
         let permit = self.access.permit_in(caller, AdminAction::TestPolicies, &client.tenant)?;
+        let turn = self.policy_turn(&client.tenant).await;
         let reader = self.read(permit).await?;
-        let ClientPermissions { statements, rules, maps, is_open } =
-            resolve_permissions(&ProposedState::new(&reader, writes), &client, self.now())?;
+        let now = self.now();
+        turn.run(move || {
+            let proposed = ProposedState::new(&reader, writes);
+            let client = StoredClient::read(&proposed, &client, now)?;
+            let response = client.test(&client.policies(&proposed)?, &request);
+            Ok(v1::TestPolicyResponse { revision: reader.applied(), ..response })
+        })
+        .await
+    }
+
+    pub(crate) async fn explain_policies(
+        &self,
+        caller: &AuthenticatedCaller,
+        request: v1::ExplainPolicyRequest,
+    ) -> Result<v1::ExplainPolicyResponse, Error> {
+        let client = client(request.subject)?;
+        let permit = self.access.permit_in(caller, AdminAction::ExplainPolicies, &client.tenant)?;
+        let turn = self.policy_turn(&client.tenant).await;
+        let reader = self.read(permit).await?;
+        let now = self.now();
+        let explained = turn.run(move || {
+            let client = StoredClient::read(&reader, &client, now)?;
+            let policies = client.policies(&reader)?;
+            let is_open = !policies.are_in_force();
+            let revision = reader.applied();
+            Ok(client.explain(&policies).map(|statements| v1::ExplainPolicyResponse {
+                statements,
+                is_open,
+                revision,
+            }))
+        });
+        explained.await?.map_err(|refusal| self.count_limit(refusal))
+    }
+}
+
+/// Returns the topic maps resolved for a client. It reads no policy.
+pub(crate) fn topic_maps(
+    reader: &dyn Reader,
+    client: &ClientIdentity,
+    now: Millis,
+) -> Result<TopicMaps, Error> {
+    let mut maps = TenantPolicies::default();
+    query::topic_maps(reader, &client.tenant)?.into_iter().for_each(|map| maps.set_map(map));
+    Ok(maps.maps_of(&StoredClient::read(reader, client, now)?.subject()))
+}
+
+/// A client with the attributes of its device.
+pub(crate) struct StoredClient<'a> {
+    identity: &'a ClientIdentity,
+    attributes: ClientAttributes,
+}
+
+impl<'a> StoredClient<'a> {
+    pub(crate) fn read(
+        reader: &dyn Reader,
+        identity: &'a ClientIdentity,
+        now: Millis,
+    ) -> Result<StoredClient<'a>, Error> {
+        ensure_tenant_exists(reader, &identity.tenant)?;
+        if let Some(long) = identity.client_id.as_ref().filter(|id| id.len() > CLIENT_ID_BYTES_MAX) {
+            return Err(Error::invalid("client_id", long, format!("at most {CLIENT_ID_BYTES_MAX} bytes")));
+        }
+        Ok(StoredClient { identity, attributes: client_attributes(reader, identity, now)? })
+    }
+
+    fn policies(&self, reader: &dyn Reader) -> Result<TenantPolicies, Error> {
+        let ClientIdentity { tenant, device, .. } = self.identity;
+        Ok(query::policies_of_client(reader, tenant, device.as_ref(), &self.attributes.labels)?)
+    }
+
+    pub(crate) fn rules(&self, policies: &TenantPolicies) -> CompiledPolicyRules {
+        policies.rules(self.identity.device.as_ref(), &self.attributes.labels, &self.subject())
+    }
+
+    fn subject(&self) -> Subject<'_> {
+        let StoredClient { identity, attributes } = self;
+        let device = identity.device.as_ref().map(DeviceName::as_str);
+        Subject {
+            device: value(device),
+            client_id: value(identity.client_id.as_deref().or(device)),
+            username: value(attributes.username.as_ref().map(Username::as_str)),
+            tenant: Value::Known(identity.tenant.as_str()),
+            labels: &attributes.labels,
+            certificate_name: value(attributes.common_name.as_deref()),
+            certificate_uri: value(attributes.uri.as_deref()),
+        }
+    }
+
+    /// Substitutes the client's values only in the deciding statement. The response has no revision.
+    fn test(&self, policies: &TenantPolicies, request: &PolicyTestRequest) -> v1::TestPolicyResponse {
+        let rules = self.rules(policies);
+        let maps = policies.maps_of(&self.subject());
         let mut accepts_filtered = false;
         let mut reads_events = false;
         // `None` if the topic is unavailable to this client, because of a topic map or because it is an event.
-        let decision = match &request {
+        let decision = match request {
             PolicyTestRequest::Connect => Some(rules.connect()),
             PolicyTestRequest::Publish { topic, qos, retain } => {
                 let topic = maps.meant_topic(topic).name(topic.clone());
@@ -70,93 +168,61 @@ impl AdminOperations {
                 filter.map(|filter| rules.subscribe(filter, *qos))
             }
         };
-        let is_open = is_open && decision.is_some() && !reads_events;
-        let by = decision.and_then(|decision| decision.by);
+        let is_open = !policies.are_in_force() && decision.is_some() && !reads_events;
+        let by =
+            decision.and_then(|decision| rules.statement(decision.by?)).and_then(|(policy, statement)| {
+                let own = policies.of(self.identity.device.as_ref(), &self.attributes.labels);
+                let (clients, _) = own.iter().find(|(_, other)| other.name == policy.name)?;
+                Some(self.describe(clients, policy, statement))
+            });
         let allowed = is_open || decision.is_some_and(|decision| decision.allowed);
-        Ok(v1::TestPolicyResponse {
+        v1::TestPolicyResponse {
             allowed: allowed || accepts_filtered,
             is_filtered: !allowed && accepts_filtered,
-            by: by.and_then(|by| statements.into_iter().nth(by)),
+            by,
             is_open,
-            revision: reader.applied(),
-        })
+            revision: 0,
+        }
     }
 
-    pub(crate) async fn explain_policies(
-        &self,
-        caller: &AuthenticatedCaller,
-        request: v1::ExplainPolicyRequest,
-    ) -> Result<v1::ExplainPolicyResponse, Error> {
-        let client = client(request.subject)?;
-        let permit = self.access.permit_in(caller, AdminAction::ExplainPolicies, &client.tenant)?;
-        let reader = self.read(permit).await?;
-        let ClientPermissions { statements, is_open, .. } =
-            resolve_permissions(&reader, &client, self.now())?;
-        Ok(v1::ExplainPolicyResponse { statements, is_open, revision: reader.applied() })
+    /// Returns the statements and then the limits, each in evaluation order. It stops once they are too large.
+    fn explain(&self, policies: &TenantPolicies) -> Result<Vec<v1::PolicyStatement>, Refusal> {
+        let own = policies.of(self.identity.device.as_ref(), &self.attributes.labels);
+        let statements = own.iter().flat_map(|(clients, policy)| {
+            policy.statements().iter().map(move |statement| self.describe(clients, policy, statement))
+        });
+        let limits = own
+            .iter()
+            .flat_map(|(clients, policy)| policy.limit_lines().map(move |line| row(clients, policy, line)));
+        let mut rows = Vec::new();
+        let mut bytes = 0;
+        for row in statements.chain(limits) {
+            bytes += row.encoded_len();
+            if bytes > EXPLANATION_BYTES_MAX {
+                let remedy = "test single requests with `revoqctl policy test`, or show each policy";
+                return Err(Refusal::limit("explanation_bytes_max", EXPLANATION_BYTES_MAX as u64, remedy));
+            }
+            rows.push(row);
+        }
+        Ok(rows)
     }
-}
 
-/// The policies and topic maps that apply to a client.
-pub(crate) struct ClientPermissions {
-    /// The statements, which `rules` refers to by index, and then the limits, each in evaluation order.
-    pub(crate) statements: Vec<v1::PolicyStatement>,
-    pub(crate) rules: CompiledPolicyRules,
-    maps: TopicMaps,
-    /// Whether no policies are in force, so that everything is allowed.
-    pub(crate) is_open: bool,
-}
-
-/// Returns the topic maps resolved for a client.
-pub(crate) fn topic_maps(
-    reader: &dyn Reader,
-    client: &ClientIdentity,
-    now: Millis,
-) -> Result<TopicMaps, Error> {
-    Ok(resolve_permissions(reader, client, now)?.maps)
-}
-
-pub(crate) fn resolve_permissions(
-    reader: &dyn Reader,
-    client: &ClientIdentity,
-    now: Millis,
-) -> Result<ClientPermissions, Error> {
-    ensure_tenant_exists(reader, &client.tenant)?;
-    if let Some(long) = client.client_id.as_ref().filter(|id| id.len() > CLIENT_ID_BYTES_MAX) {
-        return Err(Error::invalid("client_id", long, format!("at most {CLIENT_ID_BYTES_MAX} bytes")));
-    }
-    let attributes = client_attributes(reader, client, now)?;
-    let device = client.device.as_ref().map(DeviceName::as_str);
-    let subject = Subject {
-        device: value(device),
-        client_id: value(client.client_id.as_deref().or(device)),
-        username: value(attributes.username.as_ref().map(Username::as_str)),
-        tenant: Value::Known(client.tenant.as_str()),
-        labels: &attributes.labels,
-        certificate_name: value(attributes.common_name.as_deref()),
-        certificate_uri: value(attributes.uri.as_deref()),
-    };
-    let policies =
-        query::policies_of_client(reader, &client.tenant, client.device.as_ref(), &attributes.labels)?;
-    let mut sources = Vec::new();
-    let mut statements = Vec::new();
-    let mut limits = Vec::new();
-    for (clients, policy) in policies.of(client.device.as_ref(), &attributes.labels) {
-        sources.extend(policy.statements());
-        let row = |text: String, filter: Option<String>| v1::PolicyStatement {
-            policy: policy.name.to_string(),
-            clients: Some(v1::PolicyClients::from(&clients)),
-            text,
+    fn describe(&self, clients: &Attachment, policy: &Policy, statement: &Statement) -> v1::PolicyStatement {
+        let filter = statement.filter.as_ref().and_then(|filter| filter.resolve(&self.subject()));
+        v1::PolicyStatement {
             filter: filter.unwrap_or_default(),
-        };
-        statements.extend(policy.statements().iter().map(|statement| {
-            row(statement.to_string(), statement.filter.as_ref().and_then(|filter| filter.resolve(&subject)))
-        }));
-        limits.extend(policy.limit_lines().map(|line| row(line, None)));
+            ..row(clients, policy, statement.to_string())
+        }
     }
-    statements.append(&mut limits);
-    let rules = CompiledPolicyRules::compile(sources, &subject);
-    let maps = policies.maps().map(|map| map.resolve(&subject)).collect();
-    Ok(ClientPermissions { statements, rules, maps, is_open: !policies.are_in_force() })
+}
+
+fn row(clients: &Attachment, policy: &Policy, text: String) -> v1::PolicyStatement {
+    v1::PolicyStatement {
+        policy: policy.name.to_string(),
+        clients: Some(clients.into()),
+        text,
+        filter: String::new(),
+    }
 }
 
 /// Converts an optional attribute to the value of a policy variable.
@@ -191,4 +257,58 @@ fn client(subject: Option<v1::PolicySubject>) -> Result<ClientIdentity, Error> {
         device: parse_optional("subject.device", &subject.device)?,
         client_id: Some(subject.client_id).filter(|client_id| !client_id.is_empty()),
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use allocation_counter::measure;
+
+    use super::*;
+
+    /// 35 policies of 100 statements, each of which repeats `${client_id}` 80 times.
+    fn repeating_policies() -> TenantPolicies {
+        let mut policies = TenantPolicies::default();
+        let level = "${client_id}".repeat(80);
+        for number in 0..35 {
+            let text: String = (0..100).map(|n| format!("allow publish {number}/{n}/{level}\n")).collect();
+            let policy =
+                Policy::parse(format!("p{number}").parse().expect("a name"), &text).expect("a policy");
+            policies.attach(policy.name.clone(), Attachment::Tenant);
+            policies.set(policy);
+        }
+        policies
+    }
+
+    fn identity(length: usize) -> ClientIdentity {
+        ClientIdentity { tenant: TenantName::default(), device: None, client_id: Some("c".repeat(length)) }
+    }
+
+    #[test]
+    fn a_test_substitutes_only_the_deciding_statement() {
+        for length in [80, 800] {
+            let policies = repeating_policies();
+            let identity = identity(length);
+            let client = StoredClient { identity: &identity, attributes: ClientAttributes::default() };
+            let topic = format!("34/99/{}", "c".repeat(80 * length));
+            let request = PolicyTestRequest::new(v1::PolicyAction::Publish, &topic, 0, false).expect("valid");
+            let used = measure(|| {
+                assert_eq!(client.test(&policies, &request).by.expect("it matches").filter, topic);
+            });
+            assert!(used.bytes_max < 1_024 * 1_024, "{used:?}");
+        }
+    }
+
+    #[test]
+    fn an_explanation_is_refused_before_it_outgrows_a_response() {
+        let policies = repeating_policies();
+        let explain = |length| {
+            let identity = identity(length);
+            StoredClient { identity: &identity, attributes: ClientAttributes::default() }.explain(&policies)
+        };
+        assert_eq!(explain(1).expect("it fits").len(), 3_500);
+        for length in [100, 1_000] {
+            let used = measure(|| assert!(matches!(explain(length), Err(Refusal::Limit { .. }))));
+            assert!(used.bytes_max < 3 * EXPLANATION_BYTES_MAX as u64, "{used:?}");
+        }
+    }
 }

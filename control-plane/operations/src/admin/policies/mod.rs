@@ -5,6 +5,8 @@ pub(super) mod evaluation;
 pub(super) mod imported;
 pub(super) mod preview;
 mod topic_maps;
+pub(super) mod turn;
+pub(super) mod versions;
 
 use std::collections::BTreeMap;
 
@@ -12,12 +14,15 @@ use prost::Message as _;
 use revoq_api::{AdminAction, AuthenticatedCaller, PolicyChange};
 use revoq_credentials::limits::POLICIES_PER_TENANT_INITIAL;
 use revoq_credentials::policy::lint;
-use revoq_credentials::{Attachment, Feature, Policy, PolicyName, TenantName};
+use revoq_credentials::{Attachment, Feature, Policy, PolicyName, Refusal, TenantName};
 use revoq_proto::convert::policies::{policy, to_policy};
 use revoq_proto::convert::{ConvertError, parse};
 use revoq_proto::v1;
 use revoq_proto::v1::list_policies_response::Listed;
 use revoq_replica::Error;
+use revoq_replica::blocking::run_blocking;
+use revoq_rows::Reader;
+use revoq_state::query::LabelAttachments;
 use revoq_state::{Operation, PolicyAttachment, query};
 use tracing::warn;
 
@@ -28,6 +33,24 @@ use crate::access::AuthorizationProof;
 
 /// The maximum number of attachments listed per policy.
 const ATTACHMENTS_LISTED_MAX: usize = 10;
+
+fn list(reader: &dyn Reader, tenant: &TenantName) -> Result<Vec<Listed>, Error> {
+    let mut clients: BTreeMap<PolicyName, Vec<Attachment>> = BTreeMap::new();
+    for (attachment, policy) in query::attachments(reader, tenant, None)? {
+        clients.entry(policy).or_default().push(attachment);
+    }
+    let listed = |policy: Policy| {
+        let clients = clients.remove(&policy.name).unwrap_or_default();
+        Listed {
+            policy: Some(to_policy(tenant, &policy)),
+            clients: clients.iter().take(ATTACHMENTS_LISTED_MAX).map(Into::into).collect(),
+            clients_count: u32::try_from(clients.len()).unwrap_or(u32::MAX),
+        }
+    };
+    let mut policies: Vec<_> = query::policies(reader, tenant)?.into_iter().map(listed).collect();
+    omit_texts(&mut policies);
+    Ok(policies)
+}
 
 /// Omits the texts of the last policies, until the list fits in a response.
 fn omit_texts(policies: &mut [Listed]) {
@@ -67,6 +90,44 @@ impl AdminOperations {
         Ok(())
     }
 
+    /// Refuses an operation that would give a device too many policies through its labels.
+    async fn check_label_policies(
+        &self,
+        permit: AuthorizationProof<'_>,
+        tenant: &TenantName,
+        operation: &Operation,
+    ) -> Result<(), Error> {
+        let mut added = Vec::new();
+        match operation {
+            Operation::ApplyPolicy { policy, attachment, beside, .. } => {
+                added.extend(attachment.clone().map(|attachment| (attachment, policy.name.clone())));
+                added.extend(beside.clone().map(|other| (other.attachment, other.policy)));
+            }
+            Operation::SetAttachment { policy, attachment, attached: true, .. } => {
+                added.push((attachment.clone(), policy.clone()));
+            }
+            _ => {}
+        }
+        if !added.iter().any(|(attachment, _)| matches!(attachment, Attachment::Label(..))) {
+            return Ok(());
+        }
+        let reader = self.read(permit).await?;
+        let tenant = tenant.clone();
+        let checked = run_blocking(move || {
+            let before = LabelAttachments::read(&reader, &tenant)?;
+            Ok(before.check_change(&before.with(added)))
+        });
+        checked.await?.map_err(|refusal| self.count_limit(refusal))
+    }
+
+    /// Counts a refusal by a limit that the state machine does not check.
+    pub(super) fn count_limit(&self, refusal: Refusal) -> Error {
+        if let Refusal::Limit { name, .. } = &refusal {
+            self.state.counts.state_limit(name);
+        }
+        refusal.into()
+    }
+
     /// Lists policies. Those beyond the response size limit are returned without their statements.
     pub(super) async fn list_policies(
         &self,
@@ -75,21 +136,13 @@ impl AdminOperations {
     ) -> Result<v1::ListPoliciesResponse, Error> {
         let tenant = parse("tenant", &request.tenant)?;
         let reader = self.read_existing_tenant(caller, AdminAction::ListPolicies, &tenant).await?;
-        let mut clients: BTreeMap<PolicyName, Vec<Attachment>> = BTreeMap::new();
-        for (attachment, policy) in query::attachments(&reader, &tenant, None)? {
-            clients.entry(policy).or_default().push(attachment);
-        }
-        let listed = |policy: Policy| {
-            let clients = clients.remove(&policy.name).unwrap_or_default();
-            Listed {
-                policy: Some(to_policy(&tenant, &policy)),
-                clients: clients.iter().take(ATTACHMENTS_LISTED_MAX).map(Into::into).collect(),
-                clients_count: u32::try_from(clients.len()).unwrap_or(u32::MAX),
-            }
-        };
-        let mut policies: Vec<_> = query::policies(&reader, &tenant)?.into_iter().map(listed).collect();
-        omit_texts(&mut policies);
-        Ok(v1::ListPoliciesResponse { policies, revision: reader.applied() })
+        self.policy_turn(&tenant)
+            .await
+            .run(move || {
+                let policies = list(&reader, &tenant)?;
+                Ok(v1::ListPoliciesResponse { policies, revision: reader.applied() })
+            })
+            .await
     }
 
     /// Returns a policy with all its attachments.
@@ -133,6 +186,7 @@ impl AdminOperations {
     ) -> Result<v1::ChangeResponse, Error> {
         let PolicyOperation { action, tenant, operation, lints } = PolicyOperation::parse(change)?;
         let permit = self.access.permit_in(caller, action, &tenant)?;
+        self.check_label_policies(permit, &tenant, &operation).await?;
         // Limits that replace the last statements in force turn off authorization.
         let mut may_open = false;
         if let Operation::ApplyPolicy { policy, .. } = &operation {
@@ -144,14 +198,19 @@ impl AdminOperations {
         }
         let revision = self.change_idempotently(permit, operation).await?.revision.0;
         let check = async {
+            let turn = self.policy_turn(&tenant).await;
             let reader = self.read(permit).await?;
-            if may_open && !query::are_policies_in_force(&reader, &tenant)? {
-                return Ok(Some(format!(
-                    "the attached policies of tenant {tenant} have only limits left, so every client may \
-                     publish and subscribe to every topic; the audit log shows the replaced statements"
-                )));
-            }
-            Ok::<_, Error>(warnings::of_policies(&reader, &tenant)?)
+            let tenant = tenant.clone();
+            turn.run(move || {
+                if may_open && !query::are_policies_in_force(&reader, &tenant)? {
+                    return Ok(Some(format!(
+                        "the attached policies of tenant {tenant} have only limits left, so every client may \
+                         publish and subscribe to every topic; the audit log shows the replaced statements"
+                    )));
+                }
+                Ok(warnings::of_policies(&reader, &tenant)?)
+            })
+            .await
         };
         // The change is committed, so a failed check must not fail the request.
         let warning = check.await.unwrap_or_else(|error| {

@@ -3,17 +3,15 @@
 use std::collections::BTreeMap;
 
 use revoq_api::{AuthenticatedCaller, PolicyChange, PolicyEffect, PolicyPreview};
-use revoq_credentials::policy::{ClientLimits, TenantPolicies, Value};
-use revoq_credentials::{
-    CompiledPolicyRules, DeviceName, Labels, Policy, PolicyName, State, Subject, TenantName,
-};
+use revoq_credentials::policy::ClientLimits;
+use revoq_credentials::{DeviceName, Labels, PolicyName, State, TenantName};
 use revoq_proto::v1;
 use revoq_replica::Error;
-use revoq_replica::blocking::run_blocking;
 use revoq_rows::{ReadError, Reader};
 use revoq_state::query;
 
 use super::PolicyOperation;
+use super::versions::{PolicyVersions, policies_of};
 use crate::admin::AdminOperations;
 use crate::admin::cluster::warnings;
 use crate::admin::proposed_state::ProposedState;
@@ -33,10 +31,12 @@ impl AdminOperations {
     ) -> Result<PolicyPreview, Error> {
         let PolicyOperation { action, tenant, operation, lints } = PolicyOperation::parse(change)?;
         let permit = self.access.permit_in(caller, action, &tenant)?;
+        self.check_label_policies(permit, &tenant, &operation).await?;
+        let turn = self.policy_turn(&tenant).await;
         let reader = self.read(permit).await?;
         let applied = self.dry_run_operation(&reader, permit, operation)?;
         applied.result?;
-        run_blocking(move || {
+        turn.run(move || {
             let proposed = ProposedState::new(&reader, applied.writes);
             let warnings = warnings::of_policies(&proposed, &tenant)?.into_iter().chain(lints).collect();
             Ok(PolicyPreview { warnings, ..compare(&reader, &proposed, &tenant)? })
@@ -63,8 +63,8 @@ fn compare(
     proposed: &dyn Reader,
     tenant: &TenantName,
 ) -> Result<PolicyPreview, ReadError> {
-    let states = [&query::policies_in_force(current, tenant)?, &query::policies_in_force(proposed, tenant)?];
-    let mut comparison = PolicyComparison { states, known: BTreeMap::new() };
+    let versions = PolicyVersions::read(current, proposed, tenant)?;
+    let mut comparison = PolicyComparison { versions: &versions, known: BTreeMap::new() };
     let mut preview = PolicyPreview::default();
     let mut next = None;
     if query::settings(current)?.admits_anonymous() {
@@ -82,6 +82,7 @@ fn compare(
                 preview.devices.push((effect, device.name));
             }
         }
+        comparison.forget_if_large();
         preview.devices.sort();
         preview.devices.truncate(DEVICES_LISTED_MAX);
         next = page.next;
@@ -94,52 +95,26 @@ fn compare(
 
 /// A tenant's policies before and after a change.
 struct PolicyComparison<'a> {
-    states: [&'a TenantPolicies; 2],
+    versions: &'a PolicyVersions,
     /// The effect by whether the client is anonymous and by its policies, which most devices share.
     known: BTreeMap<(bool, [Vec<&'a PolicyName>; 2]), Option<PolicyEffect>>,
 }
 
 impl PolicyComparison<'_> {
     fn effect_on(&mut self, device: Option<&DeviceName>, labels: &Labels) -> Option<PolicyEffect> {
-        let policies: [Vec<_>; 2] =
-            self.states.map(|state| state.of(device, labels).into_iter().map(|(_, policy)| policy).collect());
+        let versions = self.versions;
+        let policies = [&versions.before, &versions.after].map(|state| policies_of(state, device, labels));
         let names = policies.each_ref().map(|all| all.iter().map(|&policy| &policy.name).collect());
-        let [before, after] = [0, 1].map(|n| self.states[n].are_in_force().then_some(&policies[n][..]));
         *self.known.entry((device.is_none(), names)).or_insert_with(|| {
             let [old, new] = policies.each_ref().map(|all| ClientLimits::of(all.iter().copied()));
-            effect(device, before, after).or((old != new).then_some(PolicyEffect::Changed))
+            versions.effect(device, labels, labels).or((old != new).then_some(PolicyEffect::Changed))
         })
     }
-}
 
-/// Compares a client's policies. `None` means that the tenant has none in force.
-pub(crate) fn effect(
-    device: Option<&DeviceName>,
-    before: Option<&[&Policy]>,
-    after: Option<&[&Policy]>,
-) -> Option<PolicyEffect> {
-    let may_connect = |policies: &[&Policy]| may_connect(device, policies);
-    match (before.is_none_or(may_connect), after.is_none_or(may_connect)) {
-        _ if before == after => None,
-        _ if after.is_none() => Some(PolicyEffect::Unrestricted),
-        (true, false) => Some(PolicyEffect::LockedOut),
-        (false, true) => Some(PolicyEffect::Admitted),
-        _ => Some(PolicyEffect::Changed),
+    /// Each device can have another combination of policies.
+    fn forget_if_large(&mut self) {
+        if self.known.len() > DEVICES_PER_PAGE {
+            self.known.clear();
+        }
     }
-}
-
-/// `connect` has no topic, so the decision depends only on whether the client has a device.
-fn may_connect(device: Option<&DeviceName>, policies: &[&Policy]) -> bool {
-    let anyone = Subject {
-        device: device.map(DeviceName::as_str).into(),
-        client_id: Value::Unset,
-        username: Value::Unset,
-        tenant: Value::Unset,
-        labels: &Labels::new(),
-        certificate_name: Value::Unset,
-        certificate_uri: Value::Unset,
-    };
-    CompiledPolicyRules::compile(policies.iter().flat_map(|policy| policy.statements()), &anyone)
-        .connect()
-        .allowed
 }

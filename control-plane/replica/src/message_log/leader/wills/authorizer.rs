@@ -25,6 +25,8 @@ pub(super) struct WillAuthorizer<'a> {
     admissions: AdmissionEvaluator<'a>,
     /// All policies of the tenants in which an author was deleted.
     policies: BTreeMap<TenantName, TenantPolicies>,
+    /// The policies of the other authors, so that each is read and compiled once.
+    of_authors: BTreeMap<TenantName, TenantPolicies>,
 }
 
 /// The author of a will, as far as the credential state still knows it.
@@ -48,6 +50,7 @@ impl<'a> WillAuthorizer<'a> {
             now,
             admissions: AdmissionEvaluator::new(state)?,
             policies: BTreeMap::new(),
+            of_authors: BTreeMap::new(),
         })
     }
 
@@ -122,7 +125,9 @@ impl<'a> WillAuthorizer<'a> {
             None => Some(Labels::new()),
         };
         if let Some(labels) = labels {
-            return query::policies_of_client(self.state, tenant, device, &labels);
+            let known = self.of_authors.entry(tenant.clone()).or_default();
+            query::add_policies_of_client(known, self.state, tenant, device, &labels)?;
+            return Ok(known.clone());
         }
         // A deleted device may have had any label.
         Ok(match self.policies.entry(tenant.clone()) {
@@ -221,10 +226,6 @@ impl<'a> ResolvedWillAuthor<'a> {
             certificate_name: details.common_name.as_deref().into(),
             certificate_uri: details.uri.as_deref().into(),
         };
-        let of_client = policies.of(self.device.as_ref(), &details.labels);
-        Ok(Some(CompiledPolicyRules::compile(
-            of_client.iter().flat_map(|(_, policy)| policy.statements()),
-            &subject,
-        )))
+        Ok(Some(policies.rules(self.device.as_ref(), &details.labels, &subject)))
     }
 }
