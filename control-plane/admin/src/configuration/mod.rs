@@ -20,6 +20,11 @@ use toml::de::DeTable;
 
 use values::{Source, Table};
 
+/// The number of keys, values, punctuation marks, comments and line breaks in a file of `revoqctl apply`.
+///
+/// The parser holds about 50 bytes for each, however short it is.
+const TOKENS_MAX: usize = 2_000_000; // limit: lists
+
 /// Resolves `{ file = "PATH" }` and `{ env = "NAME" }`. An error is a message without the content.
 pub trait References {
     /// Reads a file.
@@ -86,6 +91,12 @@ fn is_yaml(text: &str) -> bool {
 /// # Errors
 /// Every problem, in the order of the file. Each starts with its line, unless it concerns the whole file.
 pub fn parse(text: &str, references: &dyn References) -> Result<ConfigurationFile, Vec<String>> {
+    if toml_parser::Source::new(text).lex().nth(TOKENS_MAX).is_some() {
+        return Err(vec![format!(
+            "the file has more than {TOKENS_MAX} keys, values, punctuation marks, comments and line breaks; \
+             remove comments, or split it by tenant"
+        )]);
+    }
     // This explains syntax errors without quoting the line.
     let root = DeTable::parse(text).map_err(|error| {
         let problem = input::toml::<toml::Table>(text).err().unwrap_or_else(|| error.message().to_owned());

@@ -13,6 +13,7 @@ impl References for Fixed {
         match path {
             "windows" => Ok(format!("\u{feff}{SECRET}\r\n").into()),
             "two" => Ok(format!("user\n{SECRET}\n").into()),
+            "comments" => Ok(format!("allow connect\n#{}", "x".repeat((1 << 20) - 15)).into()),
             "empty" => Ok("\n".into()),
             "ca" => {
                 Ok(rcgen::generate_simple_self_signed(["ca".to_owned()]).expect("signed").cert.der().to_vec())
@@ -156,4 +157,31 @@ fn only_the_tenants_and_settings_of_the_file_are_pruned() {
         let removals = plan::removals(&parse(text, &Fixed).expect("valid"), existing.collect());
         assert_eq!(Vec::from_iter(removals.iter().map(|entry| subject(&entry.declaration))), [expected]);
     }
+}
+
+#[test]
+fn a_file_with_too_many_comments_is_refused_before_it_is_parsed() {
+    // Each line is two tokens.
+    let with_comments = |lines| format!("[tenants.a]\n{}", "#\n".repeat(lines));
+    assert!(parse(&with_comments(TOKENS_MAX / 2 - 10), &Fixed).is_ok());
+    for lines in [TOKENS_MAX / 2, 5 * TOKENS_MAX] {
+        let text = with_comments(lines);
+        let used = allocation_counter::measure(|| assert!(problems(&text).contains("remove comments")));
+        assert!(used.bytes_total < 1_024, "{used:?}");
+    }
+}
+
+#[test]
+fn references_are_not_read_beyond_their_total_size() {
+    let with_references = |count| -> String {
+        (0..count).map(|n| format!("[tenants.a.policies.p{n}]\ntext = {{ file = 'comments' }}\n")).collect()
+    };
+    let most = values::REFERENCED_BYTES_MAX >> 20;
+    assert_eq!(parse(&with_references(most), &Fixed).err(), None);
+    let [few, many] = [most + 1, 10 * most].map(|count| {
+        let text = with_references(count);
+        allocation_counter::measure(|| assert_eq!(problems(&text).matches("more than 16 MiB").count(), 1))
+            .bytes_total
+    });
+    assert!(many < few + (1 << 20), "{few} and {many}");
 }

@@ -1,6 +1,6 @@
 //! Reads TOML values with their lines, and collects every problem. No message repeats a secret.
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Display;
 use std::str::FromStr;
@@ -14,18 +14,22 @@ use super::{Entry, References};
 
 const REFERENCE: &str = "{ file = \"PATH\" } or { env = \"NAME\" }";
 
+/// The total size of the files and variables that a file of `revoqctl apply` refers to, counted at each reference.
+pub(super) const REFERENCED_BYTES_MAX: usize = 16 * 1_024 * 1_024; // limit: lists
+
 /// The file, and the problems found so far.
 pub(super) struct Source<'a> {
     text: &'a str,
     line_starts: Vec<usize>,
     references: &'a dyn References,
+    referenced_bytes: Cell<usize>,
     problems: RefCell<Vec<(usize, String)>>,
 }
 
 impl<'a> Source<'a> {
     pub(super) fn new(text: &'a str, references: &'a dyn References) -> Source<'a> {
         let line_starts = text.match_indices('\n').map(|(at, _)| at + 1).collect();
-        Source { text, line_starts, references, problems: RefCell::default() }
+        Source { text, line_starts, references, referenced_bytes: Cell::new(0), problems: RefCell::default() }
     }
 
     pub(super) fn take_problems(&self) -> Vec<String> {
@@ -276,17 +280,28 @@ impl<'a> Value<'a> {
     }
 
     fn dereference(self) -> Option<Vec<u8>> {
-        let references = self.source.references;
+        let Source { references, referenced_bytes, .. } = self.source;
+        if referenced_bytes.get() > REFERENCED_BYTES_MAX {
+            // The reference that exceeded the limit has the problem.
+            return None;
+        }
         let (kind, name) = match self.table()?.values[..] {
             [only] => (only.key, only.value.as_str()),
             _ => ("", None),
         };
-        self.check(match (kind, name) {
+        let content = self.check(match (kind, name) {
             ("file", Some(path)) => references.file(path),
             ("env", Some(name)) => {
                 references.variable(name).ok_or_else(|| format!("the variable {name} is not set"))
             }
             _ => Err(format!("give either {REFERENCE}")),
+        })?;
+        referenced_bytes.update(|bytes| bytes + content.len());
+        self.check(if referenced_bytes.get() > REFERENCED_BYTES_MAX {
+            let limit = REFERENCED_BYTES_MAX >> 20;
+            Err(format!("the references add up to more than {limit} MiB; split the file by tenant"))
+        } else {
+            Ok(content)
         })
     }
 }
