@@ -11,6 +11,7 @@ use revoq_state::recovery::reports;
 use revoq_state::revocation::crl::*;
 use revoq_state::*;
 
+use crate::costs::{cost, rows_read};
 use crate::support::{REVOKE, START, TestControlPlane, authority, authority_selector, certificate, name};
 
 struct Ca {
@@ -570,4 +571,75 @@ fn a_lost_registration_restores_its_chain_in_any_order_unless_a_device_made_it_u
         let operations = replay::lost_intermediates(&survivor.0.store, &action).expect("reads");
         assert_eq!(operations.len(), restored, "first use: {is_first_use}, trusted: {trusts_root}");
     }
+}
+
+/// The rows that the import of a list reads, in its plans and in its commands.
+fn import_cost(site: &mut Site, ca: &Ca, entries: &[(u8, RevocationReason)]) -> usize {
+    site.step("plant", CrlStep::Configure { config: config(ca) });
+    let mut import = CrlImport::new(&tenant(), &name("plant"), list(ca, 1, None, entries));
+    let mut rows = 0;
+    let mut report = None;
+    while report.is_none() {
+        rows += rows_read(&site.0, |reader| report = import.plan(reader).expect("plans"));
+        while let Some(operation) = import.poll_operation() {
+            rows += cost(&site.0, operation.clone());
+            import.handle_result(site.0.run_unchecked(operation)).expect("continues");
+        }
+    }
+    rows
+}
+
+#[test]
+fn an_import_does_not_compare_each_entry_with_each_certificate() {
+    let ca = Ca::new("Plant", 127, None);
+    let of = |certificates: u8, entries: u8| {
+        let mut site = Site::new();
+        site.trust("plant", &ca.der);
+        for serial in 1..=certificates {
+            let registration = site.plan_registration(&ca.leaf(serial), &[]).expect("plans");
+            site.0.run_unchecked(registration).expect("registers");
+        }
+        import_cost(&mut site, &ca, &Vec::from_iter((1..=entries).map(|serial| (serial, KeyCompromise))))
+    };
+    let few = of(12, 12);
+    assert_eq!(of(120, 12), few, "certificates that are not listed");
+    assert!(of(12, 120) <= few + 10, "entries without a certificate");
+    assert!(of(120, 120) <= 10 * few);
+}
+
+#[test]
+fn an_import_reads_rows_in_proportion_to_the_issuers_that_it_holds() {
+    let root = Ca::new("Root", 127, None);
+    let [few, many] = [6, 60].map(|count| {
+        let mut site = Site::new();
+        site.trust("root", &root.der);
+        for serial in 1..=count {
+            let line = Ca::new(&format!("Line {serial}"), serial, Some(&root));
+            let registration = site.plan_registration(&line.leaf(1), &[&line]).expect("plans");
+            site.0.run_unchecked(registration).expect("registers");
+        }
+        import_cost(&mut site, &root, &Vec::from_iter((1..=count).map(|serial| (serial, CertificateHold))))
+    });
+    assert!(many <= 10 * few, "{few} and {many}");
+}
+
+#[test]
+fn the_keys_of_a_ca_are_related_once_for_all_of_its_sources() {
+    let cas = Vec::from_iter((1..=4).map(|serial| Ca::new("Plant", serial, None)));
+    let [few, many] = [3, 30].map(|sources| {
+        let mut site = Site::new();
+        for (number, ca) in cas.iter().enumerate() {
+            site.trust(&format!("plant-{number}"), &ca.der);
+        }
+        let follow = |number| {
+            CrlStep::Configure { config: config(&cas[0]) }.on(&tenant(), &name(&format!("s{number}")))
+        };
+        for number in 0..sources {
+            site.0.run_unchecked(follow(number)).expect("adds");
+        }
+        let before = x509::signature_checks();
+        let rows = cost(&site.0, follow(sources));
+        (x509::signature_checks() - before, rows)
+    });
+    assert!(few.0 > 0 && many.0 == few.0 && many.1 <= 10 * few.1, "{few:?} and {many:?}");
 }

@@ -6,7 +6,7 @@ use revoq_rows::{ReadError, decode_row};
 
 use crate::lifecycle::authorities::links;
 use crate::lifecycle::revocation::crls::{entries, issuers, sources, unseen};
-use crate::plan::authorities::KnownCas;
+use crate::plan::authorities::{KeySearch, KnownCas};
 use crate::revocation::crl::CrlSource;
 use crate::revocation::query::crls;
 use crate::transaction::CommandTransaction;
@@ -60,7 +60,11 @@ pub(super) fn source(
 ) -> Result<(), ReadError> {
     let mut source: CrlSource = decode_row(key, row)?;
     let all = crls::sources(transaction, Some(&source.tenant))?;
-    KnownCas::new(transaction, &source.tenant, &all)?.add_other_keys(transaction, &mut source)?;
+    KnownCas::new(transaction, &source.tenant, &all)?.add_other_keys(
+        transaction,
+        &mut source,
+        &mut KeySearch::default(),
+    )?;
     source.start_rematch(transaction.revision);
     sources::save(transaction, &source)?;
     sources::index(transaction, &source)?;

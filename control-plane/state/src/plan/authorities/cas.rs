@@ -1,6 +1,6 @@
 //! Relates the keys of a CA. A CA is a name below one trust anchor, and may have several keys.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 
 use revoq_credentials::x509::SignatureCheck;
@@ -12,6 +12,17 @@ use crate::revocation::crl::CrlSource;
 use crate::revocation::query::crls;
 
 type Certificates = Vec<Rc<PathCertificate>>;
+
+/// The certificates with a name, which remember the signatures that were checked.
+type ByName = BTreeMap<[Fingerprint; 2], Certificates>;
+
+/// What [`KnownCas::add_other_keys`] has found for earlier sources. It is valid while no CA certificate is stored.
+#[derive(Default)]
+pub(crate) struct KeySearch {
+    named: ByName,
+    /// Each DER certificate with all of its possible issuers.
+    above: BTreeMap<Vec<u8>, Certificates>,
+}
 
 /// The CA certificates that a tenant knows. `apply` depends on the results.
 pub(crate) struct KnownCas {
@@ -52,11 +63,14 @@ impl KnownCas {
         &self,
         reader: &dyn Reader,
         source: &mut CrlSource,
+        KeySearch { named, above }: &mut KeySearch,
     ) -> Result<bool, ReadError> {
         let name = x509::name_id(&source.issuer_name);
         let mut is_changed = false;
-        let mut own = self.named(reader, [name, Fingerprint::of(&source.issuer_name)])?;
-        own.extend(parsed([&source.config.issuer]));
+        let mut own = self.named(reader, named, [name, Fingerprint::of(&source.issuer_name)])?;
+        if own.iter().all(|ca| ca.der() != source.config.issuer) {
+            own.extend(parsed([&source.config.issuer]));
+        }
         let mut others: Vec<_> =
             own.extract_if(.., |ca| *ca.outline().public_key != *source.issuer_key).collect();
         others.retain(|ca| source.keys().all(|key| *key != *ca.outline().public_key));
@@ -65,13 +79,21 @@ impl KnownCas {
         }
         // Devices supply intermediates too. An unverified one must not gain the power to revoke.
         let mut anchors =
-            self.ascend(reader, own, |ca| self.trusted.contains(ca) || self.followed.contains(ca))?;
+            self.ascend(reader, named, own, |ca| self.trusted.contains(ca) || self.followed.contains(ca))?;
         anchors.retain(|ca| {
             self.trusted.contains(ca) || (self.followed.contains(ca) && ca.outline().subject != name)
         });
+        if anchors.is_empty() {
+            return Ok(false);
+        }
         for other in others {
-            let above = self.ascend(reader, vec![Rc::clone(&other)], |_| true)?;
-            if above.iter().any(|ca| anchors.iter().any(|anchor| anchor.has_subject_of(ca))) {
+            if !above.contains_key(other.der()) {
+                above.insert(
+                    other.der().to_vec(),
+                    self.ascend(reader, named, vec![Rc::clone(&other)], |_| true)?,
+                );
+            }
+            if above[other.der()].iter().any(|ca| anchors.iter().any(|anchor| anchor.has_subject_of(ca))) {
                 is_changed |=
                     source.coverage_mut().other_keys.insert(other.outline().public_key.to_vec().into());
             }
@@ -81,7 +103,8 @@ impl KnownCas {
 
     /// Whether verified signatures lead from a DER certificate to an authority.
     pub(crate) fn is_anchored(&self, reader: &dyn Reader, der: &[u8]) -> Result<bool, ReadError> {
-        Ok(self.ascend(reader, parsed([der]), |_| false)?.iter().any(|ca| self.trusted.contains(ca)))
+        let above = self.ascend(reader, &mut ByName::new(), parsed([der]), |_| false)?;
+        Ok(above.iter().any(|ca| self.trusted.contains(ca)))
     }
 
     /// Appends all issuers. An unverifiable signature counts only for the certificates that `accepts_doubt`
@@ -89,6 +112,7 @@ impl KnownCas {
     fn ascend(
         &self,
         reader: &dyn Reader,
+        named: &mut ByName,
         mut found: Certificates,
         accepts_doubt: impl Fn(&Rc<PathCertificate>) -> bool,
     ) -> Result<Certificates, ReadError> {
@@ -98,7 +122,7 @@ impl KnownCas {
             if !x509::parse(certificate.der()).is_ok_and(|parsed| parsed.is_ca) {
                 continue;
             }
-            for issuer in self.named(reader, certificate.outline().issuer_hashes())? {
+            for issuer in self.named(reader, named, certificate.outline().issuer_hashes())? {
                 let is_issuer = || match certificate.check_signature(&issuer.outline().public_key) {
                     SignatureCheck::Valid => true,
                     SignatureCheck::Unverifiable => accepts_doubt(&certificate),
@@ -112,11 +136,20 @@ impl KnownCas {
         Ok(found)
     }
 
-    fn named(&self, reader: &dyn Reader, hashes: [Fingerprint; 2]) -> Result<Certificates, ReadError> {
+    fn named(
+        &self,
+        reader: &dyn Reader,
+        known: &mut ByName,
+        hashes: [Fingerprint; 2],
+    ) -> Result<Certificates, ReadError> {
+        if let Some(found) = known.get(&hashes) {
+            return Ok(found.clone());
+        }
         let mut found = parsed(intermediates::registered_with_subject(reader, &self.tenant, hashes)?);
         found.extend(parsed(crls::announced(reader, &self.tenant, Some(&hashes[0]))?));
         let given = self.trusted.iter().chain(&self.followed).chain(&self.offered);
         found.extend(given.filter(|ca| ca.outline().subject == hashes[0]).cloned());
+        known.insert(hashes, found.clone());
         Ok(found)
     }
 }

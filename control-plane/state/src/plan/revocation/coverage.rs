@@ -8,7 +8,7 @@ use revoq_rows::{ReadError, Reader};
 
 use crate::certificates;
 use crate::error::Error;
-use crate::plan::authorities::{KnownCas, listable_issuers};
+use crate::plan::authorities::{KeySearch, KnownCas, listable_issuers};
 use crate::revocation::crl::{CrlSource, CrlSourceConfig, ListedSerial, RevocationList};
 use crate::revocation::query::crls;
 
@@ -103,7 +103,7 @@ pub fn import_warnings(
     source.full = Some(*list.header());
     source.coverage_mut().scope = scope;
     let cas = KnownCas::new(reader, tenant, &[&sources[..], std::slice::from_ref(&source)].concat())?;
-    cas.add_other_keys(reader, &mut source)?;
+    cas.add_other_keys(reader, &mut source, &mut KeySearch::default())?;
     let mut warnings: Vec<_> = unapplied_entries(reader, &source, list)?.into_iter().collect();
     for (above, _) in crls::entries_for(reader, tenant, &config.issuer)? {
         warnings.push(format!(

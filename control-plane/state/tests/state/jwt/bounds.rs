@@ -63,3 +63,46 @@ fn the_repair_removes_the_remaining_rows_of_a_deleted_tenant() {
         assert_eq!(count(&plane, b"j"), 0);
     }
 }
+
+#[test]
+fn a_token_reads_the_same_rows_however_many_ids_are_revoked() {
+    let [few, many] = [100, 1_000].map(|count| {
+        let mut plane = migrated(plane());
+        let tenant = TenantName::default();
+        (0..count).for_each(|id: u32| revoke_in_store(&mut plane, &tenant, &format!("other-{id}")));
+        let open = |sealed: &[u8]| Some(SealingKeyId::split(sealed).1.to_vec());
+        crate::costs::rows_read(&plane, |reader| {
+            let verdict =
+                query::jwt::evaluate(reader, &tenant, token(&json!({})).as_bytes(), plane.time, &open);
+            verdict.expect("reads").expect("accepted");
+        })
+    });
+    assert_eq!(few, many);
+}
+
+#[test]
+fn a_token_reads_each_issuer_once_and_tries_each_key_of_its_own_once() {
+    let [few, many] = [1, 10].map(|count: u8| {
+        let mut plane = TestControlPlane::new();
+        let tenant = TenantName::default();
+        let keys = Vec::from_iter((0..3 * count).map(|number| secret_key(&[number; 32])));
+        for number in 0..count {
+            let issuer = if number == 0 { config().issuer } else { format!("other-{number}") };
+            let create =
+                JwtStep::Create { config: JwtIssuerConfig { issuer, ..config() }, keys: keys.clone() };
+            plane.run_unchecked(create.on(&tenant, &name(&format!("idp-{number}")))).expect("creates");
+        }
+        let opened = std::cell::Cell::new(0);
+        let open = |sealed: &[u8]| {
+            opened.update(|count| count + 1);
+            Some(SealingKeyId::split(sealed).1.to_vec())
+        };
+        let rows = crate::costs::rows_read(&plane, |reader| {
+            let verdict =
+                query::jwt::evaluate(reader, &tenant, token(&json!({})).as_bytes(), plane.time, &open);
+            verdict.expect("reads").expect_err("no key matches");
+        });
+        (rows, opened.get())
+    });
+    assert!(many.0 <= few.0 + 9 && many.1 <= 30, "{few:?} and {many:?}");
+}

@@ -11,7 +11,7 @@ use crate::compat::format_4::rules;
 use crate::error::Error;
 use crate::lifecycle::authorities::links;
 use crate::limits::ANNOUNCED_INTERMEDIATES_PER_TENANT_MAX;
-use crate::plan::authorities::KnownCas;
+use crate::plan::authorities::{KeySearch, KnownCas};
 use crate::revocation::crl::CrlSource;
 use crate::revocation::query::crls;
 use crate::transaction::{CommandTransaction, check_limit};
@@ -189,8 +189,9 @@ fn relate_keys(
         return Ok(());
     }
     let cas = KnownCas::new(transaction, tenant, &all)?.with(trusted, offered);
+    let mut search = KeySearch::default();
     for mut source in all {
-        if cas.add_other_keys(transaction, &mut source)? {
+        if cas.add_other_keys(transaction, &mut source, &mut search)? {
             source.start_rematch(transaction.revision);
             sources::save(transaction, &source)?;
         }
