@@ -71,7 +71,7 @@ enum BenchCommand {
     Persistent(persistent::PersistentArguments),
     /// Measure the CPU cost of `publisher_identity`: on against off, and off against another build.
     Publishers(publishers::PublishersArguments),
-    /// Measure one tenant's latency while another floods, with and without a rate quota.
+    /// Measure a quiet tenant beside each of the most expensive workloads of another, and beside one with a rate quota.
     Tenants(tenants::TenantsArguments),
     /// Compare the rate of a webhook with that of a persistent MQTT subscriber.
     Webhooks(webhooks::WebhooksArguments),

@@ -43,11 +43,37 @@ async fn a_message_flood_does_not_block_a_suspension() -> Result<()> {
 
 #[tokio::test]
 async fn the_tenants_benchmark_measures_every_phase() -> Result<()> {
-    let runs = bench("tenants", &words("--tenants 4 --fan-out 5 --quota 1000 --seconds 1")).await?;
+    let line = "--workloads quota --tenants 4 --fan-out 5 --quota 1000 --seconds 1 --stall-s 120";
+    let runs = bench("tenants", &words(line)).await?;
     for phase in ["quiet", "quota", "unlimited"] {
         ensure!(runs[0][format!("{phase}.samples")].as_f64() > Some(0.0), "{runs:?}");
     }
     ensure!(runs[0]["quiet.flood_deliveries_per_s"] == 0.0, "{runs:?}");
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_quiet_tenant_is_served_beside_every_workload_of_a_busy_one() -> Result<()> {
+    let runs = bench("tenants", &words("--scale 0.01 --fan-out 5 --seconds 0.1 --stall-s 120")).await?;
+    let run = &runs[0];
+    let in_message_log = words("repeated-filters retained-scans offline-groups offline-groups-empty");
+    let with_subscribers = words("shared-groups overlapping-filters flood");
+    let others = words(
+        "policy-filters policy-tests expanding-policy many-statements topic-aliases unfinished-packets",
+    );
+    for workload in [&in_message_log, &with_subscribers, &others].into_iter().flatten() {
+        let figure = |name: &str| run[format!("{workload}.{name}")].as_f64();
+        let mut positive = words("sent message_samples connect_samples suspension_samples busy_fence_ms");
+        if in_message_log.contains(workload) {
+            positive.extend(["accepted", "puback_samples", "resume_samples", "retained_samples"]);
+        }
+        if with_subscribers.contains(workload) {
+            positive.extend(["setup_accepted", "deliveries"]);
+        }
+        ensure!(figure("failures") == Some(0.0), "{workload}: {run:#}");
+        ensure!(positive.into_iter().all(|name| figure(name) > Some(0.0)), "{workload}: {run:#}");
+        ensure!(figure("idle_after_ms").and(figure("memory_growth_mib")).is_some(), "{workload}: {run:#}");
+    }
     Ok(())
 }
 

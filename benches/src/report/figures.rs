@@ -28,8 +28,13 @@ impl Figures {
 
     /// Summarizes a figure that the runs must have.
     pub(crate) fn summarize(runs: &[Figures], name: &str) -> MedianAndRange {
+        MedianAndRange::of(Figures::values(runs, name))
+    }
+
+    /// Returns a figure's value in each run that has it.
+    pub(crate) fn values(runs: &[Figures], name: &str) -> impl Iterator<Item = f64> {
         let all = runs.iter().flat_map(|run| &run.0);
-        MedianAndRange::of(all.filter(|(other, _)| other == name).map(|(_, value)| *value))
+        all.filter(move |(other, _)| other == name).map(|(_, value)| *value)
     }
 }
 
