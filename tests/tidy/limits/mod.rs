@@ -15,6 +15,15 @@
 //! | `shared` | All tenants, who are refused or lose data when it is used up | The protection, and `FILE.rs::TEST` |
 //!
 //! The test of a `shared` limit exhausts it as one tenant, and then uses it as another.
+//!
+//! Each `client` and `tenant` limit also has a row in `costs.txt`, which says how the work grows up to that limit.
+//!
+//! | Kind | The limit | Further columns |
+//! |---|---|---|
+//! | `test` | Bounds a loop | `FILE.rs::TEST`, which counts steps or allocations at n and at 10 n, for each limit that it meets there |
+//! | `flat` | Bounds no loop | The reason |
+//! | `time` | Is a duration | |
+//! | `untested` | Is older than the registry of costs. No row of this kind may be added | |
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -22,6 +31,9 @@ use super::conformance::has_test;
 use super::manual::page;
 use super::root;
 use super::sources::{read, tracked};
+
+/// The number of limits whose cost has no test yet. It may only decrease.
+const UNTESTED_COSTS: usize = 96;
 
 /// One registry, and where its limits are declared.
 struct Registry {
@@ -47,19 +59,24 @@ const REGISTRIES: [Registry; 2] = [
     },
 ];
 
-impl Registry {
-    /// The columns after the name, by name.
-    fn rows(&self) -> BTreeMap<String, Vec<String>> {
-        let text = read(&root().join("tests/tidy/limits").join(self.file));
-        let mut rows = BTreeMap::new();
-        for line in text.lines().filter(|line| !line.is_empty() && !line.starts_with('#')) {
-            let mut columns = line.split('|').map(|column| column.trim().to_owned());
-            let name = columns.next().expect("a line has a first column");
-            assert!(rows.insert(name, columns.collect()).is_none(), "{}: repeated: {line}", self.file);
-        }
-        rows
+/// Returns the columns after the name, by name.
+fn rows(file: &str) -> BTreeMap<String, Vec<String>> {
+    let text = read(&root().join("tests/tidy/limits").join(file));
+    let mut rows = BTreeMap::new();
+    for line in text.lines().filter(|line| !line.is_empty() && !line.starts_with('#')) {
+        let mut columns = line.split('|').map(|column| column.trim().to_owned());
+        let name = columns.next().expect("a line has a first column");
+        assert!(rows.insert(name, columns.collect()).is_none(), "{file}: repeated: {line}");
     }
+    rows
+}
 
+fn is_test(test: &str) -> bool {
+    let (file, name) = test.split_once("::").unwrap_or_default();
+    root().join(file).is_file() && has_test(&root().join(file), name)
+}
+
+impl Registry {
     fn keys(&self) -> BTreeSet<String> {
         let pages: Vec<_> = self.pages.iter().map(|name| page(name)).collect();
         let blocks = pages.iter().flat_map(|page| page.split("\n\n"));
@@ -103,7 +120,7 @@ fn has_semaphore_or_cache(code: &str) -> bool {
 fn each_limit_has_a_row_and_each_row_a_limit() {
     let mut faults = Vec::new();
     for registry in &REGISTRIES {
-        let rows = registry.rows();
+        let rows = rows(registry.file);
         let modules = registry.modules();
         let mut required = registry.keys();
         for (module, code) in &modules {
@@ -127,13 +144,9 @@ fn each_limit_has_a_row_and_each_row_a_limit() {
 
 #[test]
 fn each_limit_that_tenants_share_has_its_protection_and_test() {
-    let is_test = |test: &str| {
-        let (file, name) = test.split_once("::").unwrap_or_default();
-        root().join(file).is_file() && has_test(&root().join(file), name)
-    };
     let mut faults = Vec::new();
     for registry in &REGISTRIES {
-        for (name, columns) in registry.rows() {
+        for (name, columns) in rows(registry.file) {
             let fault = match columns.iter().map(String::as_str).collect::<Vec<_>>()[..] {
                 ["client" | "tenant" | "cluster"] => continue,
                 ["queue" | "cache" | "anonymous", reason] if !reason.is_empty() => continue,
@@ -145,4 +158,28 @@ fn each_limit_that_tenants_share_has_its_protection_and_test() {
         }
     }
     assert!(faults.is_empty(), "{}", faults.join("\n"));
+}
+
+#[test]
+fn each_limit_of_a_client_or_tenant_has_its_cost() {
+    let limits: BTreeMap<_, _> = REGISTRIES.iter().flat_map(|registry| rows(registry.file)).collect();
+    let costs = rows("costs.txt");
+    let needs_cost = |(name, columns): &(&String, &Vec<String>)| {
+        matches!(columns.first().map(String::as_str), Some("client" | "tenant")) && !costs.contains_key(*name)
+    };
+    let mut faults: Vec<_> =
+        limits.iter().filter(needs_cost).map(|(name, _)| format!("add a row for {name}")).collect();
+    let mut untested = 0;
+    for (name, columns) in &costs {
+        match columns.iter().map(String::as_str).collect::<Vec<_>>()[..] {
+            _ if !limits.contains_key(name) => faults.push(format!("there is no limit {name}")),
+            ["test", ref tests @ ..] if !tests.is_empty() && tests.iter().copied().all(is_test) => {}
+            ["flat", reason] if !reason.is_empty() => {}
+            ["time"] => {}
+            ["untested"] => untested += 1,
+            _ => faults.push(format!("{name} needs a kind, and its reason or tests that exist")),
+        }
+    }
+    assert!(faults.is_empty(), "costs.txt:\n{}", faults.join("\n"));
+    assert_eq!(untested, UNTESTED_COSTS, "a new limit needs a test, and a new test lowers UNTESTED_COSTS");
 }
