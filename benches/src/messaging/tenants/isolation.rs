@@ -29,6 +29,8 @@ const WAIT_MS_MAX: f64 = 1_000.0;
 const IDLE_CORES_MAX: f64 = 0.15;
 const IDLE_WINDOW: Duration = Duration::from_millis(500);
 const IDLE_TIMEOUT: Duration = Duration::from_secs(5);
+/// The servers keep freed memory, which would hide the growth in the next workload.
+const REUSE_GROWTH_MIB_MAX: f64 = 16.0;
 const SETUP_TIMEOUT: Duration = Duration::from_secs(120);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
@@ -62,9 +64,10 @@ pub(super) fn measure(
     let mut run = WorkloadRun { workload, cluster, arguments, figures, failures: 0, is_idle: false };
     let measured = on_probe_thread(run.measure());
     run.record(measured);
-    run.add("memory_growth_mib", memory.peak_mib());
+    let growth_mib = memory.peak_mib();
+    run.add("memory_growth_mib", growth_mib);
     run.add("failures", run.failures.into());
-    run.is_idle && run.failures == 0
+    run.is_idle && run.failures == 0 && growth_mib <= REUSE_GROWTH_MIB_MAX
 }
 
 struct WorkloadRun<'a> {
