@@ -183,5 +183,5 @@ fn references_are_not_read_beyond_their_total_size() {
         allocation_counter::measure(|| assert_eq!(problems(&text).matches("more than 16 MiB").count(), 1))
             .bytes_total
     });
-    assert!(many < few + (1 << 20), "{few} and {many}");
+    assert!(many < 2 * few, "{few} and {many}");
 }
