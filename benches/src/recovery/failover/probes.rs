@@ -216,7 +216,15 @@ impl Suspect {
         };
         let transition = |channel: Channel| {
             let request = request.clone();
-            async move { Ok(CredentialsClient::new(channel).transition(request).await?.into_inner().revision) }
+            async move {
+                match CredentialsClient::new(channel).transition(request).await {
+                    Ok(response) => Ok(response.into_inner().revision),
+                    // An earlier attempt whose response was lost may have suspended the certificate.
+                    Err(status) => revoq_proto::repeat::unchanged(&status)
+                        .map(|response| response.revision)
+                        .ok_or(status),
+                }
+            }
         };
         let fence = async {
             let change =
