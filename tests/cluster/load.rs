@@ -207,7 +207,7 @@ async fn messages_of_every_shape_and_qos_arrive_on_another_node_too() -> Result<
 #[tokio::test]
 async fn messages_handshakes_and_a_fleet_are_measured_over_quic() -> Result<()> {
     // The payload exceeds the window of a stream.
-    let size = "--clients 3 --payload 300000 --window 2 --warm-ms 5 --seconds 0.2 --pressures saturation";
+    let size = "--clients 3 --payload 300000 --window 2 --warm-ms 5 --seconds 1 --pressures saturation";
     let runs = bench("messages", &words(&format!("--transports quic {size}"))).await?;
     ensure!(runs.len() == 3 * 2, "shapes and QoS, only for Revoq: {}", runs.len());
     arrived_once_and_in_order(&runs.iter().collect::<Vec<_>>())?;
