@@ -8,12 +8,20 @@ use crate::Share;
 
 /// A job is charged at most this, because its thread may have been suspended while it ran.
 const CHARGE_MAX: Duration = Duration::from_millis(20);
+/// The least and the greatest factor by which the time of work other than [`Priority::Live`] is multiplied.
+const WEIGHT_MIN: usize = 4;
+const WEIGHT_MAX: usize = 256;
+/// The factor grows by one for this many live jobs of the tenant.
+const LIVE_JOBS_PER_WEIGHT: usize = 2;
 /// An empty lane keeps room for this many jobs.
 const IDLE_CAPACITY: usize = 1024;
 /// Idle lanes are not forgotten while there are fewer lanes than this.
 const PRUNE_AT_MIN: usize = 64;
 
-/// A kind of work. A busy lane of [`Priority::Live`] gets four times the CPU time of any other busy lane.
+/// A kind of work. A busy lane of [`Priority::Live`] gets at least four times the CPU time of any other busy lane.
+///
+/// A tenant's other lanes get less the more live jobs it has. A cheap wakeup can cause much live work, such as a write over
+/// QUIC and the client's response, which must not pile up.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Priority {
     /// Work for which a connected client is probably waiting.
@@ -56,12 +64,6 @@ struct LaneState<T> {
     jobs: VecDeque<T>,
     /// In weighted nanoseconds.
     usage: u64,
-}
-
-impl Priority {
-    fn weight(self) -> u32 {
-        if self == Priority::Live { 1 } else { 4 }
-    }
 }
 
 impl Lane {
@@ -123,9 +125,19 @@ impl<T> RunQueue<T> {
 
     /// Records the time that a job took.
     pub fn charge(&mut self, lane: Lane, time: Duration) {
+        let weight = self.weight(lane);
         if let Some(state) = self.lanes.get_mut(&lane) {
-            state.usage += u64::from((time.min(CHARGE_MAX) * lane.priority.weight()).subsec_nanos());
+            let weighted = u64::from(time.min(CHARGE_MAX).subsec_nanos()) * weight as u64;
+            state.usage += weighted.min(u64::from(CHARGE_MAX.subsec_nanos()) * WEIGHT_MIN as u64);
         }
+    }
+
+    fn weight(&self, lane: Lane) -> usize {
+        if lane.priority == Priority::Live {
+            return 1;
+        }
+        let live = self.lanes.get(&Lane { priority: Priority::Live, ..lane });
+        WEIGHT_MAX.min(WEIGHT_MIN + live.map_or(0, |live| live.jobs.len()) / LIVE_JOBS_PER_WEIGHT)
     }
 
     /// The lanes that have jobs.
@@ -204,6 +216,22 @@ mod tests {
             queue.push_back(lane("a", priority), MS);
             queue.push_back(lane("a", Priority::Live), MS);
             assert_eq!(run(&mut queue, 1_000 * MS, lane("a", priority)), 200 * MS);
+        }
+    }
+
+    #[test]
+    fn the_live_work_that_wakeups_cause_does_not_pile_up() {
+        let [live, bulk] = [Priority::Live, Priority::Bulk].map(|priority| lane("fleet", priority));
+        for wakeups in [1_000, 10_000] {
+            let mut queue = RunQueue::default();
+            (0..wakeups).for_each(|_| queue.push_back(bulk, MS / 100));
+            while let Some((lane, time)) = queue.pop() {
+                queue.charge(lane, time);
+                if lane == bulk {
+                    queue.push_back(live, 50 * time);
+                }
+                assert!(queue.lanes[&live].jobs.len() <= 100);
+            }
         }
     }
 
