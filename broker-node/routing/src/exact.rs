@@ -41,9 +41,7 @@ impl<T: Copy + Eq + Hash, O> ExactFilterTable<T, O> {
         Some(options)
     }
 
-    pub(crate) fn matches(&self, topic: &[u8], mut each: impl FnMut(T, &O)) {
-        if let Some(targets) = self.filters.get(topic) {
-            targets.iter().for_each(|(target, options)| each(*target, options));
-        }
+    pub(crate) fn get(&self, topic: &[u8]) -> Option<&FilterTargets<T, O>> {
+        self.filters.get(topic)
     }
 }

@@ -129,6 +129,12 @@ impl<T: Copy + Eq + Hash, O: Clone> SharedSubscriptions<T, O> {
         removed
     }
 
+    /// Whether finding the groups that match `topic` takes more than `steps_max` steps.
+    #[must_use]
+    pub fn exceeds(&self, topic: &Topic, steps_max: usize) -> bool {
+        self.len() > steps_max && self.table.matches_within(topic, steps_max, |_, ()| {}).is_none()
+    }
+
     /// Calls `each` with every member of every group that matches `topic`.
     pub fn matching_members(&self, topic: &Topic, mut each: impl FnMut(T)) {
         self.table.matches(topic, |index, ()| {

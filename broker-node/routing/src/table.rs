@@ -4,6 +4,7 @@ use revoq_mqtt::{Topic, TopicFilter};
 
 use crate::exact::ExactFilterTable;
 use crate::hash::HashSeeds;
+use crate::targets::FilterTargets;
 use crate::trie::FilterTrie;
 
 /// A subscription table that maps topic filters to targets `T` with options `O`.
@@ -64,9 +65,25 @@ impl<T: Copy + Eq + Hash, O: Clone> SubscriptionTable<T, O> {
     /// Filters that start with a wildcard do not match topics that start with `$` ([MQTT-4.7.2-1]).
     ///
     /// Returns the cost of the search: the number of levels of wildcard filters that it has visited.
-    pub fn matches(&self, topic: &Topic, mut each: impl FnMut(T, &O)) -> usize {
-        self.exact.matches(topic.as_bytes(), &mut each);
-        self.wildcard.matches(topic, each)
+    pub fn matches(&self, topic: &Topic, each: impl FnMut(T, &O)) -> usize {
+        self.matches_within(topic, usize::MAX, each).unwrap_or(usize::MAX)
+    }
+
+    /// Like [`matches`](Self::matches), but gives up and returns `None` before the subscriptions and the levels that it
+    /// has visited exceed `steps_max`.
+    pub fn matches_within(
+        &self,
+        topic: &Topic,
+        mut steps_max: usize,
+        mut each: impl FnMut(T, &O),
+    ) -> Option<usize> {
+        let mut visit = |targets: &FilterTargets<T, O>| {
+            steps_max = steps_max.checked_sub(1 + targets.as_slice().len())?;
+            targets.iter().for_each(|(target, options)| each(*target, options));
+            Some(())
+        };
+        self.exact.get(topic.as_bytes()).map_or(Some(()), &mut visit)?;
+        self.wildcard.matches(topic, visit)
     }
 
     /// Returns the number of subscriptions, that is, of (filter, target) pairs.

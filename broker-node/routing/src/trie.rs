@@ -112,12 +112,13 @@ impl<T: Copy + Eq + Hash, O> FilterTrie<T, O> {
     }
 
     /// Visits every path that matches the topic, literal levels first. Unvisited `+` branches go on an
-    /// explicit stack. Returns the number of nodes visited.
-    pub(crate) fn matches(&self, topic: &Topic, mut each: impl FnMut(T, &O)) -> usize {
+    /// explicit stack. Returns the number of nodes visited, or `None` as soon as `each` does.
+    pub(crate) fn matches(
+        &self,
+        topic: &Topic,
+        mut each: impl FnMut(&FilterTargets<T, O>) -> Option<()>,
+    ) -> Option<usize> {
         let name = topic.as_bytes();
-        let mut each = |targets: &FilterTargets<T, O>| {
-            targets.iter().for_each(|(target, options)| each(*target, options));
-        };
         let hidden = topic.is_reserved();
         let mut stack: Vec<(u32, Option<usize>)> = Vec::new();
         let mut current = Some((ROOT, Some(0)));
@@ -127,10 +128,10 @@ impl<T: Copy + Eq + Hash, O> FilterTrie<T, O> {
             let node = self.node(at);
             let wildcards_match = !(hidden && at == ROOT);
             if wildcards_match {
-                each(&node.multi);
+                each(&node.multi)?;
             }
             let Some(start) = level else {
-                each(&node.here);
+                each(&node.here)?;
                 current = stack.pop();
                 continue;
             };
@@ -145,7 +146,7 @@ impl<T: Copy + Eq + Hash, O> FilterTrie<T, O> {
                 (named, single) => named.or(single).or_else(|| stack.pop()),
             };
         }
-        visited
+        Some(visited)
     }
 
     fn node(&self, at: u32) -> &TrieNode<T, O> {

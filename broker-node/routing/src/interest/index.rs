@@ -118,11 +118,11 @@ impl<V> FilterIndex<V> {
         }
     }
 
-    /// Visits every value, and removes the filters for which `keep` returns false.
-    pub(crate) fn retain(&mut self, mut keep: impl FnMut(&mut V) -> bool) {
-        self.tenants.retain(|_, shapes| {
+    /// Visits every value, and removes the filters for which `keep` returns false. It also gets their tenant and shape.
+    pub(crate) fn retain(&mut self, mut keep: impl FnMut(u64, FilterShape, &mut V) -> bool) {
+        self.tenants.retain(|tenant, shapes| {
             shapes.retain_mut(|bucket| {
-                bucket.filters.retain(&mut keep);
+                bucket.filters.retain(|value| keep(*tenant, bucket.shape, value));
                 !bucket.filters.is_empty()
             });
             !shapes.is_empty()

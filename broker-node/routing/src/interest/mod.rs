@@ -17,6 +17,7 @@
 mod groups;
 mod index;
 mod notice;
+mod overlap;
 mod own;
 mod peers;
 mod sets;
@@ -26,6 +27,7 @@ mod split_map;
 pub use groups::{SharedGroup, SharedGroupMemberCounts};
 pub use index::{SHAPES_MAX, TENANTS_MAX};
 pub use notice::{InterestNotice, QosClasses};
+pub use overlap::GROUPS_PER_TOPIC_MAX;
 pub use own::OwnInterest;
 pub use peers::PeerInterest;
 pub use shape::{FilterKey, FilterShape};

@@ -6,6 +6,7 @@ use revoq_mqtt::{QoS, Topic};
 use super::groups::{GroupsById, SharedGroup, SharedGroupMemberCounts};
 use super::index::{FilterIndex, IndexPass};
 use super::notice::{InterestNotice, QosClasses, qos_class};
+use super::overlap::{GROUPS_PER_TOPIC_MAX, GroupOverlap};
 use super::own::QosCounts;
 use super::sets::{EMPTY, NodeSet, NodeSetPool};
 use super::shape::{FilterKey, FilterShape};
@@ -35,6 +36,7 @@ pub struct PeerInterest {
     filters: FilterIndex<u32>,
     sets: NodeSetPool,
     groups: FilterIndex<GroupsById>,
+    overlap: GroupOverlap,
     /// Nodes that receive every message of every tenant.
     receive_all: NodeSet,
     /// Indexed by node.
@@ -75,6 +77,7 @@ impl PeerInterest {
             filters: FilterIndex::new(keys),
             sets: NodeSetPool::new(keys),
             groups: FilterIndex::new(keys),
+            overlap: GroupOverlap::new(keys),
             receive_all: NodeSet::default(),
             peers: vec![PeerInterestState::default(); usize::from(u8::MAX) + 1],
             overflow: HashMap::with_hasher(keys.hasher()),
@@ -120,6 +123,12 @@ impl PeerInterest {
         [key, FilterKey::any(key.tenant)].into_iter().find_map(|key| self.groups.get(key)?.get(&id))
     }
 
+    /// Returns the number of new groups that a tenant may add within [`GROUPS_PER_TOPIC_MAX`], whatever their filters.
+    #[must_use]
+    pub fn room_for_groups(&self, tenant: u64) -> usize {
+        GROUPS_PER_TOPIC_MAX.saturating_sub(self.overlap.of(tenant))
+    }
+
     /// Returns whether `node` is an owner of any group.
     #[must_use]
     pub fn has_groups(&self, node: u8) -> bool {
@@ -144,7 +153,7 @@ impl PeerInterest {
     pub fn begin_resync(&mut self, node: u8) {
         self.remove_filters(node);
         if self.has_groups(node) {
-            self.groups.retain(|groups| {
+            self.groups.retain(|_, _, groups| {
                 groups.values_mut().for_each(|group| group.mark_stale(node));
                 true
             });
@@ -250,12 +259,14 @@ impl PeerInterest {
             None => any,
         };
         let Some(groups) = self.groups.entry(key) else { return false };
+        let before = groups.len();
         let group = groups.entry(id).or_insert_with(|| SharedGroup::new(id));
         group.set(node, members.into());
         *count = *count + usize::from(members > 0) - usize::from(was_owner);
         if group.is_empty() {
             groups.remove(&id);
         }
+        self.overlap.resize(key.tenant, key.shape, before, groups.len());
         if groups.is_empty() {
             self.groups.remove(key);
         }
@@ -268,7 +279,8 @@ impl PeerInterest {
             return;
         }
         let count = &mut self.peers[usize::from(node)].groups;
-        self.groups.retain(|groups| {
+        self.groups.retain(|tenant, shape, groups| {
+            let before = groups.len();
             groups.retain(|_, group| {
                 if group.has(node) && leaves(group) {
                     group.set(node, SharedGroupMemberCounts::NONE);
@@ -276,6 +288,7 @@ impl PeerInterest {
                 }
                 !group.is_empty()
             });
+            self.overlap.resize(tenant, shape, before, groups.len());
             !groups.is_empty()
         });
     }

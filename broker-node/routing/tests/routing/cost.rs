@@ -2,8 +2,8 @@
 
 use revoq_mqtt::{QoS, Topic, TopicFilter};
 use revoq_routing::{
-    MemberSelectionInput, OwnInterest, PeerInterest, QosClasses, SharedSubscriptionStrategy,
-    SharedSubscriptions, SubscriptionTable, stable_hash,
+    GROUPS_PER_TOPIC_MAX, MemberSelectionInput, OwnInterest, PeerInterest, QosClasses,
+    SharedSubscriptionStrategy, SharedSubscriptions, SubscriptionTable, stable_hash,
 };
 
 use crate::{filter, keys};
@@ -107,4 +107,43 @@ fn announcing_groups_allocates_linearly_and_finding_one_not_at_all() {
         announced.count_total
     };
     assert!(allocations(10_000) <= 11 * allocations(1_000));
+}
+
+#[test]
+fn a_search_gives_up_after_its_steps_however_many_subscriptions_match() {
+    for count in [1_000, 10_000] {
+        let mut table = SubscriptionTable::new(keys());
+        for n in 0..count {
+            let levels = (0..14).map(|level| if n >> level & 1 == 1 { "+" } else { "a" });
+            table.subscribe(&filter(&Vec::from_iter(levels).join("/")), n, ());
+        }
+        let topic = topic(&["a"; 14].join("/"));
+        let mut found = 0;
+        assert_eq!(table.matches_within(&topic, 100, |_, ()| found += 1), None);
+        assert!(found <= 100);
+        assert!(table.matches_within(&topic, 20 * count, |_, ()| {}).is_some());
+    }
+}
+
+#[test]
+fn only_groups_that_can_match_one_topic_count_towards_their_limit() {
+    for devices in [1_000, 10_000] {
+        let mut own = OwnInterest::new(keys());
+        let mut peers = PeerInterest::new(keys(), usize::MAX);
+        let of_devices =
+            (0..devices).flat_map(|n| ["a", "b"].map(|name| filter(&format!("$share/{name}/d/{n}"))));
+        let overlapping = groups(GROUPS_PER_TOPIC_MAX - 2);
+        for group in of_devices.chain(overlapping.clone()) {
+            assert!(peers.room_for_groups(TENANT) > 0);
+            peers.apply(1, &own.add(TENANT, &group, QosClasses::EVERYTHING).expect("the group is new"));
+        }
+        assert_eq!(
+            [TENANT, TENANT + 1].map(|tenant| peers.room_for_groups(tenant)),
+            [0, GROUPS_PER_TOPIC_MAX]
+        );
+        peers.apply(1, &own.remove(TENANT, &overlapping[0], QosClasses::EVERYTHING).expect("the group ends"));
+        assert_eq!(peers.room_for_groups(TENANT), 1);
+        peers.remove_node(1);
+        assert_eq!(peers.room_for_groups(TENANT), GROUPS_PER_TOPIC_MAX);
+    }
 }
