@@ -1,6 +1,7 @@
 //! The order in which a node's ready work gets CPU time.
 
 use std::cmp::Reverse;
+use std::collections::binary_heap::PeekMut;
 use std::collections::{BTreeMap, BinaryHeap, VecDeque};
 use std::time::Duration;
 
@@ -52,6 +53,8 @@ pub struct RunQueue<T> {
     lanes: BTreeMap<Lane, LaneState<T>>,
     /// Each lane that has jobs, with a lower bound of its usage.
     ready: BinaryHeap<Reverse<(u64, Lane)>>,
+    /// The paused tenants, each with the lanes that were taken out of `ready`.
+    paused: BTreeMap<Share, Vec<Lane>>,
     len: usize,
     /// The usage of the lane that was served last. An idle lane saves up nothing.
     usage_min: u64,
@@ -76,6 +79,7 @@ impl<T> Default for RunQueue<T> {
         RunQueue {
             lanes: BTreeMap::new(),
             ready: BinaryHeap::new(),
+            paused: BTreeMap::new(),
             len: 0,
             usage_min: 0,
             prune_at: PRUNE_AT_MIN,
@@ -106,6 +110,11 @@ impl<T> RunQueue<T> {
         loop {
             let mut first = self.ready.peek_mut()?;
             let Reverse((usage, lane)) = *first;
+            if let Some(lanes) = self.paused.get_mut(&lane.share) {
+                lanes.push(lane);
+                PeekMut::pop(first);
+                continue;
+            }
             let state = self.lanes.get_mut(&lane).expect("a lane with jobs is not forgotten");
             if usage < state.usage {
                 *first = Reverse((state.usage, lane));
@@ -120,6 +129,20 @@ impl<T> RunQueue<T> {
             self.len -= 1;
             self.usage_min = usage;
             return Some((lane, job));
+        }
+    }
+
+    /// Holds back a tenant's jobs until [`RunQueue::resume`].
+    pub fn pause(&mut self, share: Share) {
+        self.paused.entry(share).or_default();
+    }
+
+    /// Ends a pause, during which the tenant has saved up nothing.
+    pub fn resume(&mut self, share: Share) {
+        for lane in self.paused.remove(&share).into_iter().flatten() {
+            let state = self.lanes.get_mut(&lane).expect("a lane with jobs is not forgotten");
+            state.usage = state.usage.max(self.usage_min);
+            self.ready.push(Reverse((state.usage, lane)));
         }
     }
 
@@ -142,7 +165,7 @@ impl<T> RunQueue<T> {
 
     /// The lanes that have jobs.
     pub fn ready_lanes(&self) -> impl Iterator<Item = Lane> {
-        self.ready.iter().map(|Reverse((_, lane))| *lane)
+        self.ready.iter().map(|Reverse((_, lane))| lane).chain(self.paused.values().flatten()).copied()
     }
 
     /// Returns the jobs of a lane, to which the caller adds one.
@@ -207,6 +230,20 @@ mod tests {
         queue.push_back(light, MS / 10);
         let time = run(&mut queue, 1_000 * MS, light);
         assert!(time.abs_diff(500 * MS) <= 10 * MS, "an idle tenant saves up nothing: {time:?}");
+    }
+
+    #[test]
+    fn a_paused_tenant_neither_runs_nor_saves_up_time() {
+        let mut queue = RunQueue::default();
+        let paused = lane("paused", Priority::Live);
+        queue.push_back(paused, MS);
+        queue.pause(paused.share);
+        assert_eq!(queue.pop(), None);
+        assert!(queue.ready_lanes().eq([paused]));
+        queue.push_back(lane("other", Priority::Live), MS);
+        assert_eq!(run(&mut queue, 1_000 * MS, paused), Duration::ZERO);
+        queue.resume(paused.share);
+        assert!(run(&mut queue, 100 * MS, paused).abs_diff(50 * MS) <= MS);
     }
 
     #[test]
