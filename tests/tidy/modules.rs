@@ -31,7 +31,18 @@ const EDGES: &[(&str, &[&str])] = &[
     ("metrics", &["gate"]),
     (
         "transport",
-        &["cache", "clock", "config", "error", "history", "metrics", "overload", "registry", "scheduler"],
+        &[
+            "cache",
+            "clock",
+            "config",
+            "error",
+            "history",
+            "metrics",
+            "overload",
+            "pool",
+            "registry",
+            "scheduler",
+        ],
     ),
     ("receive_progress", &[]),
     ("mesh", &["clock", "config", "error", "metrics", "pool", "receive_progress", "scheduler"]),
@@ -49,6 +60,7 @@ const EDGES: &[(&str, &[&str])] = &[
             "receive_progress",
             "registry",
             "router",
+            "scheduler",
         ],
     ),
     (

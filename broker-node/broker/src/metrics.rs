@@ -201,6 +201,10 @@ pub(crate) struct LimitCounters {
     pub(crate) handshakes: Counter,
     /// Times that a QUIC listener stopped reading ahead, because the node was too far behind.
     pub(crate) quic_backlog: Counter,
+    /// Times that a QUIC connection's receive window could not grow, because its tenant had no memory for that.
+    pub(crate) quic_windows: Counter,
+    /// New shared subscriptions refused because too many of the tenant's can match one topic.
+    pub(crate) groups_per_topic: Counter,
     /// Clients rejected at `lookups_max`, or because a replica was too busy for their lookup.
     pub(crate) lookups: Counter,
     /// Attempts that the brute-force protection rejected.
@@ -540,6 +544,8 @@ impl LimitCounters {
             connect_rate_per_address: limits.of("connect_rate_per_address"),
             handshakes: limits.of("handshakes"),
             quic_backlog: limits.of("quic_backlog"),
+            quic_windows: limits.of("quic_windows"),
+            groups_per_topic: limits.of("groups_per_topic"),
             lookups: limits.of("lookups"),
             guesses: limits.of("guesses"),
             jwt_size: limits.of("jwt_size"),

@@ -102,6 +102,18 @@ impl MqttConnection {
         }
     }
 
+    /// Lets a QUIC client send more at once, if it needs that and its tenant has room.
+    #[inline]
+    pub(super) fn grow_receive_window(&mut self) {
+        let (Some(quic), Some(accepted)) = (self.stream.quic(), &self.accepted) else { return };
+        if quic.has_data_streams() && !self.session.wants_bytes() {
+            quic.window.record_stall();
+        }
+        if !quic.grow_window(&accepted.subscriptions.tenant_router.quic_windows) {
+            self.server.metrics.limits.quic_windows.inc();
+        }
+    }
+
     pub(super) fn set_client_memory(&mut self, bytes: usize) {
         let before = std::mem::replace(&mut self.client_memory, bytes);
         self.server.client_memory.bytes.fetch_add(bytes.wrapping_sub(before), Ordering::Relaxed);

@@ -130,6 +130,12 @@ impl MqttConnection {
 
     /// Applies the client's limits, and withdraws the subscriptions and messages that it is not authorized for.
     pub(super) fn withdraw_unauthorized(&mut self, now: ClockReading) {
+        let Some(AcceptedClient { subscriptions, .. }) = &self.accepted else { return };
+        let work = subscriptions.all().len() + self.session.queue_len();
+        subscriptions.tenant_router().clone().run_step(work, || self.reauthorize(now));
+    }
+
+    fn reauthorize(&mut self, now: ClockReading) {
         let Some(AcceptedClient { registered, subscriptions, .. }) = &mut self.accepted else { return };
         let entry = registered.entry();
         if self.server.denies_connection(entry, &subscriptions.rights) {

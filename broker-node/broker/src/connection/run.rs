@@ -76,6 +76,7 @@ impl MqttConnection {
         self.update_counters(now);
         self.report_backlog();
         self.report_client_memory();
+        self.grow_receive_window();
         self.report_pending_bytes();
         self.respond_to_inspections();
         polled

@@ -77,6 +77,13 @@ impl MqttConnection {
             return Err(event);
         }
         is_stalled |= !stream.is_ending() && !self.can_read_stream(stream);
+        if let Some(quic) = self.stream.quic() {
+            match read {
+                _ if is_stalled => quic.window.record_stall(),
+                Poll::Ready(Ok(bytes)) => quic.window.record_read(bytes),
+                Poll::Ready(Err(_)) | Poll::Pending => {}
+            }
+        }
         let ended = match read {
             // Under backpressure, complete packets may remain buffered. The EOF is seen again later.
             Poll::Ready(Ok(0)) if !is_stalled => {

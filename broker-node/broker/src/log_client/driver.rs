@@ -1,6 +1,6 @@
 //! Opens, reads and reopens the stream to the leader of the message log.
 
-use std::collections::{HashSet, VecDeque};
+use std::collections::{BTreeMap, HashSet, VecDeque};
 use std::pin::{Pin, pin};
 use std::sync::{Arc, OnceLock};
 use std::task::{Context, Poll, ready};
@@ -14,7 +14,6 @@ use revoq_message_log::{
     StreamResumption,
 };
 use revoq_mqtt::PACKET_SIZE_MAX;
-use revoq_overload::Share;
 use revoq_proto::tunnel;
 use revoq_proto::v1::MessagesFrame;
 use revoq_proto::v1::messages_client::MessagesClient;
@@ -24,6 +23,7 @@ use tonic::Status;
 use tonic::transport::Channel;
 
 use super::shapes::FilterShapes;
+use super::wills::LoggedWill;
 use super::{LogClient, LogClock, LogCommandResult};
 use crate::clock::{self, ClockReading, duration_millis};
 use crate::gate::DisconnectCause;
@@ -369,7 +369,7 @@ impl<'a> LogStreamReader<'a> {
     fn handle_frame(&mut self, frame: &Bytes) -> Result<(), Status> {
         let mut items = FrameDecoder::new(frame);
         let mut interest = Vec::new();
-        let mut wills = Vec::new();
+        let mut wills = BTreeMap::<_, Vec<_>>::new();
         let mut has_takeover = false;
         while let Some(item) =
             items.take::<LeaderToNode<'_>>().map_err(|error| Status::data_loss(error.to_string()))?
@@ -403,8 +403,10 @@ impl<'a> LogStreamReader<'a> {
                 LeaderToNode::HeldClaims(claims) => self.confirmed_claims.extend(claims),
                 LeaderToNode::HeldClaimsEnd(until) => self.reclaim(until),
                 LeaderToNode::Will { tenant, position, message } => {
-                    self.log_client.publish_will(tenant, position, frame.slice_ref(message));
-                    wills.push((Share::of(tenant), position));
+                    wills
+                        .entry(tenant)
+                        .or_default()
+                        .push(LoggedWill { position, message: frame.slice_ref(message) });
                 }
                 LeaderToNode::Grant { sequence, lease_ms, time } => {
                     self.log_client.state.lock().clock = LogClock::at(time);
@@ -429,8 +431,8 @@ impl<'a> LogStreamReader<'a> {
             }
         }
         self.apply(&mut interest);
-        if !wills.is_empty() {
-            self.log_client.confirm_wills(wills);
+        for (tenant, wills) in wills {
+            self.log_client.publish_wills(tenant, wills);
         }
         if has_takeover && self.is_announced {
             // Any item shows that this node is alive, so the leader waits longer for its final report.

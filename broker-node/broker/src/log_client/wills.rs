@@ -10,9 +10,42 @@ use revoq_overload::Share;
 
 use super::LogClient;
 use crate::router::{PublisherIdentity, Retention};
+use crate::scheduler::{Owner, is_slice_over, requeue};
+
+/// A will that the log has fired.
+pub(super) struct LoggedWill {
+    pub(super) position: Position,
+    pub(super) message: Bytes,
+}
 
 impl LogClient {
-    pub(super) fn publish_will(&self, tenant: &str, position: Position, will: Bytes) {
+    /// Publishes wills in their tenant's turn, and confirms them once every node has them. The log then lets their
+    /// clients connect again.
+    pub(super) fn publish_wills(self: &Arc<LogClient>, tenant: &str, wills: Vec<LoggedWill>) {
+        let log_client = self.clone();
+        let share = Share::of(tenant);
+        let tenant = tenant.to_owned();
+        let publish = async move {
+            for LoggedWill { position, message } in &wills {
+                log_client.publish_will(&tenant, *position, message.clone());
+                if is_slice_over() {
+                    requeue().await;
+                }
+            }
+            if let Some(flushed) = log_client.mesh.flush() {
+                flushed.await;
+            }
+            for will in wills {
+                let mut confirmation = log_client.gathered(&LogCommand::ConfirmWill(will.position));
+                // It must not overtake the will's copies for shared subscriptions.
+                confirmation.tenant = Some(share);
+                log_client.submit(None, confirmation.paced(Pacing::Confirmation), None);
+            }
+        };
+        self.router.scheduler().spawn(Owner::of(share), self.deferred.track_future(publish));
+    }
+
+    fn publish_will(&self, tenant: &str, position: Position, will: Bytes) {
         let (Ok(tenant), Some(will)) = (tenant.parse::<TenantName>(), self.epoch.decode(will)) else {
             return tracing::error!(tenant, "the log sent a will that cannot be read");
         };
@@ -37,22 +70,5 @@ impl LogClient {
         tenant_router.stats.count_submitted(&will);
         tenant_router.copy_to_taps(&will, None);
         tenant_router.route(&will, Retention::InLog(position), owners, PublisherIdentity::default());
-    }
-
-    /// Confirms wills once every node has them. The log then lets their clients connect again.
-    pub(super) fn confirm_wills(self: &Arc<LogClient>, wills: Vec<(Share, Position)>) {
-        let log_client = self.clone();
-        let flushed = self.mesh.flush();
-        self.deferred.spawn(async move {
-            if let Some(flushed) = flushed {
-                flushed.await;
-            }
-            for (tenant, will) in wills {
-                let mut confirmation = log_client.gathered(&LogCommand::ConfirmWill(will));
-                // It must not overtake the will's copies for shared subscriptions.
-                confirmation.tenant = Some(tenant);
-                log_client.submit(None, confirmation.paced(Pacing::Confirmation), None);
-            }
-        });
     }
 }

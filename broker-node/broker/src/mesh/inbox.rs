@@ -31,12 +31,13 @@ pub(super) struct MeshInbox {
     completed: u64,
 }
 
-/// Consecutive messages of one tenant in one frame. Never empty.
+/// Consecutive messages of one tenant in one frame. In a queue, it is empty only while its messages are
+/// [taken](MeshInbox::take).
 #[derive(Debug)]
-struct MessageRun {
+pub(super) struct MessageRun {
     /// The frame's serial number.
     frame: usize,
-    messages: vec::IntoIter<ForwardedMessage>,
+    pub(super) messages: vec::IntoIter<ForwardedMessage>,
 }
 
 #[derive(Debug)]
@@ -91,26 +92,31 @@ impl MeshInbox {
         started
     }
 
-    /// Passes a tenant's messages to `deliver` while it returns `true`. Returns whether any are left.
-    pub(super) fn deliver(
-        &mut self,
-        tenant: &TenantName,
-        mut deliver: impl FnMut(ForwardedMessage) -> bool,
-    ) -> bool {
-        let Some(queue) = self.queues.get_mut(tenant) else { return false };
-        let mut may_continue = true;
-        while let Some(run) = queue.front_mut() {
-            if !may_continue {
-                return true;
-            }
-            may_continue = run.messages.next().is_none_or(&mut deliver);
-            if run.messages.len() == 0 {
-                self.frames[run.frame.wrapping_sub(self.first_frame)].runs -= 1;
-                queue.pop_front();
-            }
+    /// Takes a tenant's next messages, so that they can be delivered without locking the inbox. No further ones can be
+    /// taken until [`MeshInbox::put_back`].
+    pub(super) fn take(&mut self, tenant: &TenantName) -> Option<MessageRun> {
+        let next = self.queues.get_mut(tenant)?.front_mut().filter(|run| run.messages.len() > 0)?;
+        Some(MessageRun { frame: next.frame, messages: std::mem::take(&mut next.messages) })
+    }
+
+    /// Returns the undelivered rest of a run to its queue. Gives it back if the inbox was discarded in the meantime.
+    pub(super) fn put_back(&mut self, tenant: &TenantName, rest: MessageRun) -> Result<(), MessageRun> {
+        let is_current = |queue: &&mut VecDeque<MessageRun>| queue[0].frame == rest.frame;
+        let Some(queue) = self.queues.get_mut(tenant).filter(is_current) else { return Err(rest) };
+        if rest.messages.len() > 0 {
+            queue[0] = rest;
+            return Ok(());
         }
-        self.queues.remove(tenant);
-        false
+        self.frames[rest.frame.wrapping_sub(self.first_frame)].runs -= 1;
+        queue.pop_front();
+        if queue.is_empty() {
+            self.queues.remove(tenant);
+        }
+        Ok(())
+    }
+
+    pub(super) fn has_messages(&self, tenant: &TenantName) -> bool {
+        self.queues.contains_key(tenant)
     }
 
     /// Removes the frames that can be acknowledged now. Returns how urgent that is, if there are any.
@@ -135,8 +141,10 @@ impl MeshInbox {
         (!self.frames.is_empty()).then_some(self.bytes)
     }
 
-    /// Returns the undelivered messages, in no particular order.
-    pub(super) fn into_messages(self) -> impl Iterator<Item = ForwardedMessage> {
-        self.queues.into_values().flatten().flat_map(|run| run.messages)
+    /// Empties the inbox, and returns the undelivered messages in no particular order.
+    pub(super) fn discard(&mut self) -> impl Iterator<Item = ForwardedMessage> + use<> {
+        let first_frame = self.first_frame.wrapping_add(self.frames.len());
+        let discarded = std::mem::replace(self, MeshInbox { first_frame, ..MeshInbox::default() });
+        discarded.queues.into_values().flatten().flat_map(|run| run.messages)
     }
 }

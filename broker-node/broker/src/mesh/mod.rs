@@ -68,7 +68,7 @@ pub(crate) use outbox::{ForwardedMessage, OutboxLimit, SharedSubscriptionOffer, 
 use outbox::{MeshItem, OFFERS_MAX, OfferId};
 pub(crate) use owners::{GroupOwners, GroupStoreResponse, NewOwner, SharedSubscriptionStore};
 pub(crate) use peer::MeshPeer;
-pub(crate) use receipt::OfferReceipt;
+pub(crate) use receipt::{OfferReceipt, PeerProcess};
 pub(crate) use tls::MeshCredentials;
 use wire::MeshItemDecoder;
 
@@ -94,7 +94,7 @@ const FILTERS_PER_LOCK: usize = 256;
 /// Handles messages and refused offers from other nodes.
 pub(crate) trait MeshInboundHandler: Send + Sync {
     /// Delivers a message to local clients.
-    fn receive(&self, publish: ForwardedMessage, from: &Arc<MeshPeer>);
+    fn receive(&self, publish: ForwardedMessage, from: PeerProcess<'_>);
     /// Charges another node's traffic to a tenant's rate quota.
     fn handle_report(&self, report: &TrafficReport);
     /// Re-offers a message that a shared subscription on another node did not accept.
@@ -419,7 +419,7 @@ impl Mesh {
         if let Some(hello) = &frame.hello {
             let is_new = receiving.handle_hello(hello).map_err(Status::failed_precondition)?;
             if is_new {
-                self.discard_inbox(&mut receiving.inbox);
+                self.count_lost(receiving.inbox.discard());
                 orphans = self.discard_peer_state(peer, false);
             }
             let knows_us = hello.heard == peer.own[..];
@@ -462,11 +462,27 @@ impl Mesh {
         tenant: &TenantName,
         must_yield: impl Fn() -> bool,
     ) -> bool {
-        let inbox = &mut peer.receiving.lock().inbox;
-        let has_more = inbox.deliver(tenant, |publish| {
-            inbound.receive(publish, peer);
-            !must_yield()
-        });
+        let mut receiving = peer.receiving.lock();
+        let mut has_more = false;
+        while let Some(mut run) = receiving.inbox.take(tenant) {
+            let from = PeerProcess { peer, process: peer.process() };
+            // The link goes on reading, and other tenants deliver, however long a message takes.
+            let is_over = MutexGuard::unlocked(&mut receiving, || {
+                run.messages.by_ref().any(|publish| {
+                    inbound.receive(publish, from);
+                    must_yield()
+                })
+            });
+            if let Err(rest) = receiving.inbox.put_back(tenant, run) {
+                self.count_lost(rest.messages);
+                break;
+            }
+            if is_over {
+                has_more = receiving.inbox.has_messages(tenant);
+                break;
+            }
+        }
+        let inbox = &mut receiving.inbox;
         acknowledge_delivered(peer, inbox);
         if self.has_room(inbox) {
             peer.has_room.notify_one();
@@ -479,9 +495,9 @@ impl Mesh {
         inbox.backlog().is_none_or(|bytes| bytes < self.outbox_limit.bytes_max)
     }
 
-    /// Drops the undelivered messages of a peer's process that has gone. They were never acknowledged.
-    fn discard_inbox(&self, inbox: &mut MeshInbox) {
-        for publish in std::mem::take(inbox).into_messages() {
+    /// Counts the undelivered messages of a peer's process that has gone. They were never acknowledged.
+    fn count_lost(&self, messages: impl Iterator<Item = ForwardedMessage>) {
+        for publish in messages {
             self.metrics.mesh.lost[publish.message.qos() as usize].inc();
         }
     }
@@ -600,7 +616,7 @@ impl Mesh {
     fn remove_peer(&self, inbound: &dyn MeshInboundHandler, peer: &MeshPeer) {
         peer.gone.cancel();
         peer.end_stream();
-        self.discard_inbox(&mut peer.receiving.lock().inbox);
+        self.count_lost(peer.receiving.lock().inbox.discard());
         self.others.write().remove_node(peer.slot);
         for offered in self.discard_peer_state(peer, true) {
             inbound.offer_again(offered);

@@ -223,6 +223,17 @@ impl Mesh {
         owners.min_by_key(|slot| self.node_at(*slot)) == Some(LOCAL_SLOT)
     }
 
+    /// Whether a client may join a shared subscription. `new_groups` counts those that it has created, but not announced yet.
+    pub(crate) fn admits_member(&self, tenant: u64, filter: &TopicFilter, new_groups: &mut usize) -> bool {
+        let Some(inner) = filter.inner() else { return true };
+        let others = self.others.read();
+        if others.group(FilterKey::new(tenant, &inner), stable_hash(filter.as_bytes())).is_some() {
+            return true;
+        }
+        *new_groups += 1;
+        *new_groups <= others.room_for_groups(tenant)
+    }
+
     fn is_linked(&self, slot: u8) -> bool {
         let peers = self.peers.load();
         peers

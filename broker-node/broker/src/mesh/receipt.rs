@@ -14,6 +14,13 @@ use super::peer::MeshPeer;
 #[derive(Clone)]
 pub(crate) struct OfferReceipt(Arc<PendingOfferResponse>);
 
+/// The process of a peer that sent a message.
+#[derive(Clone, Copy)]
+pub(crate) struct PeerProcess<'a> {
+    pub(super) peer: &'a Arc<MeshPeer>,
+    pub(super) process: u64,
+}
+
 struct PendingOfferResponse {
     peer: Arc<MeshPeer>,
     offer: OfferId,
@@ -24,11 +31,11 @@ struct PendingOfferResponse {
 
 impl OfferReceipt {
     /// Returns `None` if the peer wants no response.
-    pub(crate) fn new(peer: &Arc<MeshPeer>, offer: OfferId) -> Option<OfferReceipt> {
+    pub(crate) fn new(from: PeerProcess<'_>, offer: OfferId) -> Option<OfferReceipt> {
         if offer == OfferId::default() {
             return None;
         }
-        let process = peer.process();
+        let PeerProcess { peer, process } = from;
         let is_refused = AtomicBool::new(false);
         Some(OfferReceipt(Arc::new(PendingOfferResponse { peer: peer.clone(), offer, process, is_refused })))
     }

@@ -22,7 +22,7 @@ use tokio::sync::watch;
 
 use crate::config::Limits;
 use crate::mesh::{
-    ForwardedMessage, HashedTenantName, Mesh, MeshInboundHandler, MeshPeer, OfferedMessage, TrafficReport,
+    ForwardedMessage, HashedTenantName, Mesh, MeshInboundHandler, OfferedMessage, PeerProcess, TrafficReport,
 };
 use crate::metrics::Metrics;
 use crate::registry::WakeBatch;
@@ -57,6 +57,10 @@ impl NodeMessageRouter {
     /// The queue through which a message wakes its recipients.
     pub(crate) fn wakeups(&self) -> WakeBatch<'_> {
         WakeBatch::new(&self.context.scheduler)
+    }
+
+    pub(crate) fn scheduler(&self) -> &Scheduler {
+        &self.context.scheduler
     }
 
     /// Creates a router with no tenants.
@@ -155,7 +159,7 @@ impl NodeMessageRouter {
 }
 
 impl MeshInboundHandler for NodeMessageRouter {
-    fn receive(&self, publish: ForwardedMessage, from: &Arc<MeshPeer>) {
+    fn receive(&self, publish: ForwardedMessage, from: PeerProcess<'_>) {
         // A tenant that has never had a client here has no subscribers.
         if let Some(tenant_router) = self.existing(&publish.tenant) {
             tenant_router.receive(&publish, from);

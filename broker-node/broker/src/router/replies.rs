@@ -2,7 +2,7 @@
 //!
 //! The requests for one response topic share a slot in the router, so that each reply goes to only one of them.
 
-use std::collections::{HashMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::iter::once;
 use std::sync::Arc;
 
@@ -25,9 +25,35 @@ struct ResponseTopic {
     subscriptions: usize,
 }
 
-/// The correlation data of the requests that wait on one response topic, oldest first.
+/// The requests that wait on one response topic.
 #[derive(Default)]
-pub(super) struct WaitingRequests(Mutex<VecDeque<(Bytes, oneshot::Sender<Arc<Message>>)>>);
+pub(super) struct WaitingRequests(Mutex<RequestIndex>);
+
+/// Requests are numbered in the order of their messages.
+#[derive(Default)]
+struct RequestIndex {
+    by_number: BTreeMap<u64, WaitingRequest>,
+    by_correlation: BTreeSet<(Bytes, u64)>,
+    last: u64,
+}
+
+struct WaitingRequest {
+    correlation: Bytes,
+    reply: oneshot::Sender<Arc<Message>>,
+}
+
+impl RequestIndex {
+    fn oldest(&self, correlation: Option<Bytes>) -> Option<u64> {
+        let Some(data) = correlation else { return self.by_number.keys().next().copied() };
+        self.by_correlation.range((data.clone(), 0)..=(data, u64::MAX)).next().map(|(_, number)| *number)
+    }
+
+    fn remove(&mut self, number: u64) -> Option<oneshot::Sender<Arc<Message>>> {
+        let WaitingRequest { correlation, reply } = self.by_number.remove(&number)?;
+        self.by_correlation.remove(&(correlation, number));
+        Some(reply)
+    }
+}
 
 impl WaitingRequests {
     /// Passes a message to the oldest request with its correlation data. MQTT 3.1.1 has none, so such a message
@@ -38,19 +64,18 @@ impl WaitingRequests {
             _ => None,
         });
         let mut requests = self.0.lock();
-        let index = requests.iter().position(|(expected, request)| {
-            !request.is_closed() && correlation.as_ref().is_none_or(|data| data == expected)
-        });
-        let request = index.and_then(|index| requests.remove(index));
-        request.is_some_and(|(_, request)| request.send(message.clone()).is_ok())
+        let reply = requests.oldest(correlation).and_then(|number| requests.remove(number));
+        reply.is_some_and(|reply| reply.send(message.clone()).is_ok())
     }
 
-    fn add(&self, correlation: Bytes) -> oneshot::Receiver<Arc<Message>> {
-        let (sender, reply) = oneshot::channel();
+    /// Returns the request's number.
+    fn add(&self, correlation: Bytes, reply: oneshot::Sender<Arc<Message>>) -> u64 {
         let mut requests = self.0.lock();
-        requests.retain(|(_, request)| !request.is_closed());
-        requests.push_back((correlation, sender));
-        reply
+        requests.last += 1;
+        let number = requests.last;
+        requests.by_correlation.insert((correlation.clone(), number));
+        requests.by_number.insert(number, WaitingRequest { correlation, reply });
+        number
     }
 }
 
@@ -59,6 +84,8 @@ pub(crate) struct ReplySubscription {
     router: Arc<TenantRouter>,
     topic: TopicFilter,
     requests: Arc<WaitingRequests>,
+    /// The request's number, once it waits.
+    number: Option<u64>,
 }
 
 impl ReplySubscription {
@@ -78,7 +105,7 @@ impl ReplySubscription {
             shared.requests.clone()
         };
         let peers_acked = router.announce_filters(once((&topic, SubscriptionInterest::EVERYTHING)));
-        let subscription = ReplySubscription { router, topic, requests };
+        let subscription = ReplySubscription { router, topic, requests, number: None };
         if let Some(peers_acked) = peers_acked {
             peers_acked.await;
         }
@@ -87,14 +114,19 @@ impl ReplySubscription {
 
     /// Starts to wait for a reply. Call this just before publishing, so that requests wait in the order of
     /// their messages.
-    pub(crate) fn expect_reply(&self, correlation: Bytes) -> oneshot::Receiver<Arc<Message>> {
-        self.requests.add(correlation)
+    pub(crate) fn expect_reply(&mut self, correlation: Bytes) -> oneshot::Receiver<Arc<Message>> {
+        let (sender, reply) = oneshot::channel();
+        self.number = Some(self.requests.add(correlation, sender));
+        reply
     }
 }
 
 impl Drop for ReplySubscription {
     fn drop(&mut self) {
-        let ReplySubscription { router, topic, .. } = &*self;
+        let ReplySubscription { router, topic, requests, number } = &*self;
+        if let Some(number) = number {
+            requests.0.lock().remove(*number);
+        }
         router.withdraw_filters(once((topic, SubscriptionInterest::EVERYTHING)));
         let mut topics = router.response_topics.0.lock();
         let Some(shared) = topics.get_mut(topic) else { return };
@@ -131,8 +163,12 @@ mod tests {
     #[test]
     fn a_reply_goes_to_its_own_request_or_else_to_the_oldest() {
         let requests = WaitingRequests::default();
-        let [timed_out, mut a, mut b, mut c] = ["gone", "a", "b", "c"].map(|data| requests.add(data.into()));
-        drop(timed_out);
+        let [_timed_out, mut a, mut b, mut c] = ["gone", "a", "b", "c"].map(|data| {
+            let (sender, reply) = oneshot::channel();
+            requests.add(data.into(), sender);
+            reply
+        });
+        requests.0.lock().remove(1);
         assert!(!requests.post(&reply(Some("gone"))), "a late reply belongs to no other request");
         assert!(requests.post(&reply(Some("b"))));
         assert!(b.try_recv().is_ok() && a.try_recv().is_err());

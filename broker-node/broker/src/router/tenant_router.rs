@@ -4,12 +4,13 @@ use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use parking_lot::{Mutex, RwLock};
+use parking_lot::{Mutex, RwLock, RwLockReadGuard, RwLockWriteGuard};
 use revoq_credentials::TenantName;
 use revoq_message::{Delivery, DeliveryGuard, Message, SubscriptionParameters};
 use revoq_message_log::Position;
 use revoq_mqtt::{QoS, Topic, TopicFilter};
 use revoq_ordering::retained_position_guard;
+use revoq_overload::Share;
 use revoq_routing::{
     HashSeeds, MemberSelectionInput, SharedSubscriptionStrategy, SharedSubscriptions, SubscriptionTable,
 };
@@ -24,15 +25,23 @@ use super::{TenantStats, subscription_memory};
 use crate::clock;
 use crate::config::Limits;
 use crate::gate::DisconnectCause;
-use crate::mailbox::EnqueueResult;
+use crate::mailbox::{EnqueueResult, MailboxLimits};
 use crate::mesh::{
-    ForwardedMessage, GroupOwners, GroupStoreResponse, HashedTenantName, Mesh, MeshPeer, NewOwner,
-    OfferReceipt, OfferedMessage, PeerAckFuture, SharedSubscriptionOffer, SubscriptionInterest,
+    ForwardedMessage, GroupOwners, GroupStoreResponse, HashedTenantName, Mesh, NewOwner, OfferReceipt,
+    OfferedMessage, PeerAckFuture, PeerProcess, SharedSubscriptionOffer, SubscriptionInterest,
 };
 use crate::metrics::Metrics;
 use crate::pool::{AtomicPool, TenantAccount};
 use crate::registry::{ConnectionEntry, WakeBatch};
-use crate::scheduler::Scheduler;
+use crate::scheduler::{SLICE, Scheduler};
+
+/// A message is routed in a [long step](Scheduler::run_long) if its search visits more subscriptions and levels than this.
+const SHORT_SEARCH_MAX: usize = 8_192;
+/// The same for a step that changes or authorizes more subscriptions than this.
+const SHORT_CHANGES_MAX: usize = 1_024;
+/// The most of a node's memory, or of its cgroup's limit, that the enlarged receive windows of QUIC connections may use,
+/// in percent. Further connections keep their window, which counts as `quic_windows`.
+const QUIC_WINDOWS_PERCENT_MAX: usize = 10; // limit: connections
 
 thread_local! {
     /// A scratch buffer, reused between messages.
@@ -50,6 +59,7 @@ pub(crate) struct TenantRouter {
     /// This tenant's part of [`DeliveryContext::queued`].
     queued: TenantAccount,
     pub(crate) subscription_bytes: TenantAccount,
+    pub(crate) quic_windows: Arc<TenantAccount>,
     /// Shared by all tenants.
     context: Arc<DeliveryContext>,
 }
@@ -107,16 +117,15 @@ enum DeliveryTarget {
 
 /// The limits and dependencies that all tenant routers need to deliver messages.
 pub(crate) struct DeliveryContext {
-    /// The maximum number of messages in one client's mailbox.
-    mailbox_messages_max: usize,
-    /// The maximum size of one client's mailbox, in bytes.
-    mailbox_bytes_max: usize,
+    mailbox: MailboxLimits,
     /// The bytes queued for offline clients.
     pub(super) queued: AtomicPool,
     /// The memory of retained messages, in bytes.
     pub(super) retained: AtomicPool,
     /// The memory of subscriptions, in bytes.
     subscriptions: AtomicPool,
+    /// The enlarged receive windows of QUIC connections, in bytes.
+    quic_windows: AtomicPool,
     /// Governs how offline sessions queue messages.
     session_config: Arc<revoq_session::Config>,
     /// Delivers to clients of other nodes.
@@ -137,8 +146,12 @@ impl DeliveryContext {
     ) -> DeliveryContext {
         let memory = revoq_resources::memory::available().unwrap_or(usize::MAX);
         DeliveryContext {
-            mailbox_messages_max: limits.mailbox_messages_max,
-            mailbox_bytes_max: limits.mailbox_bytes_max,
+            mailbox: MailboxLimits {
+                messages_max: limits.mailbox_messages_max,
+                bytes_max: limits.mailbox_bytes_max,
+                memory: session_config.backlog.clone(),
+            },
+            quic_windows: AtomicPool::new(memory / 100 * QUIC_WINDOWS_PERCENT_MAX, mesh.tenancy().clone()),
             queued: AtomicPool::new(limits.queued_bytes_max, mesh.tenancy().clone()),
             retained: RetainedStore::pool(limits, memory, mesh.tenancy().clone()),
             subscriptions: subscription_memory::pool(memory, mesh.tenancy().clone()),
@@ -173,6 +186,7 @@ impl TenantRouter {
             response_topics,
             queued: context.queued.account(),
             subscription_bytes: context.subscriptions.account(),
+            quic_windows: Arc::new(context.quic_windows.account()),
             context,
         }
     }
@@ -181,19 +195,38 @@ impl TenantRouter {
         &self.name.name
     }
 
+    /// Runs a step that cannot yield. `work` is the number of subscriptions that it changes or authorizes.
+    pub(crate) fn run_step<T>(&self, work: usize, step: impl FnOnce() -> T) -> T {
+        if work > SHORT_CHANGES_MAX { self.run_long(step) } else { step() }
+    }
+
+    fn run_long<T>(&self, step: impl FnOnce() -> T) -> T {
+        self.context.scheduler.run_long(Share::of(self.name()), step)
+    }
+
+    /// Locks the tables. Waiting for a long step is a long step too.
+    #[inline]
+    fn tables(&self) -> RwLockReadGuard<'_, RoutingTables> {
+        self.inner.try_read_for(SLICE).unwrap_or_else(|| self.run_long(|| self.inner.read()))
+    }
+
+    fn tables_mut(&self) -> RwLockWriteGuard<'_, RoutingTables> {
+        self.inner.try_write_for(SLICE).unwrap_or_else(|| self.run_long(|| self.inner.write()))
+    }
+
     /// Allocates a slot for a connection on its first subscription.
     pub(crate) fn add_connection(&self, entry: &Arc<ConnectionEntry>) -> usize {
-        self.inner.write().targets.insert(DeliveryTarget::Connected(entry.clone()))
+        self.tables_mut().targets.insert(DeliveryTarget::Connected(entry.clone()))
     }
 
     /// Like [`TenantRouter::add_connection`], for a connection whose session is in the message log.
     pub(crate) fn add_replicated_connection(&self, entry: &Arc<ConnectionEntry>) -> usize {
-        self.inner.write().targets.insert(DeliveryTarget::Replicated(entry.clone()))
+        self.tables_mut().targets.insert(DeliveryTarget::Replicated(entry.clone()))
     }
 
     /// Allocates a slot for the requests that wait on a response topic, and subscribes it.
     pub(super) fn add_requests(&self, topic: &TopicFilter, requests: Arc<WaitingRequests>) -> usize {
-        let mut inner = self.inner.write();
+        let mut inner = self.tables_mut();
         let target = inner.targets.insert(DeliveryTarget::Requests(requests));
         inner.subscribe(topic, target, SubscriptionParameters::default());
         target
@@ -210,7 +243,7 @@ impl TenantRouter {
     pub(crate) fn set_offline(&self, target: usize, entry: &ConnectionEntry, mut state: Box<SessionState>) {
         let now = clock::tick(clock::now());
         let DeliveryContext { session_config, metrics, mesh, .. } = &*self.context;
-        let mut inner = self.inner.write();
+        let mut inner = self.tables_mut();
         for delivery in entry.mailbox.close() {
             if !state.handle_delivery(now, &delivery, session_config) {
                 metrics.dropped.inc();
@@ -229,7 +262,7 @@ impl TenantRouter {
     /// Marks a client as connected again, so further messages go to its mailbox. Returns its session state,
     /// or `None` if it was not offline.
     pub(crate) fn resume(&self, target: usize, entry: &Arc<ConnectionEntry>) -> Option<Box<SessionState>> {
-        let mut inner = self.inner.write();
+        let mut inner = self.tables_mut();
         let slot = inner.targets.get_mut(target)?;
         match std::mem::replace(slot, DeliveryTarget::Connected(entry.clone())) {
             DeliveryTarget::Connected(_) | DeliveryTarget::Replicated(_) | DeliveryTarget::Requests(_) => {
@@ -241,7 +274,7 @@ impl TenantRouter {
 
     /// Returns up to `limit` connections that subscribe to a topic.
     pub(crate) fn subscribers(&self, topic: &Topic, limit: usize) -> Vec<Arc<ConnectionEntry>> {
-        let inner = self.inner.read();
+        let inner = self.tables();
         let mut found = BTreeMap::new();
         let mut add = |target| {
             if let Some(DeliveryTarget::Connected(entry) | DeliveryTarget::Replicated(entry)) =
@@ -258,7 +291,7 @@ impl TenantRouter {
 
     /// The number of messages queued for an offline client.
     pub(crate) fn queued_count(&self, target: usize) -> usize {
-        match self.inner.read().targets.get(target) {
+        match self.tables().targets.get(target) {
             Some(DeliveryTarget::Offline(state)) => state.lock().queued().0,
             _ => 0,
         }
@@ -278,18 +311,23 @@ impl TenantRouter {
 
     /// Adds a subscription whose memory is [reserved](TenantRouter::reserve_subscriptions).
     pub(crate) fn subscribe(&self, filter: &TopicFilter, target: usize, terms: SubscriptionParameters) {
-        self.inner.write().subscribe(filter, target, terms);
+        self.tables_mut().subscribe(filter, target, terms);
     }
 
     /// Returns the version of the node's retained messages after which the subscription receives them as live
-    /// messages, or `None` if there is no memory for it.
+    /// messages, or `None` if there is no room for it. For `new_groups`, see [`Mesh::admits_member`].
     pub(crate) fn try_subscribe(
         &self,
         filter: &TopicFilter,
         target: usize,
         terms: SubscriptionParameters,
+        new_groups: &mut usize,
     ) -> Option<u64> {
-        let mut inner = self.inner.write();
+        if !self.context.mesh.admits_member(self.name.key, filter, new_groups) {
+            self.metrics().limits.groups_per_topic.inc();
+            return None;
+        }
+        let mut inner = self.tables_mut();
         let is_new = inner.subscribe(filter, target, terms);
         if is_new && !self.reserve_subscriptions(std::iter::once(filter)) {
             inner.unsubscribe(filter, target);
@@ -300,7 +338,7 @@ impl TenantRouter {
 
     /// Returns `false` if there was no such subscription.
     pub(crate) fn unsubscribe(&self, filter: &TopicFilter, target: usize) -> bool {
-        self.inner.write().unsubscribe(filter, target)
+        self.tables_mut().unsubscribe(filter, target)
     }
 
     /// Removes a target and all its subscriptions. Returns the session state if the client was offline.
@@ -309,7 +347,7 @@ impl TenantRouter {
         target: usize,
         filters: impl Iterator<Item = &'a TopicFilter>,
     ) -> Option<Box<SessionState>> {
-        let mut inner = self.inner.write();
+        let mut inner = self.tables_mut();
         for filter in filters {
             inner.unsubscribe(filter, target);
         }
@@ -368,7 +406,7 @@ impl TenantRouter {
         metrics.published.inc();
         TenantStats::add(&self.stats.received, 1);
         let draw = MemberSelectionInput { publisher: from.key, random: rand::random() };
-        let inner = self.inner.read();
+        let inner = self.tables();
         let Some(position) = self.retain(&inner, message, retention) else {
             return PublishOutcome { is_refused: true, ..PublishOutcome::default() };
         };
@@ -402,7 +440,7 @@ impl TenantRouter {
 
     /// Publishes a message from the node itself to local clients. It is not counted in any statistics.
     pub(crate) fn publish_local(&self, message: &Arc<Message>) {
-        let inner = self.inner.read();
+        let inner = self.tables();
         self.retain(&inner, message, Retention::OnNode);
         self.deliver(&inner, message, Position::START, None);
         self.deliver_to_groups(
@@ -414,11 +452,11 @@ impl TenantRouter {
     }
 
     /// Delivers a message that was published on another node.
-    pub(crate) fn receive(&self, publish: &ForwardedMessage, from: &Arc<MeshPeer>) {
+    pub(crate) fn receive(&self, publish: &ForwardedMessage, from: PeerProcess<'_>) {
         let message = &publish.message;
         let position = publish.position;
         self.context.mesh.record_retained(position);
-        let inner = self.inner.read();
+        let inner = self.tables();
         let mut delivered =
             if publish.is_for_non_shared { self.deliver(&inner, message, position, None) } else { 0 };
         let mut refused = Vec::new();
@@ -487,12 +525,25 @@ impl TenantRouter {
         position: Position,
         publisher: Option<usize>,
     ) -> u64 {
+        let deliver = |steps_max| self.deliver_within(inner, message, position, publisher, steps_max);
+        deliver(SHORT_SEARCH_MAX).or_else(|| self.run_long(|| deliver(usize::MAX))).unwrap_or(0)
+    }
+
+    /// Delivers nothing and returns `None` if the search takes more than `steps_max` steps.
+    fn deliver_within(
+        &self,
+        inner: &RoutingTables,
+        message: &Arc<Message>,
+        position: Position,
+        publisher: Option<usize>,
+        steps_max: usize,
+    ) -> Option<u64> {
         let position_guard = (position != Position::START).then(|| retained_position_guard(position));
         MATCHES.with_borrow_mut(|matches| {
             matches.clear();
-            let visited = inner.table.matches(message.topic(), |target, terms| {
+            let visited = inner.table.matches_within(message.topic(), steps_max, |target, terms| {
                 matches.push(SubscriptionMatch { target, terms: *terms });
-            });
+            })?;
             // A client's overlapping filters yield one delivery per stream and per name under which it sees
             // the topic.
             matches.sort_unstable_by_key(SubscriptionMatch::delivery_key);
@@ -518,19 +569,19 @@ impl TenantRouter {
                 }
             }
             self.stats.count_matching(visited + matches.len() - copies);
-            delivered
+            Some(delivered)
         })
     }
 
     /// The number of subscriptions, counted as pairs of client and filter.
     pub(crate) fn subscriptions(&self) -> usize {
-        let inner = self.inner.read();
+        let inner = self.tables();
         inner.table.len() + inner.shared.members()
     }
 
     /// Counts the sessions of offline clients that this node stores and that have subscriptions.
     pub(crate) fn offline_sessions(&self) -> u64 {
-        let inner = self.inner.read();
+        let inner = self.tables();
         inner.targets.iter().filter(|(_, target)| matches!(target, DeliveryTarget::Offline(_))).count() as u64
     }
 
@@ -547,8 +598,12 @@ impl TenantRouter {
         if inner.shared.is_empty() {
             return 0;
         }
-        inner.shared.offer(message.topic(), draw, is_selected, self.member_callback(inner, message, None))
-            as u64
+        let offer = || {
+            let take = self.member_callback(inner, message, None);
+            inner.shared.offer(message.topic(), draw, is_selected, take) as u64
+        };
+        // The limit on groups does not cover those that have only offline members on this node.
+        if inner.shared.exceeds(message.topic(), SHORT_SEARCH_MAX) { self.run_long(offer) } else { offer() }
     }
 
     /// Like `deliver_to_groups`, for one group. Returns `false` if no local member accepts the message.
@@ -571,7 +626,7 @@ impl TenantRouter {
         guard: Option<DeliveryGuard>,
     ) -> bool {
         let draw = MemberSelectionInput { publisher: 0, random: rand::random() };
-        self.deliver_to_group(&self.inner.read(), group, message, draw, guard)
+        self.deliver_to_group(&self.tables(), group, message, draw, guard)
     }
 
     /// Passes an undelivered message to another member of its group, on this node or another.
@@ -601,7 +656,7 @@ impl TenantRouter {
         let message = offered.message.clone();
         let group = offered.group;
         let draw = MemberSelectionInput { publisher: offered.publisher, random: rand::random() };
-        let offer_locally = || self.deliver_to_group(&self.inner.read(), group, &message, draw, None);
+        let offer_locally = || self.deliver_to_group(&self.tables(), group, &message, draw, None);
         self.context.mesh.hand_over(offered, offer_locally)
     }
 
@@ -648,13 +703,13 @@ impl TenantRouter {
         delivery: Delivery,
         wakeups: &mut WakeBatch<'_>,
     ) -> bool {
-        let DeliveryContext { mailbox_messages_max, mailbox_bytes_max, metrics, .. } = &*self.context;
+        let DeliveryContext { mailbox, metrics, .. } = &*self.context;
         // Messages that arrive between the cut and the end of the connection are queued for the session's
         // next connection.
         if !entry.gate.is_open() && !entry.is_persistent {
             return false;
         }
-        let (posted, dropped) = entry.mailbox.post(delivery, *mailbox_messages_max, *mailbox_bytes_max);
+        let (posted, dropped) = entry.mailbox.post(delivery, mailbox);
         if dropped > 0 {
             metrics.dropped.inc_by(dropped);
             self.stats.count_dropped(entry, dropped);
@@ -700,7 +755,7 @@ impl TenantRouter {
     /// Returns the number of non-shared subscriptions and of targets.
     #[cfg(test)]
     pub(crate) fn len(&self) -> (usize, usize) {
-        let inner = self.inner.read();
+        let inner = self.tables();
         (inner.table.len(), inner.targets.len())
     }
 }

@@ -4,9 +4,11 @@
 //! a few *runners*, which poll the tasks of clients and charge each poll to its [`Lane`]. After every time slice a runner
 //! yields, so that tokio polls its sockets and runs the node's own tasks.
 //!
-//! Long work checks [`is_slice_over`], and then wakes itself and returns `Pending`.
+//! Long work checks [`is_slice_over`], and then wakes itself and returns `Pending`. If it cannot, it uses
+//! [`Scheduler::run_long`].
 
 mod deferred;
+mod long_step;
 mod runner;
 #[cfg(test)]
 mod tests;
@@ -23,8 +25,8 @@ use tokio::runtime::Handle;
 use tokio::sync::oneshot;
 use tokio::task::JoinSet;
 
-pub(crate) use runner::is_slice_over;
 use runner::{Job, ReadyJobs};
+pub(crate) use runner::{SLICE, is_slice_over};
 
 /// The wakeups that are queued under one lock.
 const WAKEUPS_PER_LOCK: usize = 1024;

@@ -11,9 +11,10 @@ use revoq_overload::{Lane, Priority, RunQueue};
 use tokio::task::coop::has_budget_remaining;
 
 use super::Owner;
+use super::long_step::LongSteps;
 
 /// How long a task may run before other tenants, and the node's own tasks, get a turn.
-const SLICE: Duration = Duration::from_micros(500);
+pub(crate) const SLICE: Duration = Duration::from_micros(500);
 /// The slices for which a task keeps its place ahead of its own tenant's other tasks. If a publisher's subscribers
 /// ran after each slice, they would need a system call for every few messages.
 pub(super) const SLICES_PER_TURN: u8 = 16;
@@ -32,6 +33,7 @@ pub(super) struct ReadyJobs(Mutex<ReadyState>);
 struct ReadyState {
     queue: RunQueue<Job>,
     idle_runners: Vec<Waker>,
+    long_steps: LongSteps,
 }
 
 #[derive(Debug)]
@@ -104,6 +106,45 @@ impl ReadyJobs {
             poll_fn(|cx| self.poll_slice(cx)).await;
             tokio::task::yield_now().await;
         }
+    }
+
+    /// Runs jobs in place of a runner that is in a long step, until enough runners are back.
+    pub(super) async fn substitute(&self) {
+        while poll_fn(
+            |cx| if self.retire(cx) { Poll::Ready(false) } else { self.poll_slice(cx).map(|()| true) },
+        )
+        .await
+        {
+            tokio::task::yield_now().await;
+        }
+    }
+
+    /// Whether a substitute must end. It may have been woken for a job, which it then leaves to another runner.
+    fn retire(&self, cx: &Context<'_>) -> bool {
+        let mut state = self.0.lock();
+        if !state.long_steps.retire_substitute() {
+            return false;
+        }
+        state.idle_runners.retain(|runner| !runner.will_wake(cx.waker()));
+        unlock_and_call_runner(state);
+        true
+    }
+
+    /// Changes the count of long steps, which may pause or resume a tenant.
+    pub(super) fn count_long_step<T>(
+        &self,
+        change: impl FnOnce(&mut LongSteps, &mut RunQueue<Job>) -> T,
+    ) -> T {
+        let mut state = self.0.lock();
+        let ReadyState { queue, long_steps, .. } = &mut *state;
+        let result = change(long_steps, queue);
+        unlock_and_call_runner(state);
+        result
+    }
+
+    /// Whether the caller is a job of this queue.
+    pub(super) fn is_running_job(&self) -> bool {
+        RUNNING.get().is_some_and(|running| running.origin == self.address())
     }
 
     /// Runs jobs for one slice, or until there is none.

@@ -119,3 +119,33 @@ fn tasks_end_with_the_runtime() {
     drop(runtime);
     assert_eq!(Arc::strong_count(&resource), 1);
 }
+
+#[test]
+fn other_tenants_run_during_long_steps() {
+    for threads in [1, 2, 16] {
+        let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(threads).build();
+        runtime.expect("a runtime").block_on(async {
+            let scheduler = Scheduler::new();
+            let (started, mut starts) = tokio::sync::mpsc::unbounded_channel();
+            let end = Arc::new(std::sync::Once::new());
+            for _ in 0..100 {
+                let inner = scheduler.clone();
+                let started = started.clone();
+                let end = end.clone();
+                scheduler.spawn(owner("busy"), async move {
+                    inner.run_long(Share::of("busy"), || {
+                        let _ = started.send(());
+                        end.wait();
+                    });
+                });
+            }
+            drop(started);
+            starts.recv().await;
+            slices_ahead(&scheduler, "quiet", &Arc::default()).await;
+            assert!(starts.len() < 2 * scheduler.threads(), "the busy tenant is paused");
+            end.call_once(|| {});
+            while starts.recv().await.is_some() {}
+            slices_ahead(&scheduler, "busy", &Arc::default()).await;
+        });
+    }
+}

@@ -208,16 +208,23 @@ impl ClientSubscriptions {
     fn remove_from_router(&mut self) -> Option<Box<SessionState>> {
         self.withdraw();
         let target = self.target.take()?;
-        self.tenant_router.release_subscriptions(self.filters());
-        self.tenant_router.remove_target(target, self.filters())
+        self.tenant_router.run_step(self.filters.len(), || {
+            self.tenant_router.release_subscriptions(self.filters());
+            self.tenant_router.remove_target(target, self.filters())
+        })
     }
 
     /// Withdraws the client's interest from other nodes once it has disconnected.
     fn withdraw(&mut self) {
         if self.is_counted {
-            self.tenant_router.withdraw_filters(self.wanted());
+            self.tenant_router
+                .run_step(self.filters.len(), || self.tenant_router.withdraw_filters(self.wanted()));
         }
         self.count(false);
+    }
+
+    fn announce_all(&self) -> Option<PeerAckFuture> {
+        self.tenant_router.run_step(self.filters.len(), || self.tenant_router.announce_filters(self.wanted()))
     }
 
     /// Takes the client's claim in the message log after the connection has ended.
@@ -249,7 +256,7 @@ impl ClientSubscriptions {
     ) -> (Option<Box<SessionState>>, Option<PeerAckFuture>) {
         self.count(true);
         let state = self.target.and_then(|target| self.tenant_router.resume(target, entry));
-        (state, self.tenant_router.announce_filters(self.wanted()))
+        (state, self.announce_all())
     }
 
     /// Restores subscriptions from the log when the client reconnects. Their remaining retained messages follow
@@ -262,14 +269,16 @@ impl ClientSubscriptions {
         resumed_at: Position,
     ) -> Option<PeerAckFuture> {
         let target = self.ensure_slot(entry);
-        for RestoredSubscription { filter, terms, reads_after, .. } in subscribed {
-            self.tenant_router.subscribe(&filter, target, terms);
-            if let Some(after) = reads_after {
-                self.snapshots.resume(filter.clone(), terms, after, resumed_at);
+        self.tenant_router.run_step(subscribed.len(), || {
+            for RestoredSubscription { filter, terms, reads_after, .. } in subscribed {
+                self.tenant_router.subscribe(&filter, target, terms);
+                if let Some(after) = reads_after {
+                    self.snapshots.resume(filter.clone(), terms, after, resumed_at);
+                }
+                self.filters.push(Subscription::new(filter, terms, None));
             }
-            self.filters.push(Subscription::new(filter, terms, None));
-        }
-        self.tenant_router.announce_filters(self.wanted())
+        });
+        self.announce_all()
     }
 
     /// Starts a SUBSCRIBE, or a part of one. [`ClientSubscriptions::poll_subscribed`] completes it.
@@ -283,6 +292,7 @@ impl ClientSubscriptions {
         let request = self.snapshots.begin_request();
         let mut reasons = Vec::with_capacity(filters.len());
         let mut routed = Vec::with_capacity(filters.len());
+        let mut new_groups = 0;
         for (index, (filter, terms)) in filters.into_iter().enumerate() {
             if !self.rights.may_subscribe(&filter, terms.options.qos) {
                 self.tenant_router.metrics().denials.subscribe.inc();
@@ -291,7 +301,8 @@ impl ClientSubscriptions {
             }
             // Copy the filter: a slice would keep the whole SUBSCRIBE packet in memory.
             let filter = filter.detached();
-            let Some(version) = self.tenant_router.try_subscribe(&filter, target, terms) else {
+            let Some(version) = self.tenant_router.try_subscribe(&filter, target, terms, &mut new_groups)
+            else {
                 reasons.push(ReasonCode::QuotaExceeded);
                 continue;
             };

@@ -146,20 +146,18 @@ impl TransportStream {
         }
     }
 
+    #[inline]
+    pub(crate) fn quic(&mut self) -> Option<&mut QuicConnection> {
+        if let TransportStream::Quic(stream) = self { Some(stream) } else { None }
+    }
+
     pub(crate) fn has_data_streams(&self) -> bool {
         matches!(self, TransportStream::Quic(stream) if stream.has_data_streams())
     }
 
     /// Takes the data streams, if the connection may have any.
     pub(crate) fn take_data_streams(&mut self) -> Option<Box<DataStreams>> {
-        match self {
-            TransportStream::Quic(stream) => stream.data.take(),
-            TransportStream::Plain(_)
-            | TransportStream::Tls(_)
-            | TransportStream::WebSocket(_)
-            | TransportStream::SecureWebSocket(_)
-            | TransportStream::Tunnel(_) => None,
-        }
+        self.quic()?.data.take()
     }
 
     /// Puts back the data streams after [`Self::take_data_streams`].

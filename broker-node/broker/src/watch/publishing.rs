@@ -79,12 +79,12 @@ pub(super) async fn publish(context: &WatchContext, request: v1::PublishMessageR
     if timeout(QUOTA_TIMEOUT, router.until_turn()).await.is_err() {
         return Some(Relayed::Rejected(OVER_RATE_QUOTA.to_owned()));
     }
-    let subscription = match response_topic {
+    let mut subscription = match response_topic {
         Some(response_topic) => Some(ReplySubscription::open(router.clone(), response_topic).await),
         None => None,
     };
     let correlation = request.properties.and_then(|of| of.correlation_data).unwrap_or_default();
-    let reply = subscription.as_ref().map(|subscription| subscription.expect_reply(correlation));
+    let reply = subscription.as_mut().map(|subscription| subscription.expect_reply(correlation));
     // A client may connect or disconnect while the message is being stored.
     let was_connected = router.has_connected_subscriber(&topic);
     let message = stamp(context, &tenant, publish);

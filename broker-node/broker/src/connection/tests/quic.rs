@@ -17,6 +17,7 @@ use tokio::net::TcpStream;
 
 use super::harness::{TEST_TIMEOUT, TestBroker, TestClient, broker, broker_with, optional, with_authority};
 use crate::config::{Limits, QUIC_WEIGHT};
+use crate::transport::quic::{INITIAL_WINDOW, WINDOW};
 use crate::transport::tls::tests::certificates::{TestAuthority, denied, revoked, setting};
 use crate::transport::tls::tests::{client, counting_client, resolver};
 
@@ -305,4 +306,26 @@ async fn the_memory_for_connections_holds_for_any_mix_of_transports() {
     for mut socket in silent {
         assert_eq!(socket.receive().await, None);
     }
+}
+
+#[tokio::test]
+async fn a_receive_window_grows_only_for_large_input_and_while_its_tenant_has_room() {
+    let (broker, _, leaf) = with_authority();
+    let config = client(Some(&leaf), &TLS13);
+    let windows = broker.node.router.for_tenant(&TenantName::default()).quic_windows.clone();
+    let (connection, mut session) = open(broker.quic, &config).await;
+    assert_eq!(session.connect("session").await, 0);
+    session.publish("t", b"small").await;
+    assert_eq!(windows.held(), 0);
+    windows.resize(0, windows.capacity());
+    while broker.node.metrics.limits.quic_windows.get() == 0 {
+        session.publish("t", &vec![0; 200_000]).await;
+    }
+    windows.resize(windows.capacity(), 0);
+    while windows.held() == 0 {
+        session.publish("t", &vec![0; 200_000]).await;
+    }
+    assert_eq!(windows.held(), (WINDOW - INITIAL_WINDOW) as usize);
+    connection.close(0_u8.into(), b"");
+    broker.until("the window to be released", |_| windows.held() == 0).await;
 }

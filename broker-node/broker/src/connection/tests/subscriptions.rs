@@ -1,5 +1,6 @@
 //! Packets with many filters, and messages that match many subscriptions.
 
+use revoq_routing::GROUPS_PER_TOPIC_MAX;
 use tokio::net::TcpStream;
 
 use super::harness::{TestClient, broker, packet};
@@ -92,5 +93,52 @@ async fn overlapping_filters_count_towards_the_rate_quota_and_ordinary_ones_do_n
         client.publish_qos0(&shape(0), b"once").await;
         expect_message(&mut client, 0x30, b"once").await;
         assert_eq!(stats.matching_charge(), charged);
+    }
+}
+
+#[tokio::test]
+async fn a_topic_at_its_limit_of_groups_accepts_members_but_no_new_group() {
+    let broker = broker();
+    let mut members = Vec::new();
+    for first in (0..GROUPS_PER_TOPIC_MAX).step_by(77) {
+        let mut member = broker.tcp(&format!("member-{first}")).await;
+        let groups = first..first + 77;
+        member.send(&request(true, groups.clone().map(|n| format!("$share/{n}/t")))).await;
+        let reasons = Vec::from_iter(groups.map(|n| if n < GROUPS_PER_TOPIC_MAX { 0 } else { 0x97 }));
+        expect_reasons(&mut member, 0x90, &reasons).await;
+        members.push(member);
+    }
+    assert_eq!(broker.node.metrics.limits.groups_per_topic.get(), 1);
+    let mut client = broker.tcp("late").await;
+    assert_eq!(client.subscribe_with("$share/0/t", 0).await, 0);
+    assert_eq!(client.subscribe_with("$share/new/+", 0).await, 0x97);
+    members[1].send(&request(false, ["$share/77/t".to_owned()].into_iter())).await;
+    expect_reasons(&mut members[1], 0xb0, &[0]).await;
+    assert_eq!(client.subscribe_with("$share/new/+", 0).await, 0);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn messages_with_a_long_search_arrive_once_and_in_order_while_subscriptions_change() {
+    let broker = broker();
+    let filter =
+        |n: usize| Vec::from_iter((0..8).map(|level| if n >> level & 1 == 1 { "+" } else { "a" })).join("/");
+    let mut subscribers = Vec::new();
+    for n in 0..64 {
+        let mut subscriber = broker.tcp(&format!("subscriber-{n}")).await;
+        subscriber.send(&request(true, (0..256).map(filter))).await;
+        expect_reasons(&mut subscriber, 0x90, &[0; 256]).await;
+        subscribers.push(subscriber);
+    }
+    let mut publisher = broker.tcp("publisher").await;
+    let mut other = broker.tcp("other").await;
+    for n in 0..20 {
+        publisher.publish_qos0(&filter(0), &[n]).await;
+        assert_eq!(other.subscribe_with(&format!("other/{n}"), 0).await, 0);
+    }
+    for subscriber in &mut subscribers {
+        for n in 0..20 {
+            expect_message(subscriber, 0x30, &[n]).await;
+        }
+        subscriber.ping().await;
     }
 }

@@ -22,7 +22,7 @@ use crate::connection::MqttServer;
 use crate::error::Error;
 use crate::metrics::Metrics;
 use crate::scheduler::Scheduler;
-use crate::transport::quic::WINDOW;
+use crate::transport::quic::{INITIAL_WINDOW, WINDOW};
 use crate::transport::{IncomingConnection, ListenerRules, canonical};
 use runtime::QuicRuntime;
 pub(crate) use stateless_reset::StatelessResetSecret;
@@ -66,8 +66,7 @@ fn transport(data_streams_max: u32) -> TransportConfig {
         .max_concurrent_uni_streams(VarInt::from_u32(0))
         .datagram_receive_buffer_size(None)
         .stream_receive_window(VarInt::from_u32(WINDOW))
-        // A stalled stream cannot exhaust the connection window.
-        .receive_window(VarInt::from_u32(WINDOW.saturating_mul(streams_max)))
+        .receive_window(VarInt::from_u32(INITIAL_WINDOW))
         .send_window(u64::from(WINDOW))
         // With it, every connection would keep a buffer for ten datagrams from its handshake on.
         .enable_segmentation_offload(false)

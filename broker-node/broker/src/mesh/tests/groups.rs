@@ -11,7 +11,7 @@ struct RefusedOfferCounter(Mutex<usize>);
 impl MeshInboundHandler for RefusedOfferCounter {
     fn handle_report(&self, _: &TrafficReport) {}
 
-    fn receive(&self, _: ForwardedMessage, _: &Arc<MeshPeer>) {}
+    fn receive(&self, _: ForwardedMessage, _: PeerProcess<'_>) {}
 
     fn offer_again(&self, _: OfferedMessage) {
         *self.0.lock() += 1;

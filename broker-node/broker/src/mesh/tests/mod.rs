@@ -34,7 +34,7 @@ struct MockClients {
 impl MeshInboundHandler for MockClients {
     fn handle_report(&self, _: &TrafficReport) {}
 
-    fn receive(&self, publish: ForwardedMessage, _: &Arc<MeshPeer>) {
+    fn receive(&self, publish: ForwardedMessage, _: PeerProcess<'_>) {
         let payload = publish.message.payload()[..].try_into().expect("a number");
         self.received.lock().push(u32::from_be_bytes(payload));
     }

@@ -1,15 +1,19 @@
 //! A QUIC connection, with its control stream and data streams.
 
 mod streams;
+mod window;
 
 use std::future::Future;
 use std::io;
 use std::pin::Pin;
+use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
 use quinn::{ConnectionError, ReadError, RecvStream, SendStream, StoppedError, VarInt};
 
+use crate::pool::TenantAccount;
 pub(crate) use streams::{DataStream, DataStreams};
+pub(crate) use window::{INITIAL_WINDOW, ReceiveWindow};
 
 /// The application error code for closing. MQTT over QUIC defines none.
 const CLOSE_CODE: VarInt = VarInt::from_u32(0);
@@ -26,6 +30,7 @@ pub(crate) struct QuicConnection {
     delivered: Option<DeliveryFuture>,
     /// Present if the connection may have data streams.
     pub(crate) data: Option<Box<DataStreams>>,
+    pub(crate) window: ReceiveWindow,
 }
 
 type DeliveryFuture = Pin<Box<dyn Future<Output = Result<Option<VarInt>, StoppedError>> + Send>>;
@@ -38,7 +43,13 @@ impl QuicConnection {
         multi_stream: bool,
     ) -> QuicConnection {
         let data = multi_stream.then(|| Box::new(DataStreams::new(connection.clone())));
-        QuicConnection { connection, send, receive, delivered: None, data }
+        QuicConnection { connection, send, receive, delivered: None, data, window: ReceiveWindow::default() }
+    }
+
+    /// Enlarges the receive window if the client needs that. Returns `false` if its tenant has no room.
+    pub(crate) fn grow_window(&mut self, account: &Arc<TenantAccount>) -> bool {
+        let data_streams = self.data.as_ref().map_or(0, |data| data.open.len());
+        self.window.grow(&self.connection, 1 + u32::try_from(data_streams).unwrap_or(0), account)
     }
 
     /// Reads into `buffer`. Returns zero at the end of the stream.
@@ -48,7 +59,7 @@ impl QuicConnection {
             Err(ReadError::ConnectionLost(
                 ConnectionError::ApplicationClosed(_) | ConnectionError::LocallyClosed,
             )) => Poll::Ready(Ok(0)),
-            read => Poll::Ready(read.map_err(Into::into)),
+            read => Poll::Ready(read.inspect(|bytes| self.window.record_read(*bytes)).map_err(Into::into)),
         }
     }
 
