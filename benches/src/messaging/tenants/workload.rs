@@ -23,6 +23,8 @@ const HOLDERS: usize = 500;
 const FILTERS_PER_PACKET: usize = 10_000;
 /// The most shared subscriptions that a node accepts in one session.
 const GROUPS_PER_SESSION: usize = 100;
+/// The most shapes of filters that a node accepts in one session.
+const SHAPES_PER_SESSION: usize = 256;
 /// Fewer than the default `receive_max`.
 const MESSAGES_IN_FLIGHT: usize = 250;
 const CONNECTS_IN_FLIGHT: usize = 4;
@@ -33,7 +35,7 @@ const TOPIC: &str = "data";
 pub(super) enum Workload {
     /// Four SUBSCRIBE packets at a time each repeat one filter 250,000 times.
     RepeatedFilters,
-    /// Messages of 40 bytes go to 80,000 shared subscriptions.
+    /// Clients try to join 80,000 shared subscriptions on one topic, which gets messages of 40 bytes.
     SharedGroups,
     /// Four SUBSCRIBE packets of 1 MB at a time meet 9,900 policy statements.
     PolicyFilters,
@@ -55,6 +57,8 @@ pub(super) enum Workload {
     UnfinishedPackets,
     /// Each message matches 10,000 filters of one client on each node.
     OverlappingFilters,
+    /// Each message matches 256 filters of each of 1,000 clients.
+    OverlappingClients,
     /// One client floods `--fan-out` subscribers.
     Flood,
     /// The latency without that flood, and beside it with and without a rate quota.
@@ -93,7 +97,12 @@ impl Workload {
             }
             Workload::TopicAliases => hold(busy, &topic_aliases()?),
             Workload::UnfinishedPackets => hold(busy, &Batch::unfinished(filled(TOPIC, 1_000_000)?)?),
-            Workload::OverlappingFilters => overlapping_filters(busy).await,
+            Workload::OverlappingFilters => {
+                overlapping_filters(busy, scaled(FILTERS_PER_PACKET), busy.arguments.brokers.into()).await
+            }
+            Workload::OverlappingClients => {
+                overlapping_filters(busy, SHAPES_PER_SESSION, scaled(1_000)).await
+            }
             Workload::Flood | Workload::Quota => {
                 let batch = Batch::subscribe(once(TOPIC.into()), live(QoS::AtMostOnce), 1)?;
                 subscribe_all(busy, vec![batch; busy.arguments.fan_out.into()]).await?;
@@ -109,7 +118,13 @@ impl Workload {
 
     /// Whether connected clients receive the messages.
     pub(super) fn has_subscribers(self) -> bool {
-        matches!(self, Workload::SharedGroups | Workload::OverlappingFilters | Workload::Flood)
+        matches!(
+            self,
+            Workload::SharedGroups
+                | Workload::OverlappingFilters
+                | Workload::OverlappingClients
+                | Workload::Flood
+        )
     }
 
     /// The limit on the growth of all servers together.
@@ -122,6 +137,7 @@ impl Workload {
             | Workload::OfflineGroups
             | Workload::OfflineGroupsEmpty
             | Workload::OverlappingFilters
+            | Workload::OverlappingClients
             | Workload::Flood => 1_024.0,
             _ => 128.0,
         }
@@ -179,12 +195,12 @@ async fn offline_groups(busy: &Arc<BusyTenant>, payload_bytes: usize) -> Result<
 }
 
 /// The bits of a filter's number select the levels that are wildcards.
-async fn overlapping_filters(busy: &Arc<BusyTenant>) -> Result<()> {
+async fn overlapping_filters(busy: &Arc<BusyTenant>, filters: usize, clients: usize) -> Result<()> {
     let filter =
         |n: usize| Vec::from_iter((0..14).map(|level| if n >> level & 1 == 1 { "+" } else { "a" })).join("/");
-    let filters = (0..busy.arguments.scaled(FILTERS_PER_PACKET)).map(filter);
+    let filters = (0..filters).map(filter);
     let batch = Batch::subscribe(filters, live(QoS::AtMostOnce), 1)?;
-    subscribe_all(busy, vec![batch; busy.arguments.brokers.into()]).await?;
+    subscribe_all(busy, vec![batch; clients]).await?;
     publish(busy, &filter(0), 100, QoS::AtLeastOnce, MESSAGES_IN_FLIGHT)
 }
 
