@@ -137,6 +137,13 @@ impl StateReader {
         }
     }
 
+    fn scan_at_once(&self, from: &[u8], to: &[u8], limit: usize) -> Result<Vec<Row>, ReadError> {
+        let stored = |visit: &mut RowVisitor<'_>| {
+            self.each(&row_key(from), &row_key(to), |key, value| visit(&key[1..], value))
+        };
+        collect_rows(from..to, limit, |visit| self.merge(from, Some(to), stored, visit))
+    }
+
     fn raw(&self, key: &[u8]) -> io::Result<Option<Vec<u8>>> {
         self.snapshot
             .with_dependent(|_, pinned| pinned.snapshot.get_cf(&pinned.family, key))
@@ -184,11 +191,23 @@ impl Reader for StateReader {
         self.raw(&row_key(key)).map_err(|e| ReadError(e.to_string()))
     }
 
+    /// RocksDB may have received the buffered rows after the snapshot, and then skips each of them until it finds a row
+    /// that the snapshot has. It is therefore given no more of the range than the buffered rows leave open.
     fn scan(&self, from: &[u8], to: &[u8], limit: usize) -> Result<Vec<Row>, ReadError> {
-        let stored = |visit: &mut RowVisitor<'_>| {
-            self.each(&row_key(from), &row_key(to), |key, value| visit(&key[1..], value))
+        let Some(buffered) = self.buffered.as_ref().filter(|_| from < to && limit < usize::MAX) else {
+            return self.scan_at_once(from, to, limit);
         };
-        collect_rows(from..to, limit, |visit| self.merge(from, Some(to), stored, visit))
+        let mut rows = Vec::new();
+        let mut from = from.to_vec();
+        let mut changes = limit;
+        while rows.len() < limit {
+            let end = buffered.dirty.rows.key_after(&from, to, changes);
+            rows.append(&mut self.scan_at_once(&from, end.as_deref().unwrap_or(to), limit - rows.len())?);
+            let Some(end) = end else { break };
+            from = end;
+            changes = changes.saturating_mul(2);
+        }
+        Ok(rows)
     }
 }
 

@@ -6,6 +6,7 @@ use std::sync::atomic::Ordering;
 use anyhow::{Result, ensure};
 use revoq_consensus::{Budget, Config, StateReader};
 use revoq_rows::{MemoryStore, Reader as _, Write};
+use rocksdb::perf::{PerfContext, PerfMetric, PerfStatsLevel, set_perf_stats};
 
 use crate::common::script::Script;
 use crate::common::{StoppedReplica, TestReplica, config, eventually, wait_for_convergence};
@@ -129,6 +130,30 @@ async fn the_machine_and_old_readers_see_the_rows_of_a_plain_map() -> Result<()>
             readers.truncate(model.below(12));
         }
         drop(readers);
+        replica.stop().await;
+    }
+    Ok(())
+}
+
+#[tokio::test]
+async fn an_old_reader_skips_each_flushed_row_about_once_however_small_its_pages() -> Result<()> {
+    for count in [200_u16, 2_000] {
+        let dir = tempfile::tempdir()?;
+        let replica = bootstrap(config(1), dir.path()).await?;
+        let writes = (0..count).map(|n| Write::Put(n.to_be_bytes().to_vec(), vec![1])).collect();
+        Model::default().run(&replica, Script::default().with_writes(writes)).await?;
+        let reader = replica.group.reader()?;
+        eventually("the buffer is flushed", async || Ok(replica.group.write_back_usage().dirty_bytes == 0))
+            .await?;
+        set_perf_stats(PerfStatsLevel::EnableCount);
+        let mut counts = PerfContext::default();
+        counts.reset();
+        for first in (0..count).step_by(10) {
+            ensure!(reader.scan(&first.to_be_bytes(), &[u8::MAX], 10)?.len() == 10);
+        }
+        let skipped = counts.metric(PerfMetric::InternalRecentSkippedCount);
+        ensure!(skipped <= 2 * u64::from(count), "{skipped} of {count} rows were skipped");
+        drop(reader);
         replica.stop().await;
     }
     Ok(())

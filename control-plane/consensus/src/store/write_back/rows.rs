@@ -107,6 +107,15 @@ impl DirtyRows {
         }
     }
 
+    /// Returns the first key of a range that follows this many active or frozen changes, if there is one.
+    pub(crate) fn key_after(&self, from: &[u8], to: &[u8], changes: usize) -> Option<Vec<u8>> {
+        let range = InlineKey::new(from)..InlineKey::new(to);
+        let keys = [&self.active, &self.frozen].map(|rows| rows.changes.range(range.clone()).nth(changes));
+        let mut bytes = Vec::new();
+        keys.into_iter().flatten().map(|(key, _)| key).min()?.append_to(&mut bytes);
+        Some(bytes)
+    }
+
     /// Visits the rows in a range that result from applying the changes to the stored rows. `stored` must
     /// visit the stored rows of that range. Neither side is read further than `visit` needs.
     pub(crate) fn merge(
