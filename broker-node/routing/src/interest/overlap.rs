@@ -10,7 +10,7 @@ use crate::hash::{HashSeeds, shrink_if_sparse};
 /// The most shared subscriptions of a tenant that may match one topic, across the cluster. For each shape of filter, the
 /// filter with the most groups counts. At the limit, a new group gets 0x97, which counts as `groups_per_topic`.
 /// Existing groups still accept members.
-pub const GROUPS_PER_TOPIC_MAX: usize = 1_000; // limit: client-input
+pub const GROUPS_PER_TOPIC_MAX: usize = 256; // limit: client-input
 
 /// For each tenant, the sum over its shapes of the most groups that have one filter.
 ///
