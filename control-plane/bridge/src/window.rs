@@ -1,6 +1,6 @@
 //! The unfinished messages of one direction, in order.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::fmt::Display;
 
 use revoq_message::Publisher;
@@ -9,6 +9,11 @@ use revoq_mqtt::{Ack, Forwarded, ForwardedProperty, PacketId, Publish, QoS, Reas
 
 use crate::connection::{Connection, Side, describe_reason};
 use crate::text::describe_topic;
+#[cfg(test)]
+use tests::count_step;
+
+#[cfg(not(test))]
+fn count_step() {}
 
 /// The messages in flight in each direction, unless the receiver's Receive Maximum is lower.
 const IN_FLIGHT_MAX: usize = 1024; // limit: bridges
@@ -56,7 +61,7 @@ pub(crate) type Mapped = Result<(Publish, OnDenial), Outcome>;
 enum State {
     Queued,
     /// Includes the outcome if the message is accepted.
-    InFlight(PacketId, Outcome),
+    InFlight(Outcome),
     /// Refused for a reason that may not apply to other messages.
     Denied(String),
     Refused(String),
@@ -91,11 +96,12 @@ impl<T: Display> Entry<T> {
         }
     }
 
-    fn send(&mut self, to: &mut Connection) {
-        let (Some((publish, _)), Some(limits)) = (&self.message, &to.limits) else { return };
+    /// Returns the identifier of the acknowledgement to wait for.
+    fn send(&mut self, to: &mut Connection) -> Option<PacketId> {
+        let (Some((publish, _)), Some(limits)) = (&self.message, &to.limits) else { return None };
         if publish.qos > limits.qos_max {
             self.state = State::Refused(format!("{} supports only QoS 0; give the rule that QoS", to.side));
-            return;
+            return None;
         }
         let retain = publish.retain && limits.retain_available;
         let outcome = if retain == publish.retain { Outcome::Delivered } else { Outcome::Unretained };
@@ -107,12 +113,10 @@ impl<T: Display> Entry<T> {
                 to.side,
                 to.packet_bytes_max()
             ));
-            return;
+            return None;
         }
-        self.state = match packet_id {
-            Some(id) => State::InFlight(id, outcome),
-            None => State::Finished(outcome),
-        };
+        self.state = if packet_id.is_some() { State::InFlight(outcome) } else { State::Finished(outcome) };
+        packet_id
     }
 }
 
@@ -126,7 +130,12 @@ pub(crate) struct Window<T> {
     bytes: usize,
     /// The number of entries at the front that are past [`State::Queued`].
     sent: usize,
-    in_flight: usize,
+    /// The number of entries that were ever popped. An entry's *number* is this plus its index.
+    popped: usize,
+    /// The numbers of the entries in flight. Acknowledgements may come in any order, and behind any denied entry.
+    in_flight: BTreeMap<PacketId, usize>,
+    /// The route and number of each denied entry that has [`OnDenial::AwaitSuccess`].
+    awaiting_success: BTreeSet<(u64, usize)>,
     in_flight_max: usize,
     /// Whether an entry needs a rewind before any other is sent.
     is_halted: bool,
@@ -144,7 +153,9 @@ impl<T: Display> Window<T> {
             entries: VecDeque::new(),
             bytes: 0,
             sent: 0,
-            in_flight: 0,
+            popped: 0,
+            in_flight: BTreeMap::new(),
+            awaiting_success: BTreeSet::new(),
             in_flight_max: 1,
             is_halted: false,
             retry_at: None,
@@ -171,7 +182,7 @@ impl<T: Display> Window<T> {
     }
 
     pub(crate) fn is_busy(&self) -> bool {
-        self.in_flight >= IN_FLIGHT_MAX / 2
+        self.in_flight.len() >= IN_FLIGHT_MAX / 2
     }
 
     pub(crate) fn retry_at(&self) -> Option<u64> {
@@ -199,23 +210,25 @@ impl<T: Display> Window<T> {
         let receive_max = limits.receive_max.map_or(usize::MAX, |max| max.get().into());
         let mut count = 0;
         while !self.is_halted
-            && self.in_flight < self.in_flight_max.min(receive_max)
+            && self.in_flight.len() < self.in_flight_max.min(receive_max)
             && count < allowance
             && to.has_room()
             && let Some(entry) = self.entries.get_mut(self.sent)
         {
             if entry.travels_alone() {
-                if self.in_flight > 0 {
+                if !self.in_flight.is_empty() {
                     break;
                 }
                 self.in_flight_max = 1;
             }
+            count_step();
             self.sent += 1;
             if entry.state == State::Queued {
-                entry.send(to);
+                if let Some(id) = entry.send(to) {
+                    self.in_flight.insert(id, self.popped + self.sent - 1);
+                }
                 count += 1;
                 self.waiting_since.take_if(|_| self.sent == 1);
-                self.in_flight += usize::from(matches!(entry.state, State::InFlight(..)));
                 self.is_halted = matches!(entry.state, State::Refused(_));
             }
         }
@@ -224,17 +237,14 @@ impl<T: Display> Window<T> {
 
     /// Returns whether the message was in flight.
     pub(crate) fn handle_ack(&mut self, from: Side, ack: &Ack) -> bool {
-        let found =
-            self.entries.iter().enumerate().find_map(|(at, entry)| match (&entry.state, &entry.message) {
-                (State::InFlight(id, outcome), Some((_, handling))) if *id == ack.packet_id => {
-                    Some((at, outcome.clone(), *handling))
-                }
-                _ => None,
-            });
-        let Some((at, outcome, handling)) = found else { return false };
-        self.in_flight -= 1;
+        count_step();
+        let Some(number) = self.in_flight.remove(&ack.packet_id) else { return false };
+        let entry = &mut self.entries[number - self.popped];
+        let (State::InFlight(outcome), &Some((_, handling))) = (&entry.state, &entry.message) else {
+            return false;
+        };
+        let outcome = outcome.clone();
         self.in_flight_max = IN_FLIGHT_MAX.min(self.in_flight_max + 1);
-        let entry = &mut self.entries[at];
         let detail = ack.properties.reason_string.as_ref();
         let cause = || format!("{from} refused it: {}", describe_reason(ack.reason, detail));
         let is_denial = matches!(
@@ -250,8 +260,9 @@ impl<T: Display> Window<T> {
             (_, OnDenial::Skip | OnDenial::SkipAlone | OnDenial::Recheck(_)) if is_denial => {
                 entry.skip(&cause());
             }
-            (_, OnDenial::AwaitSuccess(_)) if is_denial => {
+            (_, OnDenial::AwaitSuccess(route)) if is_denial => {
                 entry.state = State::Denied(cause());
+                self.awaiting_success.insert((route, number));
                 self.waiting_since = None;
             }
             (_, OnDenial::Retry) if is_denial => {
@@ -269,7 +280,7 @@ impl<T: Display> Window<T> {
             }
             (_, OnDenial::AwaitSuccess(route)) => {
                 entry.state = State::Finished(outcome);
-                self.recheck(route, at);
+                self.recheck(route, number);
             }
             (_, OnDenial::Retry | OnDenial::Skip | OnDenial::SkipAlone) => {
                 entry.state = State::Finished(outcome);
@@ -278,12 +289,13 @@ impl<T: Display> Window<T> {
         true
     }
 
-    /// Queues the denied messages of a route again, up to the entry at `end`.
+    /// Queues the denied messages of a route again, up to the entry with the number `end`.
     fn recheck(&mut self, route: u64, end: usize) {
-        for (at, entry) in self.entries.iter_mut().enumerate().take(end) {
-            if let (State::Denied(_), Some((_, handling))) = (&entry.state, &mut entry.message)
-                && *handling == OnDenial::AwaitSuccess(route)
-            {
+        for (_, number) in self.awaiting_success.extract_if((route, 0)..(route, end), |_| true) {
+            count_step();
+            let at = number - self.popped;
+            let entry = &mut self.entries[at];
+            if let Some((_, handling)) = &mut entry.message {
                 entry.state = State::Queued;
                 *handling = OnDenial::Recheck(route);
                 self.sent = self.sent.min(at);
@@ -302,12 +314,12 @@ impl<T: Display> Window<T> {
     /// The oldest message if it is in flight, and whether no other has been sent.
     pub(crate) fn oldest_in_flight(&self) -> Option<(&T, bool)> {
         let oldest = self.entries.front().filter(|oldest| matches!(oldest.state, State::InFlight(..)))?;
-        Some((&oldest.origin, (self.sent, self.in_flight) == (1, 1)))
+        Some((&oldest.origin, (self.sent, self.in_flight.len()) == (1, 1)))
     }
 
     /// Since when the oldest message has been in flight, if later ones have been sent too.
     pub(crate) fn pipelined_since(&self) -> Option<u64> {
-        self.waiting_since.filter(|_| self.sent > 1 && self.in_flight > 0)
+        self.waiting_since.filter(|_| self.sent > 1 && !self.in_flight.is_empty())
     }
 
     /// Treats the messages in flight as refused, and repeats them after the longest delay.
@@ -315,16 +327,16 @@ impl<T: Display> Window<T> {
         for entry in self.entries.iter_mut().filter(|entry| matches!(entry.state, State::InFlight(..))) {
             entry.state = State::Refused(cause.to_owned());
         }
-        self.in_flight = 0;
+        self.in_flight.clear();
         self.is_halted = true;
         self.retry_delay_ms = RETRY_MAX_MS;
     }
 
     /// Skips the only message in flight, because it has ended the connection.
     pub(crate) fn skip_in_flight(&mut self, cause: &str) {
-        if let (1, 1, Some(entry)) = (self.sent, self.in_flight, self.entries.front_mut()) {
+        if let (1, 1, Some(entry)) = (self.sent, self.in_flight.len(), self.entries.front_mut()) {
             entry.skip(cause);
-            self.in_flight = 0;
+            self.in_flight.clear();
         }
     }
 
@@ -333,6 +345,7 @@ impl<T: Display> Window<T> {
         let State::Finished(outcome) = &self.entries.front()?.state else { return None };
         let outcome = outcome.clone();
         let entry = self.entries.pop_front()?;
+        self.popped += 1;
         self.bytes -= entry.bytes();
         self.sent = self.sent.saturating_sub(1);
         self.problem = None;
@@ -344,7 +357,7 @@ impl<T: Display> Window<T> {
     /// Schedules a retry, if a message is refused and no response is outstanding. Returns the finished
     /// messages that `is_final` selects, which are removed rather than repeated.
     pub(crate) fn rewind(&mut self, now: u64, is_final: impl Fn(&T) -> bool) -> Option<Vec<(T, Outcome)>> {
-        if self.in_flight > 0 || (!self.is_halted && self.sent < self.entries.len()) {
+        if !self.in_flight.is_empty() || (!self.is_halted && self.sent < self.entries.len()) {
             return None;
         }
         self.problem = Some(self.entries.iter().find_map(|entry| match &entry.state {
@@ -362,6 +375,7 @@ impl<T: Display> Window<T> {
         self.retry_delay_ms = RETRY_MAX_MS.min(self.retry_delay_ms * 2);
         let entries = std::mem::take(&mut self.entries);
         let mut removed = Vec::new();
+        self.awaiting_success.clear();
         self.bytes = 0;
         for Entry { origin, message, state } in entries {
             match (state, message) {
@@ -381,6 +395,8 @@ impl<T: Display> Window<T> {
     /// Forgets the messages, because they will be read again. None may be in flight.
     pub(crate) fn clear(&mut self) {
         self.entries = VecDeque::new();
+        self.in_flight.clear();
+        self.awaiting_success.clear();
         self.bytes = 0;
         self.sent = 0;
     }
@@ -420,4 +436,61 @@ fn describe(publish: &Publish) -> String {
     let topic = describe_topic(publish.topic.as_str());
     let retained = if publish.retain { ", retained" } else { "" };
     format!("{topic} ({} bytes, QoS {}{retained})", publish.payload.len(), publish.qos)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::cell::Cell;
+
+    use revoq_mqtt::{PublishProperties, Version};
+
+    use super::*;
+    use crate::inbound::RECEIVE_MAX;
+
+    thread_local! {
+        static STEPS: Cell<usize> = const { Cell::new(0) };
+    }
+
+    /// Counts a visit to an entry.
+    pub(super) fn count_step() {
+        STEPS.set(STEPS.get() + 1);
+    }
+
+    /// Delivers messages behind a denied one of another route, and acknowledges each flight in reverse order.
+    fn steps(messages: usize, in_flight_max: usize) -> usize {
+        let mut peer = Connection::new(Side::Peer, Version::V5, 0);
+        peer.limits = Some(Box::default());
+        let mut window = Window::new();
+        let publish = Publish {
+            dup: false,
+            qos: QoS::AtLeastOnce,
+            retain: false,
+            topic: "a".parse().expect("a topic"),
+            packet_id: None,
+            properties: PublishProperties::default(),
+            payload: "x".into(),
+        };
+        for number in 0..messages {
+            window.push(number, Ok((publish.clone(), OnDenial::AwaitSuccess(u64::from(number > 0)))));
+        }
+        STEPS.set(0);
+        while window.sent < messages {
+            window.in_flight_max = in_flight_max;
+            window.transmit(0, &mut peer, u64::MAX);
+            peer.handle_written(peer.output().len());
+            for (id, number) in window.in_flight.clone().into_iter().rev() {
+                let reason = if number == 0 { ReasonCode::NotAuthorized } else { ReasonCode::Success };
+                assert!(window.handle_ack(Side::Peer, &Ack::new(id, reason)));
+                assert!(!window.handle_ack(Side::Peer, &Ack::new(id, reason)));
+            }
+        }
+        assert_eq!((window.denied(), window.len()), (Some(&0), messages));
+        STEPS.get()
+    }
+
+    #[test]
+    fn a_window_takes_steps_in_proportion_to_its_messages_however_they_are_acknowledged() {
+        let messages = usize::from(RECEIVE_MAX);
+        assert!(steps(messages, IN_FLIGHT_MAX) <= 11 * steps(messages / 10, IN_FLIGHT_MAX / 10));
+    }
 }
