@@ -141,11 +141,14 @@ features! {
     // Release 0.7.0
     /// Everything that release 0.7.0 adds to the replicated data, such as the quotas of plans.
     Format7 = "format-7",
+    // Release 0.8.0
+    /// Everything that release 0.8.0 adds to the replicated data: the message log ends large sessions in steps.
+    Format8 = "format-8",
 }
 
 impl Feature {
     /// The feature of this release. An upgrade is final once it is in use.
-    pub const LATEST: Feature = Feature::Format7;
+    pub const LATEST: Feature = Feature::Format8;
 }
 
 /// The names of all supported features, as announced to other nodes.

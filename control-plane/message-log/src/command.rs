@@ -387,6 +387,10 @@ pub enum UpgradeRule {
     /// The disk space of each tenant's sessions and subscriptions is counted, and [`ClusterQuotas::is_shared`] may be set.
     #[n(9)]
     SessionSpace = 9,
+    /// An entry removes a limited number of the subscriptions of sessions that end, and [`LogCommand::Tick`] removes the rest.
+    /// A step of a leader command also ends early if its sessions, groups or messages have many rows.
+    #[n(10)]
+    BoundedSteps = 10,
 }
 
 /// See [`LogCommand::DecideWills`].

@@ -13,6 +13,7 @@
 //! | `K` | session, position | the copy of an in-flight message, as a delivery in wire format |
 //! | `I` | session, packet identifier | empty; a QoS 2 publish that awaits PUBREL |
 //! | `U` | session, filter | [`SubscriptionRow`](crate::records::SubscriptionRow) |
+//! | `Z` | session | empty; the session has ended, and its `U` and `I` rows must be removed |
 //! | `F` | filter | [`QueueRow`](crate::records::QueueRow) |
 //! | `V` | filter number, session | empty; the session subscribes to the filter |
 //! | `C` | group | [`SharedSubscriptionRow`](crate::records::SharedSubscriptionRow) |
@@ -34,7 +35,7 @@
 //! | `N` | node | [`NodeRow`](crate::records::NodeRow) |
 //! | `H` | process, session key | the claim of the connection that the process holds |
 //! | `K` | fingerprint, session key | empty; the session used the credential |
-//! | `D` | time, key of an `S`, `W`, `E`, `M`, `R`, `C`, `O` or `Z` row | empty; a timer for that row |
+//! | `D` | time, key of an `S`, `W`, `E`, `M`, `R`, `C`, `O` or `Z` row, or of a tenant's table `Z` | empty; a timer for that row or table |
 //! | `L` | position | [`crate::records::UnconfirmedWillRow`], until a broker node has published it |
 //! | `J` | position | [`PendingWillRow`](crate::records::PendingWillRow) |
 //! | `O` | session key | the position of the client's latest pending will |
@@ -145,6 +146,15 @@ pub(crate) fn is_name(name: &str) -> bool {
 
 pub(crate) fn progress(tenant: &str, session: Position) -> Vec<u8> {
     of_tenant(tenant, b'P', &[&number(session)])
+}
+
+pub(crate) fn ended_session(tenant: &str, session: Position) -> Vec<u8> {
+    of_tenant(tenant, b'Z', &[&number(session)])
+}
+
+/// The prefix of a tenant's ended sessions that still have rows.
+pub(crate) fn ended_sessions(tenant: &str) -> Vec<u8> {
+    of_tenant(tenant, b'Z', &[])
 }
 
 pub(crate) fn takeover_will(tenant: &str, claim: Position) -> Vec<u8> {

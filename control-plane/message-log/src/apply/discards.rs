@@ -2,7 +2,7 @@
 
 use revoq_rows::{ReadError, Reader as _, decode_row};
 
-use super::{STEP_ROWS, bridges, disconnects, publishing, queues, sessions};
+use super::{STEP_ROWS, bridges, disconnects, ended_sessions, is_step_full, publishing, queues, sessions};
 use crate::command::{Client, DiscardTarget, SweepQueueCommand};
 use crate::keys;
 use crate::records::SessionRow;
@@ -40,6 +40,13 @@ fn delete_tenant(
     until: Position,
 ) -> Result<Outcome, ReadError> {
     super::webhooks::remove_all_of_tenant(transaction, tenant)?;
+    if is_step_full(transaction)? {
+        return Ok(Outcome::More);
+    }
+    if ended_sessions::have_rows(transaction, tenant)? {
+        ended_sessions::step(transaction, tenant)?;
+        return Ok(Outcome::More);
+    }
     let mut room = STEP_ROWS;
     for (key, row) in transaction.scan_prefix(keys::sessions(tenant), room)? {
         let mut session: SessionRow = decode_row(&key, &row)?;
@@ -51,6 +58,9 @@ fn delete_tenant(
         }
         session.will = None;
         sessions::end(transaction, &key, &session)?;
+        if is_step_full(transaction)? {
+            return Ok(Outcome::More);
+        }
         room -= 1;
     }
     // A row holds a whole payload, so read one at a time.

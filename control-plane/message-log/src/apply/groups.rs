@@ -105,6 +105,7 @@ pub(super) fn go_offline(
     tenant: &str,
     groups: &[GroupMember],
 ) -> Result<(), ReadError> {
+    transaction.step_rows += groups.len();
     for (group, queue) in groups {
         let Some(mut row) = transaction.row::<SharedSubscriptionRow>(&keys::group(tenant, *group))? else {
             continue;
@@ -163,6 +164,22 @@ pub(super) fn leave(
         }
     }
     store_and_announce(transaction, tenant, group, &row);
+    Ok(())
+}
+
+/// Removes the QoS 2 messages that a session's client may have received from the session's queues in all its groups, so that
+/// no other member receives them.
+pub(super) fn release_in_flight(
+    transaction: &mut LogEntryTransaction<'_>,
+    SessionRef { tenant, number }: SessionRef<'_>,
+) -> Result<(), ReadError> {
+    let progress = transaction.row::<DeliveryProgressRow>(&keys::progress(tenant, number))?;
+    let Some(progress) = progress.filter(|progress| !progress.groups.is_empty()) else { return Ok(()) };
+    let own: BTreeSet<Position> = progress.groups.iter().map(|(_, queue)| *queue).collect();
+    for position in in_flight_qos2(transaction, tenant, Some(number))? {
+        queues::release(transaction, tenant, position, |queued| own.contains(&queued.filter))?;
+        transaction.step_rows += 1;
+    }
     Ok(())
 }
 
@@ -368,6 +385,7 @@ pub(super) fn redistribute(transaction: &mut LogEntryTransaction<'_>, key: &[u8]
         let from = keys::member(tenant, group, Position(done.0 + 1));
         let rows = transaction.scan(&from, &keys::member(tenant, group, Position(u64::MAX)), STEP_ROWS)?;
         is_over = rows.len() < STEP_ROWS;
+        transaction.step_rows += rows.len();
         for (member, queue) in rows {
             let queue: QueueRow = decode_row(&member, &queue)?;
             if members == 0 {

@@ -4,8 +4,8 @@
 use revoq_rows::{ReadError, Reader as _};
 
 use super::{
-    STEP_ROWS, claims, compat, discards, disconnects, events, groups, publishing, queues, quotas, sessions,
-    wills,
+    STEP_ROWS, claims, compat, discards, disconnects, ended_sessions, events, groups, is_step_full,
+    publishing, queues, quotas, sessions, wills,
 };
 use crate::command::{LogCommand, PurgeCredentialCommand};
 use crate::process::Process;
@@ -64,7 +64,7 @@ pub(super) fn perform(
 }
 
 /// Processes the items of a batch, up to [`STEP_ROWS`] rows in total. `process` takes the number of rows that
-/// it may process, and returns the number that it has processed.
+/// it may process, and returns the number that it has processed, or all of them if it has filled the step.
 fn step<T>(
     transaction: &mut LogEntryTransaction<'_>,
     items: &[T],
@@ -115,10 +115,19 @@ fn tick(transaction: &mut LogEntryTransaction<'_>) -> Result<Outcome, ReadError>
             Some(b'M') => queues::expire(transaction, target)?,
             Some(b'C') => groups::redistribute(transaction, target)?,
             Some(b'R') => publishing::expire(transaction, target, at)?,
+            // A purged credential has this letter too, but no tenant.
+            Some(b'Z') if keys::tenant(target).is_ok() => ended_sessions::handle_timer(transaction, target)?,
             _ => transaction.delete(target.to_vec()),
         }
+        if is_step_full(transaction)? {
+            return Ok(Outcome::More);
+        }
     }
-    Ok(if due.len() == STEP_ROWS { Outcome::More } else { Outcome::Done })
+    // The removal of an ended session's rows must not pause until the next tick.
+    let is_due_again = transaction.step_rows > 0
+        && !compat::has_unbounded_steps(transaction)?
+        && crate::query::is_due(transaction, transaction.time)?;
+    Ok(if due.len() == STEP_ROWS || is_due_again { Outcome::More } else { Outcome::Done })
 }
 
 /// Marks the clients of a lost process as offline.
@@ -135,6 +144,9 @@ fn handle_process_lost(
         if let Some(mut session) = session.filter(|session| session.holder.as_ref() == Some(process)) {
             disconnects::record(transaction, key, &mut session, "node_lost", None)?;
             sessions::go_offline(transaction, key, session)?;
+        }
+        if is_step_full(transaction)? {
+            return Ok(Outcome::More);
         }
     }
     Ok(if held.len() == STEP_ROWS { Outcome::More } else { Outcome::Done })
@@ -160,6 +172,9 @@ fn purge(
                 session.will = None;
             }
             sessions::end(transaction, key, &session)?;
+        }
+        if is_step_full(transaction)? {
+            return Ok(room);
         }
     }
     Ok(used.len())

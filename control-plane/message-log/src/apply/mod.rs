@@ -10,6 +10,7 @@ mod compat;
 mod copies;
 mod discards;
 mod disconnects;
+mod ended_sessions;
 mod events;
 mod findings;
 mod groups;
@@ -182,6 +183,7 @@ fn apply_leader_batch(
             (transaction.last(), Outcome::More)
         } else {
             let position = transaction.advance();
+            transaction.step_rows = 0;
             let outcome = command.map(|command| maintenance::perform(transaction, &command)).transpose()?;
             (position, outcome.unwrap_or(Outcome::Unknown))
         };
@@ -189,6 +191,11 @@ fn apply_leader_batch(
         number += 1;
     }
     Ok(())
+}
+
+/// Whether a leader command must leave its remaining items to another step, because earlier ones had many rows.
+fn is_step_full(transaction: &LogEntryTransaction<'_>) -> Result<bool, ReadError> {
+    Ok(transaction.step_rows >= STEP_ROWS && !compat::has_unbounded_steps(transaction)?)
 }
 
 /// Applies a new command of a broker node. For `verified`, see [`publishing::publish`].

@@ -57,6 +57,7 @@ pub(super) fn delete(
     if let Some(mut row) = transaction.row::<DeliveryProgressRow>(&key)? {
         offline_counts::set_offline(transaction, session.tenant, &mut row, false)?;
         row.exchanges.clear();
+        transaction.step_rows += row.copies.as_ref().map_or(0, Vec::len);
         copies::release(transaction, session, &mut row)?;
     }
     transaction.delete(key);

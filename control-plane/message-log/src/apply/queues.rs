@@ -2,7 +2,7 @@
 
 use revoq_rows::{ReadError, Reader as _, decode_row};
 
-use super::compat;
+use super::{compat, is_step_full};
 use crate::command::SweepQueueCommand;
 use crate::records::{MessageRow, QueueMembership};
 use crate::transaction::LogEntryTransaction;
@@ -30,6 +30,7 @@ pub(super) fn remove(
     let Some(MessageSummary { filters, len, expires }) = summary(transaction, &key)? else {
         return Ok((true, 0));
     };
+    transaction.step_rows += filters.len().saturating_sub(1);
     let mut left = 0;
     for queued in &filters {
         let row = keys::queued(tenant, queued.filter, position);
@@ -111,7 +112,8 @@ pub(super) fn schedule_sweep(
     Ok(())
 }
 
-/// Empties the queue of a filter up to a message. Removes at most `room` messages, and returns their number.
+/// Empties the queue of a filter up to a message. Removes at most `room` messages, and returns their number, or
+/// `room` if they have filled the step.
 pub(super) fn sweep(
     transaction: &mut LogEntryTransaction<'_>,
     sweep: &SweepQueueCommand<'_>,
@@ -126,6 +128,9 @@ pub(super) fn sweep(
     let rows = transaction.scan(&from, &to, room)?;
     for (key, _) in &rows {
         release(transaction, tenant, keys::last_number(key)?, |queued| queued.filter == filter)?;
+        if is_step_full(transaction)? {
+            return Ok(room);
+        }
     }
     if rows.len() < room {
         transaction.delete(abandoned);

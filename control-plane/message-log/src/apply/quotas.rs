@@ -3,7 +3,7 @@
 use revoq_credentials::settings::quota::QueueOverflowPolicy;
 use revoq_rows::{ReadError, Reader as _};
 
-use super::queues;
+use super::{compat, queues};
 use crate::backlog::{self, ConsumerState};
 use crate::command::{EVICTED_QUEUES_MAX, EvictCommand};
 use crate::records::{QueueMembership, QueueRow};
@@ -12,6 +12,8 @@ use crate::{Outcome, Position, TenantQuota, keys};
 
 /// The maximum number of subscribers examined to decide whether a queue is being consumed.
 const SUBSCRIBERS_CHECKED: usize = 8;
+/// The number of lookups that cost as much as evicting one message.
+const LOOKUPS_PER_EVICTION: usize = 4;
 /// While disk space is low, a queue that is being consumed accepts messages until it reaches this size. Such
 /// messages are usually deleted before they reach a table file.
 const LOW_DISK_QUEUE_BYTES: u64 = 1024 * 1024;
@@ -208,10 +210,14 @@ fn evict_oldest(
             if budget.is_spent() || is_enough(row, transaction.usage(tenant)?.queue_usage()) {
                 return Ok(());
             }
+            let rows_before = transaction.step_rows;
             let (_, len) =
                 queues::remove(transaction, tenant, row.first, |queued| queued.filter == row.number)?;
+            // The message was also looked up in each of its other queues.
+            let lookups = (transaction.step_rows - rows_before) / LOOKUPS_PER_EVICTION;
+            let extra = if lookups > 0 && !compat::has_unbounded_steps(transaction)? { lookups } else { 0 };
             *budget = EvictionBudget {
-                messages: budget.messages - 1,
+                messages: budget.messages.saturating_sub(1 + extra),
                 bytes: budget.bytes.saturating_sub(len as u64),
             };
             row.counters().evicted += 1;

@@ -1,8 +1,8 @@
 //! Offline sessions and the end of sessions.
 
-use revoq_rows::{ReadError, Reader as _};
+use revoq_rows::ReadError;
 
-use super::{compat, disconnects, groups, progress, session_space, subscriptions, wills};
+use super::{compat, disconnects, ended_sessions, groups, progress, session_space, wills};
 use crate::records::{ExpiredSession, SessionRow};
 use crate::transaction::LogEntryTransaction;
 use crate::{Client, Fingerprint, SessionRef, keys, query};
@@ -73,8 +73,8 @@ pub(super) fn handle_timer(
     Ok(())
 }
 
-/// Ends a session and fires its will without further delay ([MQTT-3.1.2-8]). Only unneeded queued messages
-/// and the device's last disconnect and expiry are left behind.
+/// Ends a session and fires its will without further delay ([MQTT-3.1.2-8]). Only unneeded queued messages,
+/// the rows that [`ended_sessions`] removes later, and the device's last disconnect and expiry are left behind.
 pub(super) fn end(
     transaction: &mut LogEntryTransaction<'_>,
     key: &[u8],
@@ -88,14 +88,8 @@ pub(super) fn end(
     if let Some(will) = &session.will {
         wills::fire(transaction, key, &session.fingerprints, &will.message)?;
     }
-    for (row, _) in transaction.scan_prefix(keys::subscriptions(tenant, number), usize::MAX)? {
-        subscriptions::remove(transaction, tenant, number, row)?;
-    }
-    for (row, _) in transaction.scan_prefix(keys::all_received(tenant, number), usize::MAX)? {
-        transaction.delete(row);
-    }
+    ended_sessions::remove(transaction, SessionRef { tenant, number })?;
     disconnects::store_for_device(transaction, key, session)?;
-    progress::delete(transaction, SessionRef { tenant, number })?;
     transaction.delete(key.to_vec());
     transaction.usage(tenant)?.sessions -= 1;
     session_space::release(transaction, tenant, session.charge)

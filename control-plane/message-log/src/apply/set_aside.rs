@@ -171,6 +171,7 @@ pub(super) fn remove_all(
     let mut from = totals.first;
     while let Some((position, _)) = take_first(transaction, queue, &mut totals, from..END)? {
         from = Position(position.0 + 1);
+        transaction.step_rows += 1;
     }
     transaction.delete(key);
     Ok(())

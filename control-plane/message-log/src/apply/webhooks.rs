@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use revoq_mqtt::TopicFilter;
 use revoq_rows::{ReadError, Reader as _};
 
-use super::{STEP_ROWS, bridges, progress, queues, set_aside, subscriptions};
+use super::{STEP_ROWS, bridges, is_step_full, progress, queues, set_aside, subscriptions};
 use crate::records::DeliveryProgressRow;
 use crate::transaction::LogEntryTransaction;
 use crate::webhook::{WebhookCommand, WebhookId, WebhookProgress, WebhookSubscription};
@@ -118,7 +118,7 @@ fn report(
     Ok(if room == 0 { Outcome::More } else { Outcome::Done })
 }
 
-/// Moves the cursor toward `until`, by at most `room` messages, and returns their number.
+/// Moves the cursor toward `until`, by at most `room` messages, and returns their number, or `room` if they have filled the step.
 fn release(
     transaction: &mut LogEntryTransaction<'_>,
     WebhookSubscription { id, queue, .. }: &WebhookSubscription,
@@ -130,13 +130,18 @@ fn release(
     let Some(mut cursor) = cursor.filter(|cursor| cursor.floor < until && room > 0) else { return Ok(0) };
     let after = |position: Position| keys::queued(&id.tenant, *queue, Position(position.0.saturating_add(1)));
     let entries = transaction.scan(&after(cursor.floor), &after(until), room)?;
+    let mut released = entries.len();
     for (entry, _) in &entries {
         cursor.floor = keys::last_number(entry)?;
         queues::release(transaction, &id.tenant, cursor.floor, |queued| queued.filter == *queue)?;
+        if is_step_full(transaction)? {
+            released = room;
+            break;
+        }
     }
     cursor.activity = transaction.activity();
     transaction.put(key, &cursor);
-    Ok(entries.len())
+    Ok(released)
 }
 
 fn unsubscribe(transaction: &mut LogEntryTransaction<'_>, key: Vec<u8>) -> Result<(), ReadError> {
@@ -147,10 +152,16 @@ fn unsubscribe(transaction: &mut LogEntryTransaction<'_>, key: Vec<u8>) -> Resul
     progress::delete(transaction, SessionRef { tenant: &row.id.tenant, number: row.queue })
 }
 
+/// Some may remain if the step is full afterwards.
 pub(super) fn remove_all_of_tenant(
     transaction: &mut LogEntryTransaction<'_>,
     tenant: &str,
 ) -> Result<(), ReadError> {
-    let rows = transaction.scan_prefix(keys::webhooks(tenant), usize::MAX)?;
-    rows.into_iter().try_for_each(|(key, _)| unsubscribe(transaction, key))
+    for (key, _) in transaction.scan_prefix(keys::webhooks(tenant), usize::MAX)? {
+        unsubscribe(transaction, key)?;
+        if is_step_full(transaction)? {
+            break;
+        }
+    }
+    Ok(())
 }

@@ -153,6 +153,12 @@ impl EntryBatcher {
         self.own.contains_key(&number)
     }
 
+    /// Whether one of the leader's own commands that await their outcome equals this one.
+    pub(super) fn has_own(&self, command: &LogCommand<'_>) -> bool {
+        let encoded = revoq_rows::encode(command);
+        self.own.values().any(|own| *own == encoded)
+    }
+
     /// Drops the unsubmitted commands of a process whose stream has ended. The process resends them.
     pub(super) fn drop_commands_of(&mut self, process: &Process) {
         self.waiting.retain(|waiting| waiting.from.as_ref() != Some(process));

@@ -685,7 +685,7 @@ impl LogLeader {
                 Some(_) => now >= since + REPLACED_AFTER,
                 None => self.has_stopped(holder.node) || (now >= since + LOST_AFTER && !is_leased()),
             };
-            if is_lost {
+            if is_lost && !self.batcher.has_own(&LogCommand::ProcessLost(holder)) {
                 self.silent.remove(&holder);
                 self.batcher.push_own(&LogCommand::ProcessLost(holder));
             }
@@ -693,9 +693,12 @@ impl LogLeader {
     }
 
     /// Enqueues one of the leader's own commands, such as [`LogCommand::Tick`] or
-    /// [`LogCommand::DecideWills`].
+    /// [`LogCommand::DecideWills`]. A tick is ignored while another is unfinished, because the ticks for one tenant's
+    /// timers would otherwise take every place among the [pending commands](LogLeader::own_commands_pending).
     pub fn command(&mut self, command: &LogCommand<'_>) {
-        self.batcher.push_own(command);
+        if *command != LogCommand::Tick || !self.batcher.has_own(command) {
+            self.batcher.push_own(command);
+        }
     }
 
     /// Like [`LogLeader::command`], for a single-step command that connections wait for. It is counted

@@ -24,6 +24,9 @@ const COPIED_BYTES_MAX: usize = 8 * 1024 * 1024;
 /// The number of rows that one step of a leader command processes. The command is repeated for the rest.
 pub(crate) const STEP_ROWS: usize = 1000;
 
+/// The rows of ended sessions that an entry removes as they end, and that one timer removes later.
+pub(crate) const REMOVED_ROWS_MAX: usize = STEP_ROWS / 2;
+
 /// A limit on the eviction work that one `EvictCommand` step may do, or that all publishes in one entry may
 /// do together.
 #[derive(Debug, Clone, Copy)]
@@ -57,6 +60,10 @@ pub(crate) struct LogEntryTransaction<'a> {
     stored_quotas: Option<ClusterQuotas>,
     quotas: Option<ClusterQuotas>,
     pub(crate) eviction_budget: EvictionBudget,
+    /// The remainder of [`REMOVED_ROWS_MAX`] for the sessions that end in this entry.
+    pub(crate) removal_room: usize,
+    /// The rows that the current leader command has processed beyond one for each item, such as a session's subscriptions.
+    pub(crate) step_rows: usize,
     /// The message bytes that this entry has copied into queues.
     copied_bytes: usize,
     pub(crate) effects: Vec<Effect>,
@@ -108,6 +115,8 @@ impl<'a> LogEntryTransaction<'a> {
             stored_quotas: quotas,
             quotas,
             eviction_budget: EvictionBudget::FULL,
+            removal_room: REMOVED_ROWS_MAX,
+            step_rows: 0,
             copied_bytes: 0,
             effects: Vec::new(),
             presence_due: Vec::new(),

@@ -279,8 +279,14 @@ impl TenantChecker<'_> {
         let cluster = TenantChecker { name: "", tables: self.tables };
         let webhooks = cluster.rows::<revoq_message_log::webhook::WebhookSubscription>(b'W');
         numbers.extend(webhooks.filter(|(_, row)| row.id.tenant == self.name).map(|(_, row)| row.queue));
+        let ended: BTreeSet<_> = self.table(b'Z').map(|(key, _)| number(key)).collect();
+        let target = [self.name.as_bytes(), b"\0Z"].concat();
+        let has_timer = cluster.table(b'D').any(|(key, _)| key[8..] == target);
+        assert!(ended.is_empty() || has_timer, "the rows of ended sessions will be removed");
         for table in *b"PIUT" {
-            let of_session = |(key, _): (&[u8], &[u8])| numbers.contains(&number(key));
+            let of_session = |(key, _): (&[u8], &[u8])| {
+                numbers.contains(&number(key)) || (table != b'P' && ended.contains(&number(key)))
+            };
             assert!(
                 self.table(table).all(of_session),
                 "table {} has rows of a session that has ended",

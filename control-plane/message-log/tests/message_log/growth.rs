@@ -1,10 +1,12 @@
 //! The row accesses of a command or query grow no faster than its input and output.
 
 use revoq_credentials::settings::quota::QueueOverflowPolicy;
+use revoq_message_log::findings::{STORED_PER_KIND_MAX, StoredFinding};
+use revoq_message_log::set_aside::{Refusal, RefusalSource, SET_ASIDE_MESSAGES_MAX};
 use revoq_message_log::webhook::{WebhookCommand, WebhookId};
 use revoq_message_log::{
     ClaimCommand, DiscardTarget, LogCommand, Outcome, Position, PublishCommand, Session, SubscribeCommand,
-    WillDecision, query,
+    UpgradeRule, WillDecision, query,
 };
 use revoq_mqtt::QoS;
 
@@ -20,8 +22,7 @@ fn log() -> RecordingLog {
 fn cost(log: &mut RecordingLog, action: impl FnOnce(&mut RecordingLog)) -> usize {
     log.accesses.take();
     action(log);
-    let accesses = log.accesses.take();
-    accesses.reads + accesses.scans + accesses.scanned_rows + accesses.writes
+    log.accesses.take().total()
 }
 
 #[track_caller]
@@ -64,7 +65,7 @@ fn a_message_costs_the_same_for_any_number_of_offline_sessions() {
 fn a_message_for_the_groups_of_an_offline_session_needs_no_scan() {
     assert_linear(100, |groups| {
         let mut log = log();
-        log.complete(&LogCommand::Enable(revoq_message_log::UpgradeRule::CompleteDelivery));
+        log.complete(&LogCommand::Enable(UpgradeRule::CompleteDelivery));
         let session = log.connect(&names("c", 1));
         for group in 0..groups as u64 {
             log.subscribe(&session, &[format!("$share/{group}/a")], Some(group));
@@ -91,10 +92,10 @@ fn a_message_costs_the_same_for_any_number_of_filters_of_one_shape() {
 }
 
 /// A topic that 256 shapes of filter match.
-const DEEP_TOPIC: &str = "a/a/a/a/a/a/a/a";
+pub(crate) const DEEP_TOPIC: &str = "a/a/a/a/a/a/a/a";
 
 /// Returns filters of different shapes that match [`DEEP_TOPIC`].
-fn overlapping(count: usize) -> Vec<String> {
+pub(crate) fn overlapping(count: usize) -> Vec<String> {
     let level = |shape: usize, bit: usize| if (shape >> bit) & 1 == 0 { "a" } else { "+" };
     (0..count).map(|shape| (0..8).map(|bit| level(shape, bit)).collect::<Vec<_>>().join("/")).collect()
 }
@@ -144,6 +145,59 @@ fn a_message_is_linear_in_the_webhooks_and_bridge_rules_that_match_it() {
         let rules = overlapping(rules).into_iter().map(|rule| rule.parse().expect("a rule"));
         log.complete(&LogCommand::Webhook(WebhookCommand::SubscribeBridge(id(1), 7, rules.collect())));
         cost(&mut log, |log| publish(log, DEEP_TOPIC, 0))
+    });
+}
+
+#[test]
+fn a_message_is_linear_in_the_bridges_that_match_it() {
+    assert_linear(1, |bridges| {
+        let mut log = log();
+        for revision in 1..=bridges as u64 {
+            let id = WebhookId { tenant: "t".to_owned(), revision };
+            let rules = overlapping(6).into_iter().map(|rule| rule.parse().expect("a rule"));
+            log.complete(&LogCommand::Webhook(WebhookCommand::SubscribeBridge(id, 7, rules.collect())));
+        }
+        cost(&mut log, |log| publish(log, DEEP_TOPIC, 0))
+    });
+}
+
+#[test]
+fn setting_messages_aside_and_removing_them_are_linear_in_their_number() {
+    let id = WebhookId { tenant: "t".to_owned(), revision: 1 };
+    // The larger number evicts as many as it keeps.
+    assert_linear(usize::try_from(SET_ASIDE_MESSAGES_MAX / 5).expect("a small number"), |count| {
+        let topics = names("a", count);
+        let mut log = log_with(topics.iter().cloned(), "x");
+        log.complete(&LogCommand::Webhook(WebhookCommand::Subscribe(id.clone(), "#".to_owned())));
+        let refusal = |topic: &String| Refusal {
+            source: RefusalSource::Retained(topic.clone()),
+            reason: String::new(),
+        };
+        cost(&mut log, |log| {
+            for topics in topics.chunks(1_000) {
+                let refusals = topics.iter().map(refusal).collect();
+                log.complete(&LogCommand::Webhook(WebhookCommand::SetAside(id.clone(), refusals)));
+            }
+            log.complete(&LogCommand::Webhook(WebhookCommand::Unsubscribe(id.clone())));
+        })
+    });
+}
+
+#[test]
+fn storing_findings_costs_the_sum_of_the_new_and_the_stored_ones() {
+    assert_linear(STORED_PER_KIND_MAX / 10, |stored| {
+        let mut log = log();
+        log.complete(&LogCommand::Enable(UpgradeRule::DeviceOversight));
+        let store = |log: &mut RecordingLog, devices: &[String]| {
+            let finding = |device: &String| StoredFinding {
+                tenant: "t".to_owned(),
+                device: device.clone(),
+                ..StoredFinding::default()
+            };
+            log.complete(&LogCommand::StoreFindings(devices.iter().map(finding).collect()));
+        };
+        names("old", stored).chunks(100).for_each(|devices| store(&mut log, devices));
+        cost(&mut log, |log| store(log, &names("new", stored / 20)))
     });
 }
 

@@ -35,6 +35,7 @@ mod resumption;
 mod retained;
 mod retained_scan;
 mod stability;
+mod steps;
 mod storm;
 mod subscribers;
 mod subscriptions;

@@ -22,6 +22,14 @@ pub(crate) struct RowAccesses {
     pub(crate) copied_bytes: usize,
     pub(crate) writes: usize,
     pub(crate) entry_writes_max: usize,
+    /// The most accesses of all kinds by one entry.
+    pub(crate) entry_total_max: usize,
+}
+
+impl RowAccesses {
+    pub(crate) fn total(&self) -> usize {
+        self.reads + self.scans + self.scanned_rows + self.writes
+    }
 }
 
 pub(crate) struct RecordingLog {
@@ -118,12 +126,14 @@ impl RecordingLog {
     fn apply(&mut self, from: Option<Process>, commands: &[LogCommand<'_>]) -> Vec<Outcome> {
         let entry = self.log.entry(&[(from, self.next_number, &encoded(commands))]);
         self.log.index += 1;
+        let before = self.accesses.get_mut().total();
         let AppliedEntry { writes, effects } =
             apply(&*self, self.log.index, &entry).expect("the read succeeds");
         self.log.store.commit(&writes);
         let accesses = self.accesses.get_mut();
         accesses.writes += writes.len();
         accesses.entry_writes_max = accesses.entry_writes_max.max(writes.len());
+        accesses.entry_total_max = accesses.entry_total_max.max(accesses.total() - before);
         for write in &writes {
             match write {
                 Write::Put(key, value) => self.add_to_hash(&[b"p", key, value]),

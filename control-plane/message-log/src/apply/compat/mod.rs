@@ -55,6 +55,8 @@ earlier_behavior! {
     ignores_connection_limits until DeviceOversight;
     /// The disk space of sessions and subscriptions is not counted.
     ignores_session_space until SessionSpace;
+    /// A session that ends loses all its rows at once, and a step counts only its items, however many rows each has.
+    has_unbounded_steps until BoundedSteps;
 }
 
 /// Whether a command must be treated as unknown, because another replica may not know it.
