@@ -1,5 +1,6 @@
 //! The REST API and the web console. Both call the [operations](revoq_api::Operations), and make no decisions.
 
+mod blocking;
 mod console;
 mod rehearsal;
 mod rest;

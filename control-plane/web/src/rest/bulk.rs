@@ -13,7 +13,7 @@ use utoipa::ToSchema;
 use super::api_client::{ApiClient, TenantParameter};
 use super::guard::DryRun;
 use super::map_entries::MapEntries;
-use super::response::JsonBodyExtractor;
+use super::response::LargeJsonBodyExtractor;
 use super::states::RevocationReasonParameter;
 use super::transitions::issuer;
 use super::{JsonResult, Problem};
@@ -81,7 +81,7 @@ pub(super) enum ImportedState {
 pub(super) async fn import_certificates(
     ApiClient { api, caller, tenant, .. }: ApiClient,
     DryRun { dry_run }: DryRun,
-    JsonBodyExtractor(body): JsonBodyExtractor<CertificateImport>,
+    LargeJsonBodyExtractor(body): LargeJsonBodyExtractor<CertificateImport>,
 ) -> JsonResult<BulkResult<CertificatesImported>> {
     let entry =
         |CertificateImportEntry { certificate, device, state }| v1::import_with_states_request::Entry {
@@ -162,7 +162,7 @@ impl BulkRevocationEntry {
 pub(super) async fn bulk_revoke(
     ApiClient { api, caller, tenant, .. }: ApiClient,
     DryRun { dry_run }: DryRun,
-    JsonBodyExtractor(body): JsonBodyExtractor<BulkRevocation>,
+    LargeJsonBodyExtractor(body): LargeJsonBodyExtractor<BulkRevocation>,
 ) -> JsonResult<BulkResult<BulkRevocationResult>> {
     let mut entries = Vec::new();
     for (index, entry) in body.entries.into_iter().enumerate() {

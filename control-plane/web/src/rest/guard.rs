@@ -3,7 +3,6 @@
 //! Nothing in a request is silently ignored: see [`inputs`](super::inputs). A route supports a dry run only if its
 //! API description declares [`DryRun`], so a new route refuses one by default. Every POST honours an idempotency key.
 
-use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -13,7 +12,7 @@ use axum::http::request::Parts;
 use axum::http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode, header};
 use axum::middleware::Next;
 use axum::response::Response;
-use revoq_api::{AdminAction, IDEMPOTENCY_KEY, has_role};
+use revoq_api::{AdminAction, IDEMPOTENCY_KEY, has_role, shortened};
 use revoq_proto::TENANT_SCOPE;
 use serde::de::IgnoredAny;
 use serde_json::{Map, Value};
@@ -24,6 +23,7 @@ use super::crls::is_upload;
 use super::inputs::{RouteInputs, Routes, TENANT};
 use super::spelling::{letters, resembles_dry_run, resembles_tenant};
 use super::{Problem, RestState};
+use crate::blocking::run_blocking;
 
 /// The response header that repeats each warning about the request, for responses that are not JSON.
 pub(super) const WARNING: &str = "revoq-warning";
@@ -36,6 +36,8 @@ const PREFER: &str = "prefer";
 const BODY_BYTES_MAX: usize = 256 * 1024; // limit: lists
 /// The size limit of a REST request's body that holds a list of entries or a message.
 const LARGE_BODY_BYTES_MAX: usize = 8 * 1024 * 1024; // limit: lists
+/// The maximum number of top-level fields in a REST request's body, and of its unknown query parameters.
+const NAMES_MAX: usize = 100; // limit: lists
 
 /// Whether the caller asked for a dry run. A handler that extracts this must also list it in its `params`.
 #[derive(Clone, Copy, IntoParams)]
@@ -84,7 +86,7 @@ pub(super) async fn check(
         body
     } else {
         let body = read_body(route, &client, &mut parts, body).await?;
-        warnings.extend(check_body(route, &parts.method, &body)?);
+        warnings.extend(check_body(route, &parts.method, BodyFields::of(&body).await?)?);
         if let Some(key) = key.filter(|_| parts.method == Method::POST) {
             let content = [parts.uri.to_string().as_bytes(), &body].join(&b'\n');
             let api = client.api.with_idempotency_key(&client.caller, key.as_bytes(), Some(&content))?;
@@ -135,7 +137,13 @@ fn check_query(route: &RouteInputs, parts: &Parts) -> Result<Vec<String>, Proble
     for (name, value) in form_urlencoded::parse(parts.uri.query().unwrap_or_default().as_bytes()) {
         // A request that only reads is as good as a dry run.
         if !DRY_RUN_SPELLINGS.contains(&&*name) {
-            warnings.extend(route.check_parameter(&name, &value)?);
+            warnings.extend(route.check_parameter(&shortened(&name), &value)?);
+        }
+        if warnings.len() > NAMES_MAX {
+            let detail = format!(
+                "the query string has more than {NAMES_MAX} unknown or empty parameters; nothing changed"
+            );
+            return Err(Problem::new(StatusCode::BAD_REQUEST, detail));
         }
     }
     Ok(warnings)
@@ -162,13 +170,8 @@ async fn read_body(
     })
 }
 
-fn check_body(route: &RouteInputs, method: &Method, body: &[u8]) -> Result<Vec<String>, Problem> {
-    // serde would assign the items to the fields in order. `[]` is harmless, and PHP sends it for an empty map.
-    if serde_json::from_slice::<Vec<IgnoredAny>>(body).is_ok_and(|items| !items.is_empty()) {
-        let detail = "the body is a JSON array; nothing changed; send one object per request";
-        return Err(Problem::new(StatusCode::UNPROCESSABLE_ENTITY, detail));
-    }
-    let (names, is_json) = field_names(body);
+fn check_body(route: &RouteInputs, method: &Method, fields: BodyFields) -> Result<Vec<String>, Problem> {
+    let BodyFields { names, is_json } = fields;
     if let Some(field) = names.iter().find(|name| !method.is_safe() && resembles_dry_run(name)) {
         let problem = Problem::invalid_field(field, dry_run_remedy(route));
         return Err(problem.with_status(StatusCode::UNPROCESSABLE_ENTITY));
@@ -181,14 +184,43 @@ fn check_body(route: &RouteInputs, method: &Method, body: &[u8]) -> Result<Vec<S
     Ok(warnings)
 }
 
-/// Returns the names in a JSON object or a form, and whether the body is JSON.
-fn field_names(body: &[u8]) -> (Vec<String>, bool) {
-    if let Ok(fields) = serde_json::from_slice::<BTreeMap<String, IgnoredAny>>(body) {
-        return (fields.into_keys().collect(), true);
+/// The top-level names in a JSON object or a form. They are few and short, because each is compared with every name
+/// that the route knows.
+struct BodyFields {
+    names: Vec<String>,
+    is_json: bool,
+}
+
+impl BodyFields {
+    async fn of(body: &Bytes) -> Result<BodyFields, Problem> {
+        if body.len() <= BODY_BYTES_MAX {
+            return BodyFields::parse(body);
+        }
+        let body = body.clone();
+        run_blocking(move || BodyFields::parse(&body)).await?
     }
-    let is_name = |name: &str| name.chars().all(|c| c.is_ascii_alphabetic() || "-_".contains(c));
-    let names = form_urlencoded::parse(body).map(|(name, _)| name);
-    (names.filter(|name| is_name(name)).map(Cow::into_owned).collect(), false)
+
+    fn parse(body: &[u8]) -> Result<BodyFields, Problem> {
+        // serde would assign the items to the fields in order. `[]` is harmless, and PHP sends it for an empty map.
+        if serde_json::from_slice::<Vec<IgnoredAny>>(body).is_ok_and(|items| !items.is_empty()) {
+            let detail = "the body is a JSON array; nothing changed; send one object per request";
+            return Err(Problem::new(StatusCode::UNPROCESSABLE_ENTITY, detail));
+        }
+        let object = serde_json::from_slice::<BTreeMap<String, IgnoredAny>>(body);
+        let is_name = |name: &str| name.chars().all(|c| c.is_ascii_alphabetic() || "-_".contains(c));
+        let names: Vec<_> = match &object {
+            Ok(fields) => fields.keys().map(|name| shortened(name)).take(NAMES_MAX + 1).collect(),
+            Err(_) => {
+                let names = form_urlencoded::parse(body).filter(|(name, _)| is_name(name));
+                names.map(|(name, _)| shortened(&name)).take(NAMES_MAX + 1).collect()
+            }
+        };
+        if names.len() > NAMES_MAX {
+            let detail = format!("the body has more than {NAMES_MAX} fields; nothing changed");
+            return Err(Problem::new(StatusCode::UNPROCESSABLE_ENTITY, detail));
+        }
+        Ok(BodyFields { names, is_json: object.is_ok() })
+    }
 }
 
 /// Lets every boolean parameter have the spellings of [`boolean`], such as Python's `True`.
@@ -288,6 +320,8 @@ fn is_guarded(name: &str) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use allocation_counter::measure;
+
     use super::*;
 
     #[test]
@@ -327,8 +361,29 @@ mod tests {
             (r#"{"password": "dry run""#, None),
             ("", None),
         ] {
-            let found = field_names(body.as_bytes()).0.into_iter().find(|name| resembles_dry_run(name));
+            let names = BodyFields::parse(body.as_bytes()).map_or_default(|fields| fields.names);
+            let found = names.into_iter().find(|name| resembles_dry_run(name));
             assert_eq!(found.as_deref(), field, "{body}");
         }
+    }
+
+    #[test]
+    fn a_body_is_checked_once_however_many_and_long_its_names_are() {
+        let mut route = RouteInputs::default();
+        route.has_body = true;
+        route.fields.extend((0..50).map(|number| format!("known{number}")));
+        let cost = |count: usize, length: usize| {
+            let names = (0..count).map(|number| (format!("{number}{}", "x".repeat(length)), Value::Null));
+            let body = Value::Object(names.collect()).to_string();
+            let used = measure(|| {
+                let fields = BodyFields::parse(body.as_bytes());
+                let warnings = fields.and_then(|fields| check_body(&route, &Method::POST, fields));
+                assert_eq!(warnings.ok().map(|all| all.len()), (count <= NAMES_MAX).then_some(count));
+            });
+            used.bytes_total
+        };
+        assert!(cost(NAMES_MAX, 20) <= 15 * cost(NAMES_MAX / 10, 20));
+        assert!(cost(10_000, 20) <= 15 * cost(1_000, 20));
+        assert!(cost(1, 1_000_000) <= 5_000_000, "a long name is not copied for each known one");
     }
 }

@@ -6,7 +6,6 @@
 use std::collections::HashMap;
 
 use axum::http::{Method, StatusCode};
-use revoq_api::shortened;
 use serde_json::Value;
 
 use super::Problem;
@@ -159,7 +158,6 @@ fn verdict(
     remedy: Option<String>,
     status: StatusCode,
 ) -> Result<Option<String>, Problem> {
-    let name = shortened(name);
     let Some(remedy) = remedy else { return Ok(Some(format!("the unknown {kind} `{name}` was ignored"))) };
-    Err(Problem::unknown_field(&name, &remedy).with_status(status))
+    Err(Problem::unknown_field(name, &remedy).with_status(status))
 }

@@ -21,7 +21,7 @@ use utoipa::{IntoParams, ToSchema};
 
 use super::api_client::{ApiClient, TenantParameter};
 use super::map_entries::MapEntries;
-use super::response::{JsonBodyExtractor, RestQueryExtractor, event_stream, json_event};
+use super::response::{LargeJsonBodyExtractor, RestQueryExtractor, event_stream, json_event};
 use super::{JsonResult, Problem};
 
 /// The keep-alive interval. It detects a disconnected follower, which frees its slot.
@@ -190,7 +190,7 @@ impl NewMessage {
     responses((status = 200, body = PublishedMessage)))]
 pub(super) async fn publish(
     ApiClient { api, caller, tenant }: ApiClient,
-    JsonBodyExtractor(message): JsonBodyExtractor<NewMessage>,
+    LargeJsonBodyExtractor(message): LargeJsonBodyExtractor<NewMessage>,
 ) -> JsonResult<PublishedMessage> {
     if message.tenant.as_ref().is_some_and(|named| *named != tenant) {
         return Err(Problem::invalid_field(

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use axum::Json;
 use axum::extract::rejection::{BytesRejection, JsonRejection, PathRejection, QueryRejection};
-use axum::extract::{FromRequest, FromRequestParts};
+use axum::extract::{FromRequest, FromRequestParts, Request};
 use axum::http::StatusCode;
 use axum::response::sse::{Event, KeepAlive, Sse};
 use axum::response::{IntoResponse, Response};
@@ -14,11 +14,13 @@ use revoq_api::ResponseStream;
 use revoq_api::view::{List, non_empty};
 use revoq_credentials::ids::PageToken;
 use revoq_credentials::settings::duration;
-use serde::de::Error as _;
+use serde::de::{DeserializeOwned, Error as _};
 use serde::{Deserialize, Deserializer, Serialize};
+use tokio::runtime::Handle;
 use utoipa::ToSchema;
 
 use super::Problem;
+use crate::blocking::run_blocking;
 
 pub(super) type JsonResult<T> = Result<Json<T>, Problem>;
 
@@ -45,6 +47,20 @@ pub(super) struct RestPathExtractor<T>(pub(super) T);
 #[derive(FromRequest)]
 #[from_request(via(Json), rejection(Problem))]
 pub(super) struct JsonBodyExtractor<T>(pub(super) T);
+
+/// A JSON request body that may have megabytes.
+pub(super) struct LargeJsonBodyExtractor<T>(pub(super) T);
+
+impl<S: Sync, T: DeserializeOwned + Send + 'static> FromRequest<S> for LargeJsonBodyExtractor<T> {
+    type Rejection = Problem;
+
+    async fn from_request(request: Request, _: &S) -> Result<Self, Problem> {
+        // The guard has read the body, so the thread never waits for the client.
+        let parse = move || Handle::current().block_on(Json::<T>::from_request(request, &()));
+        let Json(body) = run_blocking(parse).await??;
+        Ok(LargeJsonBodyExtractor(body))
+    }
+}
 
 macro_rules! rejections {
     ($($Rejection:ty),*) => {
