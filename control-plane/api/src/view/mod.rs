@@ -237,9 +237,15 @@ fn state(number: i32) -> Reported<State> {
 /// untrusted.
 #[must_use]
 pub fn printable(text: &str) -> String {
-    let is_harmless = |c: char| !c.is_control() && !alters_layout(c);
-    let escape = |c: char| if is_harmless(c) { c.to_string() } else { c.escape_default().to_string() };
-    text.chars().map(escape).collect()
+    let mut shown = String::with_capacity(text.len());
+    for c in text.chars() {
+        if c.is_control() || alters_layout(c) {
+            shown.extend(c.escape_default());
+        } else {
+            shown.push(c);
+        }
+    }
+    shown
 }
 
 /// Whether a character ends the line or changes the text direction, which could spoof other columns.

@@ -2,6 +2,7 @@
 
 use std::collections::{HashMap, HashSet};
 
+use axum::body::Bytes;
 use axum::http::HeaderMap;
 use maud::{Html, html};
 use revoq_api::AdminAction;
@@ -16,6 +17,7 @@ use super::response::{HtmlResult, sentence};
 use super::signed_in::ConsoleSession;
 use super::upload::{self, Upload, UploadForm};
 use super::{Problem, device_form, fence, link, parts, remedy};
+use crate::blocking::run_blocking;
 
 /// The number of certificates that the operation accepts at once.
 const CERTIFICATES_MAX: usize = 1_000;
@@ -35,7 +37,8 @@ pub(super) struct ImportForm {
 }
 
 struct FileCertificate {
-    der: Vec<u8>,
+    /// The entries of all certificates below a CA share its bytes.
+    der: Bytes,
     parsed: ParsedCertificate,
 }
 
@@ -67,7 +70,7 @@ impl Bundle {
                 } else {
                     &mut bundle.leaves
                 };
-                list.push(FileCertificate { der, parsed });
+                list.push(FileCertificate { der: der.into(), parsed });
             }
         }
         match bundle.leaves.len() {
@@ -94,11 +97,11 @@ impl Bundle {
                         leaf.parsed.subject_text
                     )));
                 }
-                intermediates.push(issuer.der.clone().into());
+                intermediates.push(issuer.der.clone());
                 names.push(&issuer.parsed.issuer);
             }
         }
-        Ok(Entry { certificate: leaf.der.clone().into(), intermediates, device: String::new() })
+        Ok(Entry { certificate: leaf.der.clone(), intermediates, device: String::new() })
     }
 }
 
@@ -137,8 +140,9 @@ pub(super) async fn import(headers: HeaderMap, upload: UploadForm<ImportForm>) -
     let UploadForm { browser, form, .. } = upload;
     browser.require(AdminAction::ImportCertificates)?;
     let tenant = browser.tenant(browser.selection());
-    let bytes = form.upload.bytes(pem::CERTIFICATE)?;
-    let bundle = Bundle::parse(&bytes)?;
+    let bytes = Bytes::from(form.upload.bytes(pem::CERTIFICATE)?);
+    let file = bytes.clone();
+    let bundle = run_blocking(move || Bundle::parse(&file)).await??;
     let naming = form.naming.trim();
     let request = v1::ImportCertificatesRequest {
         tenant: tenant.clone(),
@@ -211,5 +215,31 @@ mod tests {
         ] {
             assert!(may_hold_denials(text.as_bytes()), "{text}");
         }
+    }
+
+    #[test]
+    fn a_file_is_not_copied_for_each_of_its_certificates() {
+        let key = rcgen::KeyPair::generate().expect("a key");
+        // All have the same subject, so the CA may be above each leaf.
+        let certificate = |names: Vec<String>, is_ca| {
+            let mut params = rcgen::CertificateParams::new(names).expect("names");
+            params.is_ca = is_ca;
+            pem::encode(pem::CERTIFICATE, params.self_signed(&key).expect("a certificate").der())
+        };
+        let cost = |count: usize| {
+            let names = (0..count).map(|number| format!("{}.example", number.to_string().repeat(20)));
+            let mut file =
+                certificate(names.clone().collect(), rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained));
+            file.extend(names.map(|name| certificate(vec![name], rcgen::IsCa::NoCa)));
+            let used = allocation_counter::measure(|| {
+                let bundle = Bundle::parse(file.as_bytes()).expect("a bundle");
+                let entries = bundle.leaves.iter().map(|leaf| bundle.entry(leaf).expect("an entry"));
+                let issuers: Vec<_> = entries.flat_map(|entry| entry.intermediates).collect();
+                assert_eq!(issuers.len(), count);
+                assert!(issuers.iter().all(|issuer| issuer.as_ptr() == issuers[0].as_ptr()));
+            });
+            used.count_total
+        };
+        assert!(cost(100) <= 15 * cost(10));
     }
 }

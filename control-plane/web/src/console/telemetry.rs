@@ -8,6 +8,8 @@ use serde_json::value::RawValue;
 const VALUES_MAX: usize = 50; // limit: console
 /// The maximum nesting depth that is searched for live data.
 const DEPTH_MAX: usize = 5; // limit: console
+/// The maximum length of the name and digits of a number that the console can chart.
+const NUMBER_BYTES_MAX: usize = 200; // limit: console
 /// The fields that hold a reading's time, and not a measurement.
 const TIME_FIELDS: [&str; 2] = ["timestamp", "ts"];
 
@@ -40,11 +42,15 @@ fn items(json: &RawValue) -> Vec<&RawValue> {
 }
 
 fn collect(json: &RawValue, name: &str, depth: usize, found: &mut Reading) {
-    if found.len() == VALUES_MAX || TIME_FIELDS.contains(&name) {
+    // The name of each value below repeats this one.
+    if found.len() == VALUES_MAX || name.len() >= NUMBER_BYTES_MAX || TIME_FIELDS.contains(&name) {
         return;
     }
     if json.get().parse().is_ok_and(f64::is_finite) {
-        found.insert(if name.is_empty() { "value" } else { name }.to_owned(), json.get().to_owned());
+        let name = if name.is_empty() { "value" } else { name };
+        if name.len() + json.get().len() <= NUMBER_BYTES_MAX {
+            found.insert(name.to_owned(), json.get().to_owned());
+        }
     } else if depth > 0 {
         let numbered = items(json).into_iter().enumerate().map(|(n, item)| (n.to_string(), item));
         for (key, value) in fields(json).into_iter().chain(numbered) {
@@ -76,5 +82,21 @@ mod tests {
             assert_eq!(format!("{:?}", readings(payload.as_bytes())), expected);
         }
         assert_eq!(readings(format!("{:?}", [1; 1_000]).as_bytes())[0].len(), VALUES_MAX);
+    }
+
+    #[test]
+    fn readings_are_linear_in_a_payload_with_long_names_and_many_values() {
+        let payloads: [fn(usize) -> String; 4] = [
+            |n| format!(r#"{{"{}": {:?}}}"#, "x".repeat(5 * n), vec![true; n]),
+            |n| format!("[[[[{:?}]]]]", vec![true; n]),
+            |n| "[".repeat(n) + &"]".repeat(n),
+            |n| format!("[{}]", vec![r#"{"ts": 1, "a": 2}"#; n].join(",")),
+        ];
+        for payload in payloads {
+            let [few, many] = [600, 6_000].map(payload).map(|payload| {
+                allocation_counter::measure(|| drop(readings(payload.as_bytes()))).bytes_total
+            });
+            assert!(many <= 15 * few, "{few} and {many} for {}", payload(1));
+        }
     }
 }

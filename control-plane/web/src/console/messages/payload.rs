@@ -12,8 +12,6 @@ use crate::console::telemetry::{self, Reading};
 pub(super) const PAYLOAD_BYTES_MAX: u32 = 64 * 1024; // limit: console
 /// The maximum number of payload bytes in a row of the topic tree.
 pub(super) const PREVIEW_BYTES_MAX: u32 = 96; // limit: console
-/// The maximum length of the name and digits of a number that the topic tree can chart.
-const NUMBER_BYTES_MAX: usize = 200; // limit: console
 
 /// The start of a payload, or all of it.
 #[derive(Serialize)]
@@ -34,7 +32,7 @@ impl ShownPayload {
         let decoded = decode(start, is_truncated).filter(is_plain);
         let text = match decoded {
             Some(text) => text.split_inclusive(['\n', '\r', '\t']).map(escape_line).collect(),
-            None => start.iter().map(|byte| hex::encode([*byte])).collect::<Vec<_>>().join(" "),
+            None => spaced_hex(start),
         };
         ShownPayload { text, is_binary: decoded.is_none(), bytes: start.len() as u64, is_truncated }
     }
@@ -56,6 +54,15 @@ fn decode(start: &[u8], is_truncated: bool) -> Option<&str> {
         }
         other => other.ok(),
     }
+}
+
+fn spaced_hex(bytes: &[u8]) -> String {
+    let mut text = String::with_capacity(3 * bytes.len());
+    for (index, digit) in hex::encode(bytes).char_indices() {
+        text.extend((index > 0 && index.is_multiple_of(2)).then_some(' '));
+        text.push(digit);
+    }
+    text
 }
 
 /// Escapes direction marks, but keeps the line break or tab at the end.
@@ -87,7 +94,6 @@ impl From<v1::FollowedMessage> for TreeMessage {
         let v1::FollowedMessage { time_ms, topic, device, client_id, qos, retain, size, payload } = message;
         let is_truncated = (payload.len() as u64) < size;
         let readings = if is_truncated { Vec::new() } else { telemetry::readings(&payload) };
-        let numbers = readings.into_iter().flatten();
         let start = &payload[..payload.len().min(PREVIEW_BYTES_MAX as usize)];
         let start = ShownPayload::new(start, (start.len() as u64) < size);
         TreeMessage {
@@ -100,7 +106,7 @@ impl From<v1::FollowedMessage> for TreeMessage {
             size,
             preview: if start.is_truncated { start.text + "…" } else { start.text },
             payload: Some(ShownPayload::new(&payload, is_truncated)),
-            numbers: numbers.filter(|(name, digits)| name.len() + digits.len() <= NUMBER_BYTES_MAX).collect(),
+            numbers: readings.into_iter().flatten().collect(),
         }
     }
 }
@@ -149,9 +155,19 @@ mod tests {
         };
         assert_eq!(numbers("12".to_owned(), 0), r#"{"value": "12"}"#);
         assert_eq!(numbers("12".to_owned(), 1), "{}");
-        assert_eq!(
-            numbers(format!(r#"{{"{}": 1, "a": 2}}"#, "x".repeat(NUMBER_BYTES_MAX)), 0),
-            r#"{"a": "2"}"#
-        );
+        assert_eq!(numbers(format!(r#"{{"{}": 1, "a": 2}}"#, "x".repeat(200)), 0), r#"{"a": "2"}"#);
+    }
+
+    #[test]
+    fn showing_a_payload_is_linear_in_its_size() {
+        for unit in ["a", "\n", "\0", "\u{202e}"] {
+            let [few, many] = [2_000, 20_000].map(|count| {
+                let payload = unit.repeat(count);
+                let size = payload.len() as u64;
+                let message = v1::FollowedMessage { payload: payload.into(), size, ..Default::default() };
+                allocation_counter::measure(|| drop(TreeMessage::from(message))).count_total
+            });
+            assert!(many <= 15 * few, "{few} and {many} for {unit:?}");
+        }
     }
 }
