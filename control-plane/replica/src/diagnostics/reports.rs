@@ -1,7 +1,8 @@
 //! Merges the reports that several broker nodes give of one client.
 
 use std::cmp::Reverse;
-use std::collections::HashSet;
+use std::collections::hash_map::Entry;
+use std::collections::{HashMap, HashSet};
 use std::net::{IpAddr, SocketAddr};
 
 use async_recursion::async_recursion as boxed;
@@ -57,13 +58,18 @@ pub fn merge(mut sum: v1::ClientReport, other: v1::ClientReport) -> v1::ClientRe
     sum.findings = latest_findings(sum.findings.into_iter().chain(other.findings).collect());
     let mut events: Vec<_> = std::mem::take(&mut sum.history).into_iter().chain(other.history).collect();
     events.sort_by_key(|event| Reverse(event.last_ms));
+    let mut places: HashMap<_, usize> = HashMap::new();
     for event in events {
-        match sum.history.iter_mut().find(|later| is_repeat(later, &event)) {
-            Some(later) => {
+        match places.entry(repeat_key(&event)) {
+            Entry::Occupied(place) => {
+                let later = &mut sum.history[*place.get()];
                 later.count += event.count;
                 later.first_ms = later.first_ms.min(event.first_ms);
             }
-            None => sum.history.push(event),
+            Entry::Vacant(place) => {
+                place.insert(sum.history.len());
+                sum.history.push(event);
+            }
         }
     }
     sum
@@ -78,9 +84,9 @@ pub fn latest_findings(mut findings: Vec<v1::Finding>) -> Vec<v1::Finding> {
     findings
 }
 
-fn is_repeat(a: &v1::ClientEvent, b: &v1::ClientEvent) -> bool {
-    [&a.kind, &a.reason, &a.detail, &a.topic] == [&b.kind, &b.reason, &b.detail, &b.topic]
-        && ip(&a.address) == ip(&b.address)
+/// Events with the same key are repeats of each other.
+fn repeat_key(event: &v1::ClientEvent) -> ([String; 4], Option<IpAddr>) {
+    ([&event.kind, &event.reason, &event.detail, &event.topic].map(String::clone), ip(&event.address))
 }
 
 /// Returns an address without its port.

@@ -23,6 +23,7 @@ use super::remedies::CurrentRules;
 use super::{existing_device, keys_of, lists, problems, status};
 use crate::admin::AdminOperations;
 use crate::admin::certificates::shared_devices::{self, SharedDevice};
+use crate::admin::policies::evaluation::{ClientIdentity, StoredClient};
 use crate::admin::sessions::persistent::{CountingBudget, CredentialAndMessageState};
 use crate::admin::token_mask::TokenMask;
 
@@ -90,9 +91,12 @@ impl AdminOperations {
         turn.run(move || {
             let (policies, limits) = policies(&reader, &tenant, device.as_ref())?;
             diagnosis.limits = limits.lines();
+            let name = device.as_ref().map(|device| device.name.clone());
+            let identity = ClientIdentity { tenant, device: name, client_id: None };
             let rules = CurrentRules {
                 reader: &reader,
                 client: &client,
+                stored: StoredClient::read(&reader, &identity, now).ok(),
                 verdicts: &verdicts,
                 policies: &policies,
                 limits: &limits,

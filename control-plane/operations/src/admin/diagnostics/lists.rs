@@ -250,4 +250,19 @@ mod tests {
             );
         }
     }
+
+    #[test]
+    fn ranking_findings_is_linear_in_their_number() {
+        let cost = |count: usize| {
+            let finding = |number: usize| v1::Finding {
+                kind: FINDING_KINDS[number % FINDING_KINDS.len()].to_owned(),
+                client: Some(v1::ClientName { device: number.to_string(), ..Default::default() }),
+                ..Default::default()
+            };
+            let all = (0..count).map(finding).collect();
+            let rank = || assert_eq!(first(gravest(&reports::latest_findings(all)), LIST_MAX).0.len(), count);
+            allocation_counter::measure(rank).count_total
+        };
+        assert!(cost(1_000) <= 15 * cost(100));
+    }
 }

@@ -1,5 +1,8 @@
 //! Turns a client's history into causes and next steps.
 
+use std::collections::HashMap;
+use std::net::IpAddr;
+
 use revoq_api::shortened;
 use revoq_api::view::{plural, time_span};
 use revoq_message_log::query::ExpiredSession;
@@ -77,7 +80,8 @@ pub(super) fn list(
     let open = facts.connections.iter().filter_map(|one| Some(one.session.as_ref()?.connected_ms));
     let starts = open.chain(last.map(|last| last.last_ms.saturating_sub(last.duration_ms)));
     let since = starts.fold(facts.time_ms.saturating_sub(RECENT_MS), u64::min);
-    let events = facts.history.iter().filter(|event| event.last_ms >= since && !is_solved(event, facts));
+    let latest = latest_starts(facts);
+    let events = facts.history.iter().filter(|event| event.last_ms >= since && !is_solved(event, &latest));
     let events = events.filter(|event| !is_remedied(event));
     for found in events.filter_map(|event| of_event(client, event, facts)).chain(backlogs(facts)) {
         if all.iter().all(|earlier| earlier.next_step != found.next_step) {
@@ -87,14 +91,25 @@ pub(super) fn list(
     all
 }
 
-/// Returns whether a refused client has connected from the same address since.
-fn is_solved(event: &v1::ClientEvent, facts: &v1::Diagnosis) -> bool {
+/// Returns when the client last connected from each address.
+fn latest_starts(facts: &v1::Diagnosis) -> HashMap<Option<IpAddr>, u64> {
     let open =
         facts.connections.iter().flat_map(|one| &one.session).map(|one| (one.connected_ms, &one.address));
     let ended = facts.history.iter().filter(|other| other.kind == "disconnected");
-    let mut starts = open.chain(ended.map(|end| (end.last_ms.saturating_sub(end.duration_ms), &end.address)));
+    let mut latest = HashMap::new();
+    for (start, address) in
+        open.chain(ended.map(|end| (end.last_ms.saturating_sub(end.duration_ms), &end.address)))
+    {
+        let known = latest.entry(ip(address)).or_insert(start);
+        *known = start.max(*known);
+    }
+    latest
+}
+
+/// Returns whether a refused client has connected from the same address since.
+fn is_solved(event: &v1::ClientEvent, starts: &HashMap<Option<IpAddr>, u64>) -> bool {
     (event.kind == "refused" || event.reason == "connect")
-        && starts.any(|(start, address)| start > event.last_ms && ip(address) == ip(&event.address))
+        && starts.get(&ip(&event.address)).is_some_and(|start| *start > event.last_ms)
 }
 
 pub(super) fn awaits_approval(event: &v1::ClientEvent) -> bool {
@@ -357,5 +372,26 @@ mod tests {
                 "{address} at {time}"
             );
         }
+    }
+
+    #[test]
+    fn merging_and_explaining_a_history_is_linear_in_its_events() {
+        let cost = |count: u64| {
+            let event = |number| v1::ClientEvent {
+                kind: "refused".to_owned(),
+                address: format!("192.0.2.{number}:1"),
+                count: 1,
+                ..Default::default()
+            };
+            let report = v1::ClientReport { history: (0..count).map(event).collect(), ..Default::default() };
+            let used = allocation_counter::measure(|| {
+                let history = revoq_replica::diagnostics::reports::merge(report.clone(), report).history;
+                assert!(history.len() as u64 == count && history.iter().all(|event| event.count == 2));
+                let facts = v1::Diagnosis { history, ..Default::default() };
+                assert_eq!(list(&Default::default(), None, &facts, &|_| false).len(), 1);
+            });
+            used.count_total
+        };
+        assert!(cost(200) <= 15 * cost(20));
     }
 }

@@ -7,12 +7,14 @@ use revoq_proto::current as v1;
 use revoq_replica::diagnostics::reports::ip;
 use revoq_rows::Reader;
 
-use crate::admin::policies::evaluation::{ClientIdentity, StoredClient};
+use crate::admin::policies::evaluation::StoredClient;
 
 /// The credentials, policies and limits that a client has at the time of its diagnosis.
 pub(super) struct CurrentRules<'a> {
     pub(super) reader: &'a dyn Reader,
     pub(super) client: &'a v1::ClientName,
+    /// `None` if its attributes cannot be read.
+    pub(super) stored: Option<StoredClient<'a>>,
     pub(super) verdicts: &'a [(DeviceCredential, AdmissionVerdict)],
     pub(super) policies: &'a TenantPolicies,
     pub(super) limits: &'a ClientLimits,
@@ -31,18 +33,12 @@ impl CurrentRules<'_> {
                 ip(&event.address).is_some_and(|address| self.limits.allows_address(address))
             }
             CauseCode::LimitConnections => self.limits.connections != limit.parse().ok(),
-            CauseCode::NoStatement | CauseCode::Statement => self
-                .rules(event)
-                .is_some_and(|rules| !self.policies.are_in_force() || is_allowed(event, cause, &rules)),
+            CauseCode::NoStatement | CauseCode::Statement => self.stored.as_ref().is_some_and(|client| {
+                !self.policies.are_in_force()
+                    || is_allowed(event, cause, &client.rules_with_id(self.policies, &event.client_id))
+            }),
             _ => false,
         }
-    }
-
-    fn rules(&self, event: &v1::ClientEvent) -> Option<CompiledPolicyRules> {
-        let tenant = self.client.tenant.parse().ok()?;
-        let device = self.client.device.parse().ok();
-        let client = ClientIdentity { tenant, device, client_id: Some(event.client_id.clone()) };
-        Some(StoredClient::read(self.reader, &client, self.now).ok()?.rules(self.policies))
     }
 }
 

@@ -129,6 +129,12 @@ impl<'a> StoredClient<'a> {
         policies.rules(self.identity.device.as_ref(), &self.attributes.labels, &self.subject())
     }
 
+    /// Like [`StoredClient::rules`], for a connection with another client ID.
+    pub(crate) fn rules_with_id(&self, policies: &TenantPolicies, client_id: &str) -> CompiledPolicyRules {
+        let subject = Subject { client_id: Value::Known(client_id), ..self.subject() };
+        policies.rules(self.identity.device.as_ref(), &self.attributes.labels, &subject)
+    }
+
     fn subject(&self) -> Subject<'_> {
         let StoredClient { identity, attributes } = self;
         let device = identity.device.as_ref().map(DeviceName::as_str);
