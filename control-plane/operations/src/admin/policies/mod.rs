@@ -156,10 +156,14 @@ impl AdminOperations {
         let reader = self.read_in(caller, AdminAction::ShowPolicy, &tenant).await?;
         let policy = query::policy(&reader, &tenant, &name)?
             .ok_or_else(|| Error::NotFound { what: "policy", value: format!("{tenant}/{name}") })?;
-        let clients = query::attachments(&reader, &tenant, Some(&name))?;
-        let clients = clients.iter().map(|(attachment, _)| attachment.into()).collect();
-        let policy = Some(to_policy(&tenant, &policy));
-        Ok(v1::ShowPolicyResponse { policy, clients, revision: reader.applied() })
+        let turn = self.policy_turn(&tenant).await;
+        turn.run(move || {
+            let clients = query::attachments(&reader, &tenant, Some(&name))?;
+            let clients = clients.iter().map(|(attachment, _)| attachment.into()).collect();
+            let policy = Some(to_policy(&tenant, &policy));
+            Ok(v1::ShowPolicyResponse { policy, clients, revision: reader.applied() })
+        })
+        .await
     }
 
     /// Attaches a policy to clients, or detaches it.

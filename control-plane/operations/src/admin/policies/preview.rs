@@ -3,16 +3,18 @@
 use std::collections::BTreeMap;
 
 use revoq_api::{AuthenticatedCaller, PolicyChange, PolicyEffect, PolicyPreview};
+use revoq_consensus::StateReader;
 use revoq_credentials::policy::ClientLimits;
-use revoq_credentials::{DeviceName, Labels, PolicyName, State, TenantName};
+use revoq_credentials::{DeviceName, Labels, PolicyName, Revision, State, TenantName};
 use revoq_proto::v1;
 use revoq_replica::Error;
-use revoq_rows::{ReadError, Reader};
-use revoq_state::query;
+use revoq_rows::{ReadError, Reader, Write};
+use revoq_state::{Command, query};
 
 use super::PolicyOperation;
 use super::versions::{PolicyVersions, policies_of};
 use crate::admin::AdminOperations;
+use crate::admin::cancellation::CancellableReader;
 use crate::admin::cluster::warnings;
 use crate::admin::proposed_state::ProposedState;
 
@@ -34,10 +36,10 @@ impl AdminOperations {
         self.check_label_policies(permit, &tenant, &operation).await?;
         let turn = self.policy_turn(&tenant).await;
         let reader = self.read(permit).await?;
-        let applied = self.dry_run_operation(&reader, permit, operation)?;
-        applied.result?;
+        let command = Command::new(caller.to_string(), self.state.clock.stamp(), operation);
+        let (reader, _cancel_on_drop) = CancellableReader::new(reader);
         turn.run(move || {
-            let proposed = ProposedState::new(&reader, applied.writes);
+            let proposed = ProposedState::new(&reader, writes_of(&reader.inner, &command)?);
             let warnings = warnings::of_policies(&proposed, &tenant)?.into_iter().chain(lints).collect();
             Ok(PolicyPreview { warnings, ..compare(&reader, &proposed, &tenant)? })
         })
@@ -52,10 +54,19 @@ impl AdminOperations {
     ) -> Result<v1::TestPolicyResponse, Error> {
         let PolicyOperation { action, tenant, operation, .. } = PolicyOperation::parse(change)?;
         let permit = self.access.permit_in(caller, action, &tenant)?;
-        let applied = self.dry_run_operation(&self.read(permit).await?, permit, operation)?;
-        applied.result?;
-        self.test_policies_after(caller, test, applied.writes).await
+        let turn = self.policy_turn(&tenant).await;
+        let reader = self.read(permit).await?;
+        let command = Command::new(caller.to_string(), self.state.clock.stamp(), operation);
+        let writes = turn.run(move || writes_of(&reader, &command)).await?;
+        self.test_policies_after(caller, test, writes).await
     }
+}
+
+/// Performs a dry run. It needs a turn, because a deletion scans all of the tenant's attachments.
+fn writes_of(reader: &StateReader, command: &Command) -> Result<Vec<Write>, Error> {
+    let applied = revoq_state::apply(reader, Revision(reader.applied() + 1), command)?;
+    applied.result?;
+    Ok(applied.writes)
 }
 
 fn compare(

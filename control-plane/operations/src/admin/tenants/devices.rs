@@ -11,6 +11,7 @@ use revoq_replica::blocking::run_blocking;
 use revoq_state::query::{DeviceOrder, DeviceSearch};
 use revoq_state::{Operation, query};
 
+use crate::admin::cancellation::CancellableReader;
 use crate::admin::pages::{self, next_page_token};
 use crate::admin::revocation::effective_state;
 use crate::admin::{AdminOperations, PageRequest, changed};
@@ -89,6 +90,7 @@ impl AdminOperations {
         }
         let tenant = tenant.clone();
         let text = text.to_owned();
+        let (reader, _cancel_on_drop) = CancellableReader::new(reader);
         run_blocking(move || {
             let search =
                 DeviceSearch { text: &text, label: None, state: None, among: None, order: DeviceOrder::Name };
