@@ -32,6 +32,11 @@ use super::{AdminOperations, PageRequest, TTL_MAX_MS, common_name, ttl};
 use crate::access::AuthorizationProof;
 use serials::parse_selector;
 
+/// The maximum number of CA certificates that a registration or an import supplies with one certificate.
+///
+/// Path building is quadratic in it.
+const SUPPLIED_MAX: usize = 32; // limit: lists
+
 /// A device certificate, and the key that must sign it.
 pub(crate) struct PreparedCertificate {
     pub(crate) certificate: UnsignedCertificate,
@@ -161,6 +166,7 @@ impl AdminOperations {
         let permit = self.access.permit_in(caller, AdminAction::RegisterCertificate, &tenant)?;
         let mut given = parse_certificates(&request.certificate)?;
         let der = given.remove(0);
+        check_supplied(&given)?;
         device::ensure_key_supported(&der)?;
         let placed = self.place_certificate(permit, &tenant, &der, given).await?;
         // A certificate that is already registered is rejected as a conflict, whoever the caller is.
@@ -322,4 +328,11 @@ pub(super) fn list_response(
         next_page_token: next_page_token(page.next),
         revision: reader.applied(),
     })
+}
+
+fn check_supplied(given: &[Vec<u8>]) -> Result<(), Error> {
+    if given.len() > SUPPLIED_MAX {
+        return Err(Error::invalid("intermediates", given.len(), format!("give at most {SUPPLIED_MAX}")));
+    }
+    Ok(())
 }

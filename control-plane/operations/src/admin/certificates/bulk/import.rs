@@ -28,6 +28,7 @@ use revoq_state::{NewCertificate, Operation, query};
 use super::BulkPlan;
 use crate::access::AuthorizationProof;
 use crate::admin::authorities::{overlaps, parse_certificates};
+use crate::admin::certificates::check_supplied;
 use crate::admin::tenants::conflicts;
 use crate::admin::{AdminOperations, ensure_tenant_exists};
 
@@ -35,8 +36,6 @@ use crate::admin::{AdminOperations, ensure_tenant_exists};
 const REGISTRATION_COST: usize = 4;
 /// The audit log's comment on a denial that a certificate is imported with.
 const DENIAL_COMMENT: &str = "denied by the source of the import";
-/// The maximum number of certificates supplied with a leaf. Path building is quadratic in it.
-const SUPPLIED_MAX: usize = 32;
 /// They take 12 MB.
 const VERIFIED_MAX: NonZeroUsize = NonZeroUsize::new(100_000).expect("it is not zero");
 
@@ -319,8 +318,6 @@ fn certificates(entry: &Entry) -> Result<(Vec<u8>, Vec<Vec<u8>>), Error> {
     let mut given = parse_certificates(&entry.certificate)?;
     let der = given.remove(0);
     given.extend(entry.intermediates.iter().map(|der| der.to_vec()));
-    if given.len() > SUPPLIED_MAX {
-        return Err(Error::invalid("intermediates", given.len(), format!("give at most {SUPPLIED_MAX}")));
-    }
+    check_supplied(&given)?;
     Ok((der, given))
 }
