@@ -70,7 +70,7 @@ impl AdminOperations {
                 self.access.permit_in(caller, AdminAction::ApplyConfiguration, &tenant)?;
             }
         }
-        check_distinct_policies(&declarations)?;
+        check_distinct(&declarations)?;
         let current = self.read(permit).await?;
         let mut revision = current.applied();
         let run = match run {
@@ -255,16 +255,21 @@ fn record_problem(
     Ok(())
 }
 
-/// The result for a policy lists its stored attachments, so repeating it would multiply the size of the response.
-fn check_distinct_policies(declarations: &[v1::Declaration]) -> Result<(), Error> {
+/// The result for a policy lists its stored attachments, and each change of a topic map searches the tenant's sessions.
+/// Repeating a declaration would multiply that work.
+fn check_distinct(declarations: &[v1::Declaration]) -> Result<(), Error> {
     let mut seen = BTreeSet::new();
-    let mut policies = declarations.iter().filter(|one| matches!(one.object, Some(Object::Policy(_))));
-    match policies.find(|one| !seen.insert((&one.tenant, &one.name))) {
-        Some(repeated) => {
-            Err(Error::invalid("name", &repeated.name, "declare each policy once in a request"))
+    for v1::Declaration { tenant, name, object, .. } in declarations {
+        let kind = match object {
+            Some(Object::Policy(_)) => "policy",
+            Some(Object::TopicMap(_)) => "topic map",
+            _ => continue,
+        };
+        if !seen.insert((kind, tenant, name)) {
+            return Err(Error::invalid("name", name, format!("declare each {kind} once in a request")));
         }
-        None => Ok(()),
     }
+    Ok(())
 }
 
 /// Fails early, and for the changes that are not committed with the run's condition, such as the import of a CRL.
@@ -285,4 +290,29 @@ fn tenant_of(declaration: &v1::Declaration) -> Result<Option<TenantName>, Error>
         return Ok(None);
     }
     Ok(Some(parse("tenant", &declaration.tenant)?))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_policy_or_topic_map_is_declared_once_for_each_tenant() {
+        let declare = |tenant: &str, object| v1::Declaration {
+            tenant: tenant.to_owned(),
+            name: "same".to_owned(),
+            object: Some(object),
+            ..Default::default()
+        };
+        let policy = |tenant| declare(tenant, Object::Policy(v1::PolicyDeclaration::default()));
+        let map = declare("a", Object::TopicMap(String::new()));
+        let distinct = vec![policy("a"), policy("b"), map.clone()];
+        assert!(check_distinct(&distinct).is_ok());
+        for (repeated, remedy) in [(policy("a"), "each policy once"), (map, "each topic map once")] {
+            let mut all = distinct.clone();
+            all.push(v1::Declaration { remove: true, ..repeated });
+            let error = check_distinct(&all).expect_err(remedy).to_string();
+            assert!(error.contains(remedy), "{error}");
+        }
+    }
 }

@@ -46,13 +46,24 @@ pub(super) struct Rehearsal {
     /// Those of the earlier declarations.
     earlier_cuts: Vec<(SessionFilter, bool)>,
     /// The sessions that policies and labels cut, which no filter selects.
-    pub(super) locked_out: Vec<v1::Session>,
+    pub(super) locked_out: DistinctSessions,
     /// The number of credentials that the removals delete. Only counted if `revocation_threshold` is set.
     pub(super) deleted: u64,
     /// The operations on one tenant's devices, policies and topic maps, which are committed together.
     pub(super) staged: Vec<Operation>,
     /// Read once for each tenant, because finding the attachments of one policy scans all of them.
     pub(super) attachments: BTreeMap<TenantName, Attachments>,
+}
+
+/// Holds each session once, however many declarations cut it.
+#[derive(Default)]
+pub(super) struct DistinctSessions(pub(super) BTreeMap<(String, String, u64, u64), v1::Session>);
+
+impl DistinctSessions {
+    pub(super) fn insert(&mut self, session: v1::Session) {
+        let key = (session.tenant.clone(), session.client_id.clone(), session.node, session.connection);
+        self.0.insert(key, session);
+    }
 }
 
 /// The object that a declaration names.
@@ -119,7 +130,7 @@ impl Rehearsal {
             warnings: Vec::new(),
             cuts: Vec::new(),
             earlier_cuts: Vec::new(),
-            locked_out: Vec::new(),
+            locked_out: DistinctSessions::default(),
             deleted: 0,
             staged: Vec::new(),
             attachments: BTreeMap::new(),
@@ -179,7 +190,7 @@ impl Rehearsal {
     }
 
     /// Releases the snapshot, and returns the filters and the sessions of everything that is cut.
-    pub(super) fn into_cuts(self) -> (Vec<(SessionFilter, bool)>, Vec<v1::Session>) {
+    pub(super) fn into_cuts(self) -> (Vec<(SessionFilter, bool)>, DistinctSessions) {
         (self.earlier_cuts, self.locked_out)
     }
 

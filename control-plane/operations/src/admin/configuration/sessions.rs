@@ -1,6 +1,6 @@
 //! Names the sessions that the rehearsed changes would cut.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use revoq_api::PolicyEffect;
 use revoq_api::view::{plural, uncounted_nodes_warning};
@@ -10,7 +10,7 @@ use revoq_replica::brokers::sessions::SessionFilter;
 use revoq_rows::{ReadError, Reader};
 use revoq_state::query;
 
-use super::rehearsal::Rehearsal;
+use super::rehearsal::{DistinctSessions, Rehearsal};
 use crate::access::AuthorizationProof;
 use crate::admin::policies::versions::PolicyVersions;
 use crate::admin::{AdminOperations, pages};
@@ -34,7 +34,7 @@ impl AdminOperations {
         for (filter, _) in filters.clone() {
             let listed = self.matching_sessions(filter, LISTED_MAX).await;
             unlisted += listed.total.saturating_sub(listed.sessions.len() as u64);
-            sessions.extend(listed.sessions);
+            listed.sessions.into_iter().for_each(|session| sessions.insert(session));
             missing.extend(listed.missing);
         }
         let discarding: Vec<_> = filters.into_iter().filter(|(_, discards)| *discards).collect();
@@ -48,8 +48,7 @@ impl AdminOperations {
         }
         warnings.extend(uncounted_nodes_warning(&Vec::from_iter(missing)));
         warnings.dedup();
-        let key = |one: &v1::Session| (one.tenant.clone(), one.client_id.clone(), one.node, one.connection);
-        let distinct: BTreeMap<_, _> = sessions.into_iter().map(|one| (key(&one), one)).collect();
+        let DistinctSessions(distinct) = sessions;
         v1::ApplyConfigurationResponse {
             sessions_total: distinct.len() as u64 + unlisted,
             sessions: pages::truncate_to_fit(distinct.into_values().take(LISTED_MAX as usize).collect()),
@@ -75,7 +74,7 @@ impl AdminOperations {
             let new = labels_of(rehearsal, tenant, device.as_ref())?;
             tokio::task::yield_now().await;
             match versions.effect(device.as_ref(), &old, &new) {
-                Some(PolicyEffect::LockedOut) => rehearsal.locked_out.push(session),
+                Some(PolicyEffect::LockedOut) => rehearsal.locked_out.insert(session),
                 Some(_) => changed += 1,
                 None => {}
             }
@@ -107,7 +106,7 @@ impl AdminOperations {
                 tokio::task::coop::consume_budget().await;
                 if old.keys().chain(new.keys()).any(|key| old.get(key) != new.get(key) && map.uses_label(key))
                 {
-                    rehearsal.locked_out.push(session);
+                    rehearsal.locked_out.insert(session);
                 }
             }
         }
