@@ -14,6 +14,7 @@ use revoq_state::query;
 use tracing::{info, warn};
 
 use super::JwksFetcher;
+use crate::blocking::run_blocking;
 use crate::cluster::ACTOR;
 use crate::counts::LimitKind;
 use crate::error::Error;
@@ -44,8 +45,11 @@ impl JwksFetcher {
             .map_err(Error::Precondition)?;
         let body = self.http_client(config).await?.get_authorized(url, header).await;
         counts.limit(LimitKind::JwksBytes, usize::from(matches!(body, Err(HttpError::TooLarge(_)))));
+        let is_spiffe = config.is_spiffe();
         let set = match body {
-            Ok(body) => parse_published(&body, config.is_spiffe()).map_err(|error| error.to_string()),
+            Ok(body) => run_blocking(move || Ok(parse_published(&body, is_spiffe)))
+                .await?
+                .map_err(|error| error.to_string()),
             Err(error) => Err(error.to_string()),
         };
         counts.jwks.fetches.inc();

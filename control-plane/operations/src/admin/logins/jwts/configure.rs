@@ -3,6 +3,7 @@
 use std::ops::RangeInclusive;
 
 use revoq_api::{AdminAction, AuthenticatedCaller};
+use revoq_credentials::limits::JWT_KEYS_MAX;
 use revoq_credentials::login::jwt::{JwtAlgorithm, JwtIssuer, JwtIssuerConfig, JwtKey, JwtVariant};
 use revoq_credentials::{Refusal, TenantName, pem, x509};
 use revoq_integrations::outbound::Authorization;
@@ -10,6 +11,7 @@ use revoq_pki::jwks::{self, KeyError, KeySet};
 use revoq_pki::{Keyring, Seal as _};
 use revoq_proto::v1;
 use revoq_replica::Error;
+use revoq_replica::blocking::run_blocking;
 use revoq_state::logins::JwtStep;
 use revoq_state::origin;
 
@@ -136,7 +138,10 @@ impl AdminOperations {
         stored: Option<&JwtIssuer>,
     ) -> Result<Option<KeySet>, Error> {
         if has_static_keys(request) {
-            return self.parse_jwt_keys(request, config.is_spiffe()).map(Some);
+            let request = request.clone();
+            let keyring = self.key_encryption_key.clone();
+            let is_spiffe = config.is_spiffe();
+            return run_blocking(move || parse_keys(&request, &keyring, is_spiffe).map(Some)).await;
         }
         let old = stored.map(|issuer| (&issuer.config.jwks_url, &issuer.config.ca_certificates));
         let selects_other_keys = config.jwks_url.is_some()
@@ -154,27 +159,28 @@ impl AdminOperations {
         let _admitted = self.jwks.admit_request(tenant).await;
         self.jwks.fetch(config).await.map(Some)
     }
+}
 
-    fn parse_jwt_keys(
-        &self,
-        request: &v1::ConfigureJwtIssuerRequest,
-        is_spiffe: bool,
-    ) -> Result<KeySet, Error> {
-        let invalid = |field, number: u32| {
-            move |error: KeyError| Error::invalid(field, format!("number {number}"), error.to_string())
-        };
-        let mut all = KeySet::default();
-        let keyring = &self.key_encryption_key;
-        for (number, file) in (1..).zip(&request.keys) {
-            let set = jwks::parse_file(file, keyring, is_spiffe).map_err(invalid("key", number))?;
-            all.keys.extend(set.keys);
-            all.skipped.extend(set.skipped);
-        }
-        for (number, secret) in (1..).zip(&request.secrets) {
-            all.keys.push(jwks::seal_secret(secret, keyring).map_err(invalid("secret", number))?);
-        }
-        Ok(all)
+fn parse_keys(
+    request: &v1::ConfigureJwtIssuerRequest,
+    keyring: &Keyring,
+    is_spiffe: bool,
+) -> Result<KeySet, Error> {
+    let invalid = |field, number: u32| {
+        move |error: KeyError| Error::invalid(field, format!("number {number}"), error.to_string())
+    };
+    let mut all = KeySet::default();
+    for (number, file) in (1..).zip(&request.keys) {
+        let set = jwks::parse_file(file, keyring, is_spiffe).map_err(invalid("key", number))?;
+        all.keys.extend(set.keys);
+        all.skipped.extend(set.skipped);
     }
+    for (number, secret) in (1..).zip(&request.secrets) {
+        all.keys.push(jwks::seal_secret(secret, keyring).map_err(invalid("secret", number))?);
+    }
+    // One surplus key is enough for the state machine to refuse them.
+    all.keys.truncate(JWT_KEYS_MAX + 1);
+    Ok(all)
 }
 
 /// Returns `None` if there is nothing to change.

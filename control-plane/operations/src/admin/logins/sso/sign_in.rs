@@ -14,6 +14,7 @@ use revoq_credentials::{Refusal, TenantName};
 use revoq_integrations::sso::{AuthenticatedPerson, RelyingParty, SignInAttempt, describe_error};
 use revoq_proto::convert::parse_optional;
 use revoq_replica::Error;
+use revoq_replica::blocking::run_blocking;
 use revoq_replica::cluster::backup::AWAITS_REPLAY;
 use revoq_replica::counts::LimitKind;
 use revoq_state::sso::{SsoProvider, SsoSession, SsoStep};
@@ -101,7 +102,9 @@ impl AdminOperations {
         authenticated: AuthenticatedPerson,
         tenant: &str,
     ) -> Result<SsoOutcome, Error> {
-        let mut roles = query::sso_roles(&self.state.read().await?, &authenticated.groups)?;
+        let reader = self.state.read().await?;
+        let groups = authenticated.groups.clone();
+        let mut roles = run_blocking(move || Ok(query::sso_roles(&reader, &groups)?)).await?;
         let chosen = roles
             .iter()
             .position(|one| one.tenant.as_ref().map_or(SSO_WHOLE_CLUSTER, TenantName::as_str) == tenant);
