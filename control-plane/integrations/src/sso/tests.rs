@@ -111,3 +111,18 @@ fn metadata_must_name_the_issuer_and_use_https() {
             .posts_secret
     );
 }
+
+#[test]
+fn reading_a_response_is_linear_in_its_groups_and_in_its_error() {
+    let cost = |count: usize| {
+        let groups: Vec<_> = (0..count).map(|number| format!("group-{number}")).collect();
+        let error = groups.join(" ");
+        let token = json!({"sub": "1", "realm": {"roles": groups}});
+        let used = allocation_counter::measure(|| {
+            assert_eq!(claims::person(&token, &Value::Null, &provider()).expect("a person").1.len(), count);
+            assert!(describe_error(&error, None).ends_with("…`"));
+        });
+        used.count_total
+    };
+    assert!(cost(10_000) <= 15 * cost(1_000));
+}

@@ -135,3 +135,51 @@ fn encode_payload(payload: &[u8]) -> (&'static str, Cow<'_, str>) {
         None => ("base64", STANDARD.encode(payload).into()),
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use revoq_credentials::{Revision, TenantName};
+    use revoq_message::{Message, MonotonicMillis};
+    use revoq_message_log::Position;
+    use revoq_mqtt::{Publish, PublishProperties, QoS};
+
+    use super::*;
+
+    #[test]
+    fn a_request_is_linear_in_its_messages() {
+        let secret = WebhookSecret::generate().expect("a secret");
+        let webhook = Webhook {
+            tenant: TenantName::default(),
+            name: "all".parse().expect("a name"),
+            id: Revision(1),
+            filter: "#".to_owned(),
+            url: String::new(),
+            sealed_secret: Vec::new(),
+            batch_size: 1_000,
+            changed: Millis(0),
+            sealed_authorization: None,
+        };
+        let message = |number| {
+            let publish = Publish {
+                dup: false,
+                qos: QoS::AtMostOnce,
+                retain: false,
+                topic: "a/b".parse().expect("a topic"),
+                packet_id: None,
+                properties: PublishProperties::default(),
+                payload: vec![0; 100].into(),
+            };
+            WebhookMessage {
+                position: Position(number),
+                received: 0,
+                message: Message::new(publish, MonotonicMillis(0)),
+            }
+        };
+        let cost = |count: u64| {
+            let messages: Vec<_> = (0..count).map(message).collect();
+            allocation_counter::measure(|| drop(SignedRequest::new(&webhook, &secret, &messages, Millis(0))))
+                .count_total
+        };
+        assert!(cost(1_000) <= 15 * cost(100));
+    }
+}

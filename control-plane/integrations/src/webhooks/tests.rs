@@ -250,3 +250,19 @@ fn a_replaced_secret_signs_for_one_more_day() {
     let new = new.replacing(old, revoq_credentials::Millis(0));
     assert_eq!([86_399, 86_400].map(|time| new.sign("id", time, b"")), [both, later]);
 }
+
+#[test]
+fn a_run_of_rejected_messages_costs_requests_in_proportion_to_its_length() {
+    let requests = |length: u64| {
+        let mut delivery = new();
+        let poisoned = 5..5 + length;
+        let last = length + 100;
+        while delivery.progress().until.0 < last {
+            assert!(delivery.progress().requests < 20_000, "no progress: {delivery:?}");
+            let fails = |sent: &Range<u64>| sent.clone().any(|message| poisoned.contains(&message));
+            send(&mut delivery, last, |sent| response(if fails(sent) { 422 } else { 200 }));
+        }
+        delivery.progress().requests
+    };
+    assert!(requests(900) <= 15 * requests(90));
+}

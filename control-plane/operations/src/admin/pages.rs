@@ -175,4 +175,17 @@ mod tests {
         let fit = truncate_to_fit(vec![session; 100]);
         assert_eq!(fit.len(), 47);
     }
+
+    #[test]
+    fn a_page_reads_at_most_twice_the_rows_that_are_requested() -> Result<(), ReadError> {
+        for requested in [100, 1_000] {
+            let total = std::cell::Cell::new(0);
+            read_page(requested, |rows| {
+                total.update(|total| total + rows);
+                Ok(Page { items: (0..rows).map(|_| LargeItem).collect(), next: None })
+            })?;
+            assert!(total.get() <= 2 * rows(requested));
+        }
+        Ok(())
+    }
 }

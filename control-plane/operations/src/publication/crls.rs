@@ -187,3 +187,46 @@ impl CrlDraft {
         })
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use revoq_credentials::{Fingerprint, Millis, RevocationReason, Serial, Status, TenantName};
+    use revoq_state::revocation::Revocation;
+
+    use super::*;
+
+    #[test]
+    fn encoding_a_crl_is_linear_in_its_entries() {
+        let now = Millis(1_800_000_000_000);
+        let mut params = rcgen::CertificateParams::default();
+        params.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
+        let der =
+            params.self_signed(&rcgen::KeyPair::generate().expect("a key")).expect("a CA").der().to_vec();
+        let authority = Authority {
+            tenant: TenantName::default(),
+            name: "ca".parse().expect("a name"),
+            status: Status::ACTIVE,
+            fingerprint: Fingerprint::of(&der),
+            der,
+            not_before: now,
+            not_after: now,
+            created: now,
+            sealed_key: None,
+            first_use: None,
+            changed: None,
+            issuers: None,
+        };
+        let cost = |count: u32| {
+            let revocation = Revocation { time: now, reason: RevocationReason::KeyCompromise };
+            let serial =
+                |number: u32| Serial::from_bytes(&(0x0100_0000 + number).to_be_bytes()).expect("a serial");
+            let entries: Vec<_> = (0..count).map(|number| (serial(number), revocation)).collect();
+            let used = allocation_counter::measure(|| {
+                let edition = CrlEdition::for_entries(None, &entries, CrlAge::Fresh, now);
+                unsigned_crl(&authority, &edition, entries).expect("a CRL");
+            });
+            used.count_total
+        };
+        assert!(cost(1_000) <= 15 * cost(100));
+    }
+}
