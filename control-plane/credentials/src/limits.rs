@@ -159,6 +159,14 @@ pub const UNSEEN_SERIALS_PER_TENANT_MAX: u64 = 5_000_000; // limit: cluster
 /// The maximum number of [known intermediates](crate::KnownIntermediate) per tenant: untrusted ones that sign
 /// a followed CRL, or that became known after a certificate below them.
 pub const ANNOUNCED_INTERMEDIATES_PER_TENANT_MAX: u64 = 2_000; // limit: cluster
+/// The maximum number of pairs of a tenant's CA certificate and a further key that has the name of its issuer. 100
+/// roots with one name make 9,900 pairs. Deleted authorities count.
+pub const AMBIGUOUS_ISSUERS_PER_TENANT_MAX: usize = 10_000; // limit: cluster
+/// The maximum number of signature checks that it takes to find the other keys of the CAs whose CRLs a tenant follows.
+/// 30 unrelated roots with one name, each with a source, take 900.
+pub const CA_SIGNATURE_CHECKS_MAX: usize = 1_000; // limit: cluster
+/// The maximum number of keys of one CA to which a CRL source applies.
+pub const KEYS_PER_FOLLOWED_CA_MAX: usize = 32; // limit: cluster
 /// The maximum number of revocation list sources per tenant.
 pub const CRL_SOURCES_PER_TENANT_MAX: u64 = 1_000; // limit: cluster
 /// The maximum number of entries in all revocation lists of a tenant.

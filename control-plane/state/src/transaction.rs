@@ -9,6 +9,7 @@ use revoq_rows::{CachedReader, ReadError, Reader, Rows, Write, WriteBuffer};
 
 use crate::command::Command;
 use crate::counts::ClusterRowCounts;
+use crate::plan::authorities::SignatureCache;
 use crate::{counts, format, keys};
 
 /// A revision with its time.
@@ -36,6 +37,8 @@ pub(crate) struct CommandTransaction<'a> {
     pub(crate) grown_tenant: Option<TenantName>,
     /// The change that the current batch is part of.
     pub(crate) part_of: Option<u64>,
+    /// Each registration in a batch may relate the same CA certificates again.
+    pub(crate) signatures: SignatureCache,
 }
 
 /// The operation's part of an audit entry. The command supplies the rest. The wording of every field is
@@ -87,6 +90,7 @@ impl<'a> CommandTransaction<'a> {
             consequences: Vec::new(),
             grown_tenant: None,
             part_of: None,
+            signatures: SignatureCache::default(),
         }
     }
 

@@ -1,5 +1,6 @@
 //! The authorities and revoked serial numbers of one tenant.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::sync::Arc;
 
@@ -267,29 +268,14 @@ impl AuthorityHierarchy {
             renewed.for_each(|node| walk.add_authority(node));
         }
         let candidates = |certificate: &PathCertificate| named(certificate.outline.issuer);
-        walk = walk.ascend(candidates, &mut Vec::new(), matching);
-        while let Some(intermediate) = self.missing_intermediate(&walk.certificates, chain, matching) {
+        walk = walk.ascend(0, candidates, &mut Vec::new(), matching);
+        let mut missing = MissingIntermediates::new(self, chain, matching);
+        while let Some(intermediate) = missing.next_for(&walk.certificates) {
+            let position = walk.certificates.len();
             walk.add_intermediate(intermediate);
-            walk = walk.ascend(candidates, &mut Vec::new(), matching);
+            walk = walk.ascend(position, candidates, &mut Vec::new(), matching);
         }
         walk
-    }
-
-    /// A known intermediate that extends a path. A chain's own certificate for the same CA takes precedence.
-    fn missing_intermediate(
-        &self,
-        path: &[&PathCertificate],
-        chain: &CertificateChain,
-        matching: IssuerMatching,
-    ) -> Option<&PathCertificate> {
-        path.iter().find_map(|certificate| {
-            let mut named = self.intermediates.get(&certificate.outline.issuer)?.values().map(Arc::as_ref);
-            named.find(|known| {
-                !path.contains(known)
-                    && !chain.intermediates.iter().any(|own| own.has_subject_of(known))
-                    && matching.is_issued_by(certificate, known)
-            })
-        })
     }
 
     fn matching(&self) -> IssuerMatching {
@@ -352,6 +338,64 @@ impl AuthorityHierarchy {
 
     fn position(&self, name: &AuthorityName) -> Result<usize, usize> {
         self.nodes.binary_search_by(|node| node.authority.name.cmp(name))
+    }
+}
+
+/// Finds the known intermediates that extend a path. A chain's own certificate for the same CA takes precedence.
+struct MissingIntermediates<'a> {
+    hierarchy: &'a AuthorityHierarchy,
+    chain: &'a CertificateChain,
+    matching: IssuerMatching,
+    /// The position on the path of the certificate whose issuers are sought.
+    position: usize,
+    /// By subject, the intermediates that may still be missing.
+    remaining: BTreeMap<Fingerprint, Vec<&'a PathCertificate>>,
+    /// How many of the remaining intermediates are known not to have issued that certificate.
+    rejected: usize,
+    /// The DER of the first `indexed` certificates on the path.
+    on_path: BTreeSet<&'a [u8]>,
+    indexed: usize,
+}
+
+impl<'a> MissingIntermediates<'a> {
+    fn new(hierarchy: &'a AuthorityHierarchy, chain: &'a CertificateChain, matching: IssuerMatching) -> Self {
+        MissingIntermediates {
+            hierarchy,
+            chain,
+            matching,
+            position: 0,
+            remaining: BTreeMap::new(),
+            rejected: 0,
+            on_path: BTreeSet::new(),
+            indexed: 0,
+        }
+    }
+
+    /// `path` may only grow between calls, because each continues where the previous one stopped.
+    fn next_for(&mut self, path: &[&'a PathCertificate]) -> Option<&'a PathCertificate> {
+        while let Some(certificate) = path.get(self.position) {
+            let name = certificate.outline.issuer;
+            if let Some(named) = self.hierarchy.intermediates.get(&name) {
+                self.on_path.extend(path[self.indexed..].iter().map(|on_path| on_path.der()));
+                self.indexed = path.len();
+                let remaining = self.remaining.entry(name).or_insert_with(|| {
+                    let is_own = |known| self.chain.intermediates.iter().any(|own| own.has_subject_of(known));
+                    named.values().map(Arc::as_ref).filter(|known| !is_own(known)).collect()
+                });
+                while let Some(known) = remaining.get(self.rejected) {
+                    if self.on_path.contains(known.der()) {
+                        remaining.remove(self.rejected);
+                    } else if self.matching.is_issued_by(certificate, known) {
+                        return Some(remaining.remove(self.rejected));
+                    } else {
+                        self.rejected += 1;
+                    }
+                }
+            }
+            self.position += 1;
+            self.rejected = 0;
+        }
+        None
     }
 }
 

@@ -99,7 +99,7 @@ impl AuthorityIndex {
         let mut offered = offered.iter().collect();
         let doubtful = tenant.map(|_| IssuerMatching::Possible);
         for matching in [IssuerMatching::Exact, IssuerMatching::Verified].into_iter().chain(doubtful) {
-            walk = walk.ascend(candidates, &mut offered, matching);
+            walk = walk.ascend(0, candidates, &mut offered, matching);
         }
         walk.authorities.retain(|node| node.authority.state != State::Deleted);
         walk

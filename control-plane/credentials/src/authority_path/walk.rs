@@ -110,15 +110,23 @@ impl<'a, 'node: 'a> CertificatePathSearch<'a, 'node> {
 
     /// Adds the issuers of every certificate until none is left. `candidates` returns the authorities that
     /// may have issued a certificate, and `offered` are unverified certificates that may fill gaps between them.
+    /// The certificates before the position `next` have already been examined.
     pub(super) fn ascend<I: Iterator<Item = &'node AuthorityNode>>(
         mut self,
+        mut next: usize,
         candidates: impl Fn(&'a PathCertificate) -> I,
         offered: &mut Vec<&'a PathCertificate>,
         matching: IssuerMatching,
     ) -> Self {
-        let mut next = 0;
         while let Some(certificate) = self.certificates.get(next).copied() {
+            let has_same_issuer =
+                |other: &&PathCertificate| other.outline.issuer == certificate.outline.issuer;
+            let is_repeated =
+                matching == IssuerMatching::Name && self.certificates[..next].iter().any(has_same_issuer);
             next += 1;
+            if is_repeated {
+                continue;
+            }
             for node in candidates(certificate) {
                 // Every signature of an issuing authority can be verified.
                 let is_certain = node.authority.signs && matching == IssuerMatching::Possible;

@@ -165,18 +165,23 @@ async fn add_source(cluster: &Cluster, tenant: &TenantName, config: CrlSourceCon
     if exists || authority.is_some_and(|authority| authority.sealed_key.is_some()) {
         return Ok(());
     }
-    let step = query::crls::if_unchanged(&reader, tenant, &name, None, CrlStep::Configure { config })?;
-    let command = Command::new(ACTOR, cluster.state.clock.stamp(), step.on(tenant, &name));
-    // A dry run keeps refusals from filling the audit log.
-    if let Err(refusal) = revoq_state::apply(&reader, Revision(reader.applied() + 1), &command)?.result {
-        if let Refusal::Limit { name, .. } = &refusal {
+    let step = query::crls::if_unchanged(&reader, tenant, &name, None, CrlStep::Configure { config });
+    let rehearsed = step.and_then(|step| {
+        let command = Command::new(ACTOR, cluster.state.clock.stamp(), step.on(tenant, &name));
+        // A dry run keeps refusals from filling the audit log.
+        revoq_state::apply(&reader, Revision(reader.applied() + 1), &command)?.result?;
+        Ok(command.operation)
+    });
+    if let Err(revoq_state::Error::Refused(refusal)) = &rehearsed {
+        if let Refusal::Limit { name, .. } = refusal {
             cluster.state.counts.state_limit(name);
         }
         cluster.state.counts.crls.failures.inc();
         warn!(%tenant, url, %refusal, "cannot follow a CRL distribution point");
         return Ok(());
     }
-    cluster.propose(ACTOR, command.operation).await??;
+    let operation = rehearsed?;
+    cluster.propose(ACTOR, operation).await??;
     info!(%tenant, source = %name, url, "following a CRL distribution point");
     Ok(())
 }

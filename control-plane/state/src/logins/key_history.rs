@@ -1,5 +1,7 @@
 //! The keys that an issuer has had.
 
+use std::collections::BTreeSet;
+
 use minicbor::{Decode, Encode};
 use revoq_credentials::Fingerprint;
 use revoq_credentials::login::jwt::JwtKey;
@@ -36,10 +38,7 @@ impl JwtKeyHistory {
             self.known.push(entry);
         }
         self.known.drain(..self.known.len().saturating_sub(JWT_KNOWN_KEYS_MAX));
-        for thumbprint in removed {
-            if !self.removed.contains(thumbprint) {
-                self.removed.push(*thumbprint);
-            }
-        }
+        let mut stored = BTreeSet::from_iter(self.removed.iter().copied());
+        self.removed.extend(removed.iter().filter(|thumbprint| stored.insert(**thumbprint)));
     }
 }

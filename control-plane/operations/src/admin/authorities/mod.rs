@@ -206,12 +206,27 @@ impl AdminOperations {
         if crosses.await? { Err(overlaps::forbidden("this authority's hierarchy")) } else { Ok(()) }
     }
 
+    /// See [`plan::check_namesakes`].
+    async fn check_namesakes(
+        &self,
+        permit: AuthorizationProof<'_>,
+        tenant: TenantName,
+        chain: Vec<Vec<u8>>,
+    ) -> Result<(), Error> {
+        let reader = self.read(permit).await?;
+        match run_blocking(move || Ok(plan::check_namesakes(&reader, &tenant, &chain)?)).await {
+            Err(Error::Refused(refusal)) => Err(self.count_limit(refusal)),
+            checked => checked,
+        }
+    }
+
     async fn add_authority(
         &self,
         permit: AuthorizationProof<'_>,
         authority: &Authority,
         operation: Operation,
     ) -> Result<v1::CreateAuthorityResponse, Error> {
+        self.check_namesakes(permit, authority.tenant.clone(), vec![authority.der.clone()]).await?;
         let revision = self.change_idempotently(permit, operation).await?.revision.0;
         Ok(v1::CreateAuthorityResponse { authority: Some(authority.into()), revision, ..Default::default() })
     }

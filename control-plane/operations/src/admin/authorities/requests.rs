@@ -171,6 +171,9 @@ impl AdminOperations {
             let authority = row(tenant.clone(), name.clone(), chain.certificate.clone(), None, now)?;
             self.check_overlap(permit, &authority).await?;
         }
+        let issuers = chain.issuers.iter().map(<[u8]>::to_vec);
+        let certificates: Vec<_> = issuers.chain([chain.certificate.clone()]).collect();
+        self.check_namesakes(permit, tenant.clone(), certificates).await?;
         let step = SubordinateOperation::Complete(tenant.clone(), name.clone(), chain);
         let revision = self.change(permit, Operation::Subordinate(step)).await?.revision.0;
         self.publisher.prepare_responder(&(tenant.clone(), name.clone())).await;

@@ -95,6 +95,7 @@ impl AdminOperations {
         }
         check_trustable(&authority, rehearsal.time)?;
         self.check_overlap(target.permit, &authority).await?;
+        plan::check_namesakes(rehearsal, &authority.tenant, std::slice::from_ref(&authority.der))?;
         let after = Some(describe(&authority));
         rehearsal.perform(&Operation::CreateAuthority { authority })?;
         let caller = target.permit.caller();
@@ -149,6 +150,7 @@ impl AdminOperations {
             let reason = "the change would end the lockout of a stale CRL; to do so, run `revoqctl crl set`";
             return Err(Obstacle::Withheld(reason.to_owned()));
         }
+        plan::check_source_namesakes(rehearsal, tenant, &name, &config)?;
         let operation = CrlStep::Configure { config: config.clone() }.on(tenant, &name);
         rehearsal.perform(&operation)?;
         if query::crls::source(rehearsal, tenant, &name)?.is_some_and(|source| source.is_locked_out) {

@@ -90,6 +90,16 @@ pub(crate) fn add_announced(
     Ok(())
 }
 
+/// Whether a DER intermediate is well-formed, and no certificate of the tenant is registered with it.
+pub(crate) fn is_unregistered(
+    reader: &dyn Reader,
+    tenant: &TenantName,
+    der: &[u8],
+) -> Result<bool, ReadError> {
+    let Some([prefix, _]) = authorities::keys::intermediate(tenant, der) else { return Ok(false) };
+    Ok(reader.scan_prefix(prefix, 1)?.is_empty())
+}
+
 /// A tenant's registered intermediates with the name of a DER certificate's issuer, unless it is self-issued.
 pub(crate) fn registered_issuers_of(
     reader: &dyn Reader,

@@ -6,6 +6,7 @@ mod gaps;
 pub(crate) mod intermediates;
 mod issuers;
 pub(crate) mod links;
+pub(crate) mod namesakes;
 mod overlaps;
 mod searches;
 
@@ -15,11 +16,12 @@ use revoq_rows::{ReadError, Reader};
 
 use crate::authorities;
 use crate::certificates::{Companion, Registration};
-pub(crate) use cas::{KeySearch, KnownCas};
+pub(crate) use cas::{KeySearch, KnownCas, SignatureCache};
 pub use gaps::{UnknownIssuers, gaps};
 pub(crate) use intermediates::registered_issuers_of;
 pub use issuers::{known_issuers, listable_issuers, uncovered_issuers};
 pub use links::{MissingAuthorityLink, MissingLinkScan, link_operations, missing_links};
+pub use namesakes::{check_namesakes, check_source_namesakes};
 pub use overlaps::{CrossTenantOverlap, crosses_tenants, overlaps};
 
 /// The authorities of all tenants, including the deleted ones.

@@ -14,9 +14,9 @@ use crate::admission::AdmissionEvaluator;
 use crate::certificates::{Companion, Registration};
 use crate::error::Error;
 use crate::limits::COMPANIONS_MAX;
-use crate::plan::authorities::intermediates::{KnownIntermediates, add_announced};
+use crate::plan::authorities::intermediates::{KnownIntermediates, add_announced, is_unregistered};
 use crate::plan::authorities::links::links_of;
-use crate::plan::authorities::{MissingAuthorityLink, all_authorities};
+use crate::plan::authorities::{MissingAuthorityLink, all_authorities, namesakes};
 use crate::{admission, authorities, certificates, read};
 
 /// The position of a leaf among the authorities.
@@ -35,7 +35,8 @@ pub struct CertificatePlacement {
 /// Those not on its path are dropped, and missing ones are filled in from the tenant's earlier registrations.
 ///
 /// # Errors
-/// A refusal if the path is denied, or has an intermediate that may not sign certificates.
+/// A refusal if the path is denied, or has an intermediate that may not sign certificates or that has
+/// [too many namesakes](crate::plan::check_namesakes).
 pub fn place_certificate(
     reader: &dyn Reader,
     tenant: &TenantName,
@@ -55,6 +56,8 @@ pub struct CertificatePlacer {
     candidates: HashMap<(Fingerprint, Vec<Vec<u8>>), IntermediateCandidates>,
     /// Whether an authority of another tenant is above one of the leaves.
     has_overlap: bool,
+    /// The DER intermediates of the leaves that the tenant had not registered before.
+    new_intermediates: BTreeSet<Vec<u8>>,
 }
 
 /// The intermediates that may be on a leaf's path.
@@ -98,6 +101,7 @@ impl CertificatePlacer {
             hierarchy_revision: read::row(reader, &authorities::keys::hierarchy_revision(tenant))?,
             candidates: HashMap::new(),
             has_overlap: false,
+            new_intermediates: BTreeSet::new(),
         })
     }
 
@@ -193,7 +197,22 @@ impl CertificatePlacer {
         self.has_overlap |= !foreign.is_empty();
         let crosses_tenants = *is_truncated
             || foreign.iter().any(|node| node.authority.signs || node.authority.first_use.is_some());
+        self.admit_intermediates(reader, &registration)?;
         Ok(CertificatePlacement { authority, registration, crosses_tenants })
+    }
+
+    fn admit_intermediates(&mut self, reader: &dyn Reader, registration: &Registration) -> Result<(), Error> {
+        let mut new = Vec::new();
+        for Companion { der, .. } in &registration.companions {
+            if !self.new_intermediates.contains(der) && is_unregistered(reader, &self.tenant, der)? {
+                new.push(der.as_slice());
+            }
+        }
+        if !new.is_empty() {
+            namesakes::check_intermediates(reader, &self.tenant, &new, &self.new_intermediates)?;
+            self.new_intermediates.extend(new.into_iter().map(<[u8]>::to_vec));
+        }
+        Ok(())
     }
 }
 

@@ -12,6 +12,7 @@ use crate::error::Error;
 use crate::format::is_in_use;
 use crate::keys::table;
 use crate::limits::CRL_BATCH_MAX;
+use crate::plan::check_source_namesakes;
 use crate::read::{row, rows, successor};
 use crate::revocation::crl::{CertificateListing, CrlEntry, CrlSource, CrlStep, ListedSerial};
 use crate::revocation::{crl, keys};
@@ -36,7 +37,7 @@ pub(crate) fn expect_source(
 }
 
 /// Makes a step conditional on the source's last change, and checks that condition now. While replicas of earlier
-/// releases may apply the step, this is the only check.
+/// releases may apply the step, this is the only check. A new issuer is checked with [`check_source_namesakes`].
 pub fn if_unchanged(
     reader: &dyn Reader,
     tenant: &TenantName,
@@ -45,6 +46,9 @@ pub fn if_unchanged(
     step: CrlStep,
 ) -> Result<CrlStep, Error> {
     check_unchanged(reader, tenant, name, configured, &step)?;
+    if let CrlStep::Configure { config } = &step {
+        check_source_namesakes(reader, tenant, name, config)?;
+    }
     let is_supported = is_in_use(reader, Feature::DerivedDenials)?;
     Ok(if is_supported { CrlStep::IfUnchanged { configured, step: Box::new(step) } } else { step })
 }
@@ -254,7 +258,9 @@ pub(crate) fn is_unannounced(
     der: &[u8],
 ) -> Result<bool, ReadError> {
     let Some(ca) = CertificateSummary::of(der) else { return Ok(false) };
-    if announced(reader, tenant, Some(&ca.subject))?.iter().any(|known| known == der) {
+    if let Some(key) = authorities::keys::announced_intermediate(tenant, der)
+        && reader.get(&key)?.is_some()
+    {
         return Ok(false);
     }
     let authorities = rows::<Authority>(reader, authorities::keys::authorities(tenant), usize::MAX)?;

@@ -1,6 +1,7 @@
 //! Manual registrations of certificates whose registration on first use a recovery may have lost.
 
 use super::*;
+use crate::costs::work;
 use crate::lineage::{SUPERSEDE, admits};
 
 fn site_rule() -> Option<FirstUse> {
@@ -181,4 +182,27 @@ fn the_migration_finds_it() {
     plane.run_unchecked(Operation::MigrateToFormat4 { has_unknown_brokers: false }).expect("migrates");
     set_rule(&mut plane, site_rule());
     assert_eq!(aliases(&plane), 3, "the name, the label and the time");
+}
+
+#[test]
+fn linking_another_possible_predecessor_is_linear_in_the_earlier_ones() {
+    let [few, many] = [9, 90].map(|count| {
+        let mut plane = recovered(site_rule());
+        assert!(admits(&mut plane, &lost_successor()));
+        for number in 1..=count {
+            plane.run_unchecked(add_certificate(&manual(&plane, "factory", number))).expect("registers");
+        }
+        work(&plane, add_certificate(&manual(&plane, "factory", 100)))
+    });
+    assert!(few < many && many <= 10 * few, "{few} and {many}");
+}
+
+#[test]
+fn a_registration_is_linear_in_the_past_rules() {
+    let [few, many] = [3, 30].map(|count| {
+        let mut plane = recovered(None);
+        (0..count).for_each(|number| set_rule(&mut plane, numbered_rule(number)));
+        work(&plane, add_certificate(&manual(&plane, "factory", 1)))
+    });
+    assert!(few < many && many <= 10 * few, "{few} and {many}");
 }

@@ -106,3 +106,23 @@ fn a_token_reads_each_issuer_once_and_tries_each_key_of_its_own_once() {
     });
     assert!(many.0 <= few.0 + 9 && many.1 <= 30, "{few:?} and {many:?}");
 }
+
+#[test]
+fn a_change_of_keys_reads_the_same_rows_however_many_keys_are_known_and_removed() {
+    let [few, many] = [20, 200].map(|count: u8| {
+        let mut plane = migrated(plane());
+        let on_issuer = |step: JwtStep| step.on(&TenantName::default(), &name("idp"));
+        let key = |number| secret_key(&[number; 32]);
+        let replace = |number| {
+            on_issuer(JwtStep::Update { config: config(), keys: Some(vec![key(number)]), expected: None })
+        };
+        for number in 0..count {
+            plane.run_unchecked(replace(number)).expect("replaces");
+            plane
+                .run_unchecked(on_issuer(JwtStep::RemoveKey { thumbprint: key(number).thumbprint() }))
+                .expect("removes");
+        }
+        crate::costs::cost(&plane, replace(count))
+    });
+    assert_eq!(few, many);
+}

@@ -11,7 +11,8 @@ use crate::compat::format_4::rules;
 use crate::error::Error;
 use crate::lifecycle::authorities::links;
 use crate::limits::ANNOUNCED_INTERMEDIATES_PER_TENANT_MAX;
-use crate::plan::authorities::{KeySearch, KnownCas};
+use crate::plan::authorities::intermediates::is_unregistered;
+use crate::plan::authorities::{KeySearch, KnownCas, SignatureCache};
 use crate::revocation::crl::CrlSource;
 use crate::revocation::query::crls;
 use crate::transaction::{CommandTransaction, check_limit};
@@ -69,10 +70,7 @@ pub(crate) fn learn_from_registration(
     let tenant = &new.tenant;
     let mut unknown = Vec::new();
     for der in registrations::intermediates(new) {
-        if transaction.uses(Feature::DerivedDenials)?
-            && let Some([prefix, _]) = authorities::keys::intermediate(tenant, der)
-            && transaction.scan_prefix(prefix, 1)?.is_empty()
-        {
+        if transaction.uses(Feature::DerivedDenials)? && is_unregistered(transaction, tenant, der)? {
             unknown.push(der.as_slice());
         }
     }
@@ -82,7 +80,7 @@ pub(crate) fn learn_from_registration(
     let cas = KnownCas::new(transaction, tenant, &[])?.with(&[], &unknown);
     for der in &unknown {
         if has_issued(transaction, tenant, der)?
-            && may_announce(transaction, new, &cas, der)?
+            && may_announce(transaction, new, &cas, der, &transaction.signatures)?
             && announce(transaction, tenant, der)?
         {
             check_announced(transaction, tenant, ANNOUNCED_INTERMEDIATES_PER_TENANT_MAX)?;
@@ -101,11 +99,12 @@ pub(crate) fn of_lost_registration<'a>(
         return Ok(chain);
     }
     let cas = KnownCas::new(reader, &new.tenant, &[])?.with(&[], &chain);
+    let checked = SignatureCache::default();
     let mut found = Vec::new();
     for der in chain {
         // A registration lists its intermediates from the leaf upwards, whatever order they were given in.
         if (!found.is_empty() || has_issued(reader, &new.tenant, der)?)
-            && may_announce(reader, new, &cas, der)?
+            && may_announce(reader, new, &cas, der, &checked)?
         {
             found.push(der);
         }
@@ -119,8 +118,9 @@ fn may_announce(
     new: &NewCertificate,
     cas: &KnownCas,
     der: &[u8],
+    checked: &SignatureCache,
 ) -> Result<bool, ReadError> {
-    Ok(new.taken.is_none() || cas.is_anchored(reader, der)?)
+    Ok(new.taken.is_none() || cas.is_anchored(reader, der, checked)?)
 }
 
 /// Whether a stored certificate names the subject of a DER certificate as its issuer.
@@ -189,7 +189,7 @@ fn relate_keys(
         return Ok(());
     }
     let cas = KnownCas::new(transaction, tenant, &all)?.with(trusted, offered);
-    let mut search = KeySearch::default();
+    let mut search = KeySearch::with_cache(&transaction.signatures);
     for mut source in all {
         if cas.add_other_keys(transaction, &mut source, &mut search)? {
             source.start_rematch(transaction.revision);

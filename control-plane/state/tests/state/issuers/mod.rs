@@ -1,5 +1,7 @@
 //! A denial by issuer reaches every certificate that the CA may have signed.
 
+mod namesakes;
+
 use std::sync::Arc;
 
 use rcgen::{BasicConstraints, CertificateParams, CrlDistributionPoint, DnType, DnValue, IsCa, KeyPair};
