@@ -155,8 +155,11 @@ fn revoked_serial(number: u8) -> RevokedSerial {
     }
 }
 
-/// Operations that each add one object, with the limit on such objects.
-const ADDITIONS: [(&str, fn(u8) -> Operation); 8] = [
+/// Adds the object with a number.
+type Addition = fn(u8) -> Operation;
+
+/// Each with the limit on its objects.
+const ADDITIONS: [(&str, Addition); 8] = [
     ("certificates_per_device_max", |number| add_certificate(&numbered_certificate("pump", number))),
     ("selector_match_max", |number| add_certificate(&numbered_certificate(&format!("d{number}"), number))),
     ("passwords_per_device_max", |number| passwords::set(&format!("u{number}"), "pump", number)),

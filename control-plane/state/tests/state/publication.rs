@@ -59,6 +59,24 @@ fn a_revocation_is_dated_from_the_start_of_its_denial() -> Result<(), Error> {
 }
 
 #[test]
+fn the_status_of_a_serial_number_reads_no_other_certificates() {
+    let [few, many] = [10, 100].map(|count| {
+        let (mut plane, authority, [asked, _]) = plane();
+        for number in 3..count {
+            let other = certificate("default", "pump", number, Some("own"), START);
+            plane
+                .run_unchecked(add_certificate(&NewCertificate { issuer: asked.issuer.clone(), ..other }))
+                .expect("adds");
+        }
+        crate::costs::rows_read(&plane, |reader| {
+            let statuses = StatusReader::new(reader, &authority, START).expect("reads");
+            assert_eq!(statuses.status(&asked.serial).expect("reads"), PublishedStatus::Good);
+        })
+    });
+    assert_eq!(few, many);
+}
+
+#[test]
 fn a_crl_is_reissued_halfway_and_its_number_never_falls() -> Result<(), Error> {
     let first = CrlEdition::for_entries(None, &[], CrlAge::Fresh, START);
     let halfway = first.this_update.plus(CRL_VALIDITY_MS / 2);

@@ -1,6 +1,7 @@
 //! The work that a tenant can cause with many CA certificates, in particular if they share a subject name.
 
 use revoq_credentials::limits::{CA_SIGNATURE_CHECKS_MAX, KEYS_PER_FOLLOWED_CA_MAX};
+use revoq_credentials::subordinate::IssuerChain;
 use revoq_state::recovery::RecoveryStep;
 
 use super::*;
@@ -141,9 +142,13 @@ fn a_chain_costs_in_proportion_to_its_length() {
         }
         let leaf = chain[length].leaf(2);
         let given = Vec::from_iter(&chain[1..]);
-        let mut allocated = 0;
+        let mut subordinate = trust(1, &chain[length]);
+        if let Operation::CreateAuthority { authority } = &mut subordinate {
+            authority.issuers = IssuerChain::new(chain[..length].iter().rev().map(|ca| ca.der.clone()));
+        }
+        let mut allocated = work(&site.0, subordinate);
         [
-            checks(|| allocated = work(&site.0, site.plan_registration(&leaf, &given).expect("plans"))),
+            checks(|| allocated += work(&site.0, site.plan_registration(&leaf, &given).expect("plans"))),
             allocated,
         ]
     });
