@@ -23,7 +23,6 @@
 //! | `test` | Bounds a loop | `FILE.rs::TEST`, which counts steps or allocations at n and at 10 n, for each limit that it meets there |
 //! | `flat` | Bounds no loop | The reason |
 //! | `time` | Is a duration | |
-//! | `untested` | Is older than the registry of costs. No row of this kind may be added | |
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -31,9 +30,6 @@ use super::conformance::has_test;
 use super::manual::page;
 use super::root;
 use super::sources::{read, tracked};
-
-/// The number of limits whose cost has no test yet. It may only decrease.
-const UNTESTED_COSTS: usize = 96;
 
 /// One registry, and where its limits are declared.
 struct Registry {
@@ -169,17 +165,14 @@ fn each_limit_of_a_client_or_tenant_has_its_cost() {
     };
     let mut faults: Vec<_> =
         limits.iter().filter(needs_cost).map(|(name, _)| format!("add a row for {name}")).collect();
-    let mut untested = 0;
     for (name, columns) in &costs {
         match columns.iter().map(String::as_str).collect::<Vec<_>>()[..] {
             _ if !limits.contains_key(name) => faults.push(format!("there is no limit {name}")),
             ["test", ref tests @ ..] if !tests.is_empty() && tests.iter().copied().all(is_test) => {}
             ["flat", reason] if !reason.is_empty() => {}
             ["time"] => {}
-            ["untested"] => untested += 1,
             _ => faults.push(format!("{name} needs a kind, and its reason or tests that exist")),
         }
     }
     assert!(faults.is_empty(), "costs.txt:\n{}", faults.join("\n"));
-    assert_eq!(untested, UNTESTED_COSTS, "a new limit needs a test, and a new test lowers UNTESTED_COSTS");
 }
