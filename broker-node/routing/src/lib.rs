@@ -22,8 +22,8 @@ mod trie;
 
 pub use hash::HashSeeds;
 pub use interest::{
-    FilterKey, FilterShape, GROUPS_PER_TOPIC_MAX, InterestNotice, OwnInterest, PeerInterest, QosClasses,
-    SHAPES_MAX, SharedGroup, SharedGroupMemberCounts, TENANTS_MAX,
+    FilterKey, FilterShape, GROUPS_PER_TOPIC_MAX, InterestNotice, NewGroups, OwnInterest, PeerInterest,
+    QosClasses, SHAPES_MAX, SharedGroup, SharedGroupMemberCounts, TENANTS_MAX,
 };
 pub use retained::{RETAINED_LEVELS_MAX, RetainedTrie};
 pub use shared::SharedSubscriptions;

@@ -9,13 +9,15 @@ use std::hash::Hash;
 use crate::{CommandQueue, LogCommand, PLACEHOLDER_COMMAND};
 
 /// The work that the tenants of a broker node may have in flight to the message log, in equal parts. A message counts 1
-/// for each shared subscription beyond its first, and a subscription 4. A tenant may always have one command in flight.
+/// for each shared subscription beyond its first and for each 2 KiB of each copy, and a subscription 4. A tenant may always have one command in flight.
 /// Further commands wait, which counts as `log_work`. A cluster's only tenant has no such limit.
 ///
 /// It takes a few milliseconds to apply.
 pub const WORK_MAX: usize = 512; // limit: waiting
 /// The work of adding or removing a subscription, which may search for retained messages.
 const SUBSCRIPTION_WORK: usize = 4;
+/// The bytes of a message that take as long to replicate and store as one unit of work takes to apply.
+const BYTES_PER_WORK: usize = 2 * 1024;
 /// The number of messages in a session's report that make one unit of work. Most cost only a read.
 const REPORTED_PER_WORK: usize = 16;
 
@@ -25,8 +27,8 @@ impl<'b> LogCommand<'b> {
     #[must_use]
     pub fn work(&self) -> usize {
         match self {
-            LogCommand::Publish(publish) => publish.groups.len().saturating_sub(1),
-            LogCommand::PublishShared(publish) => publish.groups.len().saturating_sub(1),
+            LogCommand::Publish(publish) => message_work(publish.message, &publish.groups),
+            LogCommand::PublishShared(publish) => message_work(publish.message, &publish.groups),
             LogCommand::Subscribe(_) | LogCommand::Unsubscribe { .. } => SUBSCRIPTION_WORK,
             LogCommand::Sent { exchanges, .. } => exchanges.len() / REPORTED_PER_WORK,
             LogCommand::Received { packet_ids, .. } => packet_ids.len() / REPORTED_PER_WORK,
@@ -58,6 +60,10 @@ impl<'b> LogCommand<'b> {
             _ => None,
         }
     }
+}
+
+fn message_work(message: &[u8], groups: &[u64]) -> usize {
+    groups.len().max(1) * (1 + message.len() / BYTES_PER_WORK) - 1
 }
 
 /// The commands that wait for earlier work of their tenant, as values of any type `C`. Each tenant `T` has a lane, which

@@ -279,7 +279,7 @@ impl MqttConnection {
 
     /// Completes the oldest effect. Pending if it must wait, or if none has started.
     fn poll_oldest(&mut self, cx: &mut Context<'_>, now: ClockReading) -> Poll<()> {
-        let Some(AcceptedClient { subscriptions, effects, .. }) = &mut self.accepted else {
+        let Some(AcceptedClient { registered, subscriptions, effects, .. }) = &mut self.accepted else {
             return Poll::Pending;
         };
         match effects.oldest() {
@@ -287,6 +287,9 @@ impl MqttConnection {
             Some(StartedEffect::Publish(publish)) => ready!(publish.poll_ready(cx)),
             Some(StartedEffect::Subscribe(address, subscribe)) => {
                 let reasons = ready!(subscriptions.poll_subscribed(cx, subscribe, &mut self.session));
+                for (filter, limit) in &subscribe.refused {
+                    self.server.record_subscription_limit(registered.entry(), filter, *limit);
+                }
                 let result = PartResult { request: Some(subscribe.request), reasons };
                 if let Some((to, reasons)) = finish(subscriptions, *address, result) {
                     self.session.handle_subscribed(clock::tick(now), to.stream, to.packet_id, reasons);

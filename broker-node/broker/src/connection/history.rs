@@ -13,6 +13,7 @@ use crate::access::ClientRights;
 use crate::clock;
 use crate::history::{ClientEvent, ClosedConnection, Count, EndedConnection, EventKind, Explanation};
 use crate::registry::ConnectionEntry;
+use crate::router::SubscriptionLimit;
 
 /// Only connections shorter than this are signs of flapping, or of a fight over a client ID.
 const SHORT_MS: u64 = 60_000;
@@ -141,6 +142,28 @@ impl MqttServer {
         message: &Message,
     ) {
         self.record_denial(entry, "publish", message.topic().as_str(), &why_denied(entry, rights, message));
+    }
+
+    #[cold]
+    pub(super) fn record_subscription_limit(
+        &self,
+        entry: &ConnectionEntry,
+        filter: &TopicFilter,
+        limit: SubscriptionLimit,
+    ) {
+        let text = match limit {
+            SubscriptionLimit::Groups => "too many shared subscriptions of its tenant can match one topic",
+            SubscriptionLimit::Memory => "its tenant's subscriptions have no more memory on this broker node",
+            SubscriptionLimit::Log => {
+                "its tenant's persistent sessions have too many shapes of filters, or the message log has no room"
+            }
+        };
+        self.record_denial(
+            entry,
+            "subscribe",
+            filter.as_str(),
+            &Explanation::new(CauseCode::LimitSubscriptions, text),
+        );
     }
 
     /// A denied will does not prevent a connection, so it does not count against the client.

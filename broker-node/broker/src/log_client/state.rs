@@ -26,6 +26,9 @@ use crate::registry::ConnectionEntry;
 const COMMAND_CAPACITY: usize = 96;
 /// The memory that is counted for a command's waiter and withheld acknowledgement, in bytes.
 const WAITER_BYTES: usize = 512;
+/// A waiting command weighs at least this for each unit of its work. Otherwise a tenant whose small commands make the log
+/// seem stalled could queue minutes of work, which would outlast its suspension.
+const WAITING_BYTES_PER_WORK: usize = 4 * 1024;
 /// The capacity to which the overflow shrinks after a stall.
 const OVERFLOW_IDLE_CAPACITY: usize = 4096;
 
@@ -152,6 +155,11 @@ impl EncodedCommand {
     fn memory(&self) -> usize {
         2 * self.bytes.len() + WAITER_BYTES
     }
+
+    /// Its part of its tenant's share of the buffer for a stall, in bytes.
+    fn waiting_weight(&self) -> usize {
+        self.memory().max(self.work * WAITING_BYTES_PER_WORK)
+    }
 }
 
 /// A caller waiting for a response.
@@ -192,7 +200,7 @@ impl LogClientState {
     fn append(&mut self, unsent: UnsentCommand) {
         self.overflow_bytes += unsent.0.memory();
         if let Some(share) = unsent.0.share {
-            self.shares.add_waiting(share, unsent.0.memory());
+            self.shares.add_waiting(share, unsent.0.waiting_weight());
         }
         self.overflow.push_back(unsent);
     }
@@ -529,7 +537,7 @@ impl Dispatcher<'_> {
     fn remove_waiting(&mut self, command: &EncodedCommand) {
         *self.overflow_bytes -= command.memory();
         if let Some(share) = command.share {
-            self.shares.remove_waiting(share, command.memory());
+            self.shares.remove_waiting(share, command.waiting_weight());
         }
     }
 }
@@ -705,18 +713,46 @@ mod tests {
         let flooding = Share::of("a");
         let other = Share::of("b");
         assert_eq!(flood(&mut LogClientState::default(), "a", 1), 4096);
-        for (bytes, expected) in [(1, 3686), (1_000_000, 7)] {
+        let mut state = LogClientState::new(Tenancy::shared());
+        let mut submitted = flood(&mut state, "a", 1);
+        assert_eq!(submitted, 3686);
+        assert!(state.has_room(other) && state.has_spare_room(other) && !state.has_spare_room(flooding));
+        let check = state.begin_stall_check(flooding).expect("there is no room");
+        state.finish_stall_check(check, 10_000_000);
+        submitted += flood(&mut state, "a", 1);
+        assert!(!state.overflow.is_empty());
+        assert!(state.has_room(other), "the buffer for a stall is shared too");
+        submitted += flood(&mut state, "b", 1);
+        (1..=submitted as u64).for_each(|number| drop(state.handle_response(number, &DONE)));
+        assert!(state.is_idle() && !state.is_crowded() && state.has_spare_room(flooding));
+    }
+
+    #[test]
+    fn a_tenant_has_one_large_message_in_flight_unless_it_is_alone() {
+        for (tenancy, expected) in [(Tenancy::default(), 9), (Tenancy::shared(), 2)] {
+            assert_eq!(flood(&mut LogClientState::new(tenancy), "a", 1_000_000), expected);
+        }
+    }
+
+    #[test]
+    fn the_buffer_for_a_stall_holds_a_bounded_amount_of_work() {
+        const BUFFER_BYTES: usize = 64 * 1024 * 1024;
+        let busy = Share::of("a");
+        for groups in [25, 250] {
             let mut state = LogClientState::new(Tenancy::shared());
-            assert_eq!(flood(&mut state, "a", bytes), expected);
-            assert!(state.has_room(other) && state.has_spare_room(other) && !state.has_spare_room(flooding));
-            let check = state.begin_stall_check(flooding).expect("there is no room");
-            state.finish_stall_check(check, 10_000_000);
-            let mut submitted = expected + flood(&mut state, "a", bytes);
-            assert!(!state.overflow.is_empty());
-            assert!(state.has_room(other), "the buffer for a stall is shared too");
-            submitted += flood(&mut state, "b", 1);
-            (1..=submitted as u64).for_each(|number| drop(state.handle_response(number, &DONE)));
-            assert!(state.is_idle() && !state.is_crowded() && state.has_spare_room(flooding));
+            let fill = |state: &mut LogClientState| {
+                let mut copies = 0;
+                while state.has_room(busy) {
+                    state.submit(publish_to_groups("a", groups), None);
+                    copies += groups;
+                }
+                copies
+            };
+            fill(&mut state);
+            let check = state.begin_stall_check(busy).expect("there is no room");
+            state.finish_stall_check(check, BUFFER_BYTES);
+            assert!((1..=(BUFFER_BYTES / WAITING_BYTES_PER_WORK) as u64).contains(&fill(&mut state)));
+            assert!(state.has_room(Share::of("b")));
         }
     }
 }

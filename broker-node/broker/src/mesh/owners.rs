@@ -11,7 +11,7 @@ use revoq_credentials::TenantName;
 use revoq_message::Message;
 use revoq_message_log::{GROUPS_MAX, Outcome, Position};
 use revoq_mqtt::{QoS, TopicFilter};
-use revoq_routing::{FilterKey, MemberSelectionInput, PeerInterest, SharedGroup, stable_hash};
+use revoq_routing::{FilterKey, MemberSelectionInput, NewGroups, PeerInterest, SharedGroup, stable_hash};
 use tokio::time::{Instant, sleep};
 
 use super::{
@@ -223,15 +223,15 @@ impl Mesh {
         owners.min_by_key(|slot| self.node_at(*slot)) == Some(LOCAL_SLOT)
     }
 
-    /// Whether a client may join a shared subscription. `new_groups` counts those that it has created, but not announced yet.
-    pub(crate) fn admits_member(&self, tenant: u64, filter: &TopicFilter, new_groups: &mut usize) -> bool {
-        let Some(inner) = filter.inner() else { return true };
-        let others = self.others.read();
-        if others.group(FilterKey::new(tenant, &inner), stable_hash(filter.as_bytes())).is_some() {
-            return true;
-        }
-        *new_groups += 1;
-        *new_groups <= others.room_for_groups(tenant)
+    /// Whether the limit on shared subscriptions lets a client subscribe to a filter.
+    pub(crate) fn admits_member(&self, tenant: u64, filter: &TopicFilter, new: &mut NewGroups) -> bool {
+        filter.inner().is_none_or(|inner| {
+            self.others.read().admits_member(
+                FilterKey::new(tenant, &inner),
+                stable_hash(filter.as_bytes()),
+                new,
+            )
+        })
     }
 
     fn is_linked(&self, slot: u8) -> bool {

@@ -33,7 +33,7 @@ use retained::RetainedStore;
 pub(crate) use stats::{SYS, TenantStats};
 use taps::TapRegistry;
 use tenant_router::DeliveryContext;
-pub(crate) use tenant_router::{PublisherIdentity, Retention, TenantRouter};
+pub(crate) use tenant_router::{PublisherIdentity, Retention, SubscriptionLimit, TenantRouter};
 use traffic::TrafficHistory;
 pub(crate) use usage::{TenantUsage, usage_metrics};
 

@@ -12,7 +12,8 @@ use revoq_mqtt::{QoS, Topic, TopicFilter};
 use revoq_ordering::retained_position_guard;
 use revoq_overload::Share;
 use revoq_routing::{
-    HashSeeds, MemberSelectionInput, SharedSubscriptionStrategy, SharedSubscriptions, SubscriptionTable,
+    HashSeeds, MemberSelectionInput, NewGroups, SharedSubscriptionStrategy, SharedSubscriptions,
+    SubscriptionTable,
 };
 use revoq_session::{SessionState, StreamId};
 use slab::Slab;
@@ -88,6 +89,14 @@ pub(crate) enum Retention {
     OnNodeOrRefuse,
     /// At this position, or [`Position::START`] if its position is not known.
     InLog(Position),
+}
+
+/// A limit of a tenant for which a subscription is refused.
+#[derive(Clone, Copy)]
+pub(crate) enum SubscriptionLimit {
+    Groups,
+    Memory,
+    Log,
 }
 
 /// Identifies the publisher of a message.
@@ -315,25 +324,25 @@ impl TenantRouter {
     }
 
     /// Returns the version of the node's retained messages after which the subscription receives them as live
-    /// messages, or `None` if there is no room for it. For `new_groups`, see [`Mesh::admits_member`].
+    /// messages.
     pub(crate) fn try_subscribe(
         &self,
         filter: &TopicFilter,
         target: usize,
         terms: SubscriptionParameters,
-        new_groups: &mut usize,
-    ) -> Option<u64> {
+        new_groups: &mut NewGroups,
+    ) -> Result<u64, SubscriptionLimit> {
         if !self.context.mesh.admits_member(self.name.key, filter, new_groups) {
             self.metrics().limits.groups_per_topic.inc();
-            return None;
+            return Err(SubscriptionLimit::Groups);
         }
         let mut inner = self.tables_mut();
         let is_new = inner.subscribe(filter, target, terms);
         if is_new && !self.reserve_subscriptions(std::iter::once(filter)) {
             inner.unsubscribe(filter, target);
-            return None;
+            return Err(SubscriptionLimit::Memory);
         }
-        Some(self.retained.version())
+        Ok(self.retained.version())
     }
 
     /// Returns `false` if there was no such subscription.

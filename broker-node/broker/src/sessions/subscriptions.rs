@@ -16,7 +16,7 @@ use revoq_credentials::{Principal, View};
 use revoq_message_log::Position;
 use revoq_mqtt::{ClientId, Meant, QoS, ReasonCode, TopicFilter};
 use revoq_ordering::{RequestId, RetainedSource, SnapshotMerger, Subscription, SubscriptionList};
-use revoq_routing::{QosClasses, stable_hash};
+use revoq_routing::{NewGroups, QosClasses, stable_hash};
 use revoq_session::{
     Delivery, Message, PublishAckToken, PublishTurns, Session, SessionState, SubscriptionParameters,
     TopicMaps,
@@ -32,7 +32,7 @@ use crate::log_client::{
 };
 use crate::mesh::{PeerAckFuture, SubscriptionInterest};
 use crate::registry::ConnectionEntry;
-use crate::router::{PublisherIdentity, PublisherTurns, TenantRouter, TenantStats};
+use crate::router::{PublisherIdentity, PublisherTurns, SubscriptionLimit, TenantRouter, TenantStats};
 
 /// A client's subscriptions. Dropping this removes them all.
 pub(crate) struct ClientSubscriptions {
@@ -119,6 +119,8 @@ pub(crate) struct PendingSubscribe {
     pub(crate) request: RequestId,
     /// The reason code for each filter, normally the granted QoS. `None` after a takeover.
     reasons: Option<Vec<ReasonCode>>,
+    /// The filters that a limit of the tenant has refused.
+    pub(crate) refused: Vec<(TopicFilter, SubscriptionLimit)>,
     /// Resolves to whether the request's deferred subscriptions need not be stored.
     lacks_retained: Option<BoxFuture<'static, bool>>,
     /// The responses of storage, each with its filter's index in `reasons`.
@@ -292,7 +294,8 @@ impl ClientSubscriptions {
         let request = self.snapshots.begin_request();
         let mut reasons = Vec::with_capacity(filters.len());
         let mut routed = Vec::with_capacity(filters.len());
-        let mut new_groups = 0;
+        let mut new_groups = NewGroups::default();
+        let mut refused = Vec::new();
         for (index, (filter, terms)) in filters.into_iter().enumerate() {
             if !self.rights.may_subscribe(&filter, terms.options.qos) {
                 self.tenant_router.metrics().denials.subscribe.inc();
@@ -301,10 +304,13 @@ impl ClientSubscriptions {
             }
             // Copy the filter: a slice would keep the whole SUBSCRIBE packet in memory.
             let filter = filter.detached();
-            let Some(version) = self.tenant_router.try_subscribe(&filter, target, terms, &mut new_groups)
-            else {
-                reasons.push(ReasonCode::QuotaExceeded);
-                continue;
+            let version = match self.tenant_router.try_subscribe(&filter, target, terms, &mut new_groups) {
+                Ok(version) => version,
+                Err(limit) => {
+                    refused.push((filter, limit));
+                    reasons.push(ReasonCode::QuotaExceeded);
+                    continue;
+                }
             };
             let previous = self.filters.replace_terms(&filter, terms);
             let new = RoutedFilter { index, filter, terms, previous, version };
@@ -325,7 +331,7 @@ impl ClientSubscriptions {
             let filters = stored.iter().map(|(_, filter, _)| filter.as_str().to_owned()).collect();
             log.lacks_retained(entry.tenant.to_string(), filters).boxed()
         });
-        PendingSubscribe { request, reasons: Some(reasons), lacks_retained, stored, peers_acked }
+        PendingSubscribe { request, reasons: Some(reasons), refused, lacks_retained, stored, peers_acked }
     }
 
     /// Ends the subscriptions that a request replaces, before storage learns of it. Their retained messages restart
@@ -457,6 +463,9 @@ impl ClientSubscriptions {
                 StoredSubscription::Rejected(reason) => {
                     subscribe.reasons.iter_mut().for_each(|reasons| reasons[*index] = reason);
                     rejected.push(filter.clone());
+                    if reason == ReasonCode::QuotaExceeded {
+                        subscribe.refused.push((filter.clone(), SubscriptionLimit::Log));
+                    }
                 }
                 StoredSubscription::TakenOver => {
                     subscribe.reasons = None;

@@ -27,7 +27,7 @@ mod split_map;
 pub use groups::{SharedGroup, SharedGroupMemberCounts};
 pub use index::{SHAPES_MAX, TENANTS_MAX};
 pub use notice::{InterestNotice, QosClasses};
-pub use overlap::GROUPS_PER_TOPIC_MAX;
+pub use overlap::{GROUPS_PER_TOPIC_MAX, NewGroups};
 pub use own::OwnInterest;
 pub use peers::PeerInterest;
 pub use shape::{FilterKey, FilterShape};

@@ -4,12 +4,12 @@ use std::collections::HashMap;
 
 use ahash::RandomState;
 
-use super::shape::FilterShape;
+use super::shape::{FilterKey, FilterShape};
 use crate::hash::{HashSeeds, shrink_if_sparse};
 
-/// The most shared subscriptions of a tenant that may match one topic, across the cluster. For each shape of filter, the
-/// filter with the most groups counts. At the limit, a new group gets 0x97, which counts as `groups_per_topic`.
-/// Existing groups still accept members.
+/// The number of a tenant's shared subscriptions that can match one topic, across the cluster. For each shape of filter, the
+/// filter with the most groups counts. At the limit, a filter that has a group gets a further one only if another filter of its
+/// shape has more. At twice the limit, no new group is accepted. A refusal is 0x97, and counts as `groups_per_topic`.
 pub const GROUPS_PER_TOPIC_MAX: usize = 256; // limit: client-input
 
 /// For each tenant, the sum over its shapes of the most groups that have one filter.
@@ -21,13 +21,32 @@ pub(super) struct GroupOverlap {
     tenants: HashMap<u64, HashMap<(FilterShape, usize), usize>, RandomState>,
 }
 
+/// The groups that one request has created, but that are not announced yet.
+#[derive(Default)]
+pub struct NewGroups {
+    filters: Vec<FilterKey>,
+    /// How much they add to the sum.
+    overlap: usize,
+}
+
 impl GroupOverlap {
     pub(super) fn new(keys: HashSeeds) -> GroupOverlap {
         GroupOverlap { tenants: HashMap::with_hasher(keys.hasher()) }
     }
 
-    pub(super) fn of(&self, tenant: u64) -> usize {
-        self.tenants.get(&tenant).map_or(0, HashMap::len)
+    /// Whether a filter that has this many groups may get another, which is then added to `new`.
+    pub(super) fn admits(&self, key: FilterKey, groups: usize, new: &mut NewGroups) -> bool {
+        let groups = groups + new.filters.iter().filter(|earlier| **earlier == key).count();
+        let filters = self.tenants.get(&key.tenant);
+        let overlap = filters.map_or(0, HashMap::len) + new.overlap;
+        let is_covered = filters.is_some_and(|filters| filters.contains_key(&(key.shape, groups + 1)));
+        // Nodes decide concurrently, and filters beyond the limit on shapes match every topic, so the exceptions need a limit too.
+        let limit = if groups == 0 || is_covered { 2 * GROUPS_PER_TOPIC_MAX } else { GROUPS_PER_TOPIC_MAX };
+        if overlap < limit {
+            new.filters.push(key);
+            new.overlap += usize::from(!is_covered);
+        }
+        overlap < limit
     }
 
     /// Records that the number of groups with one filter has changed.

@@ -6,7 +6,7 @@ use revoq_mqtt::{QoS, Topic};
 use super::groups::{GroupsById, SharedGroup, SharedGroupMemberCounts};
 use super::index::{FilterIndex, IndexPass};
 use super::notice::{InterestNotice, QosClasses, qos_class};
-use super::overlap::{GROUPS_PER_TOPIC_MAX, GroupOverlap};
+use super::overlap::{GroupOverlap, NewGroups};
 use super::own::QosCounts;
 use super::sets::{EMPTY, NodeSet, NodeSetPool};
 use super::shape::{FilterKey, FilterShape};
@@ -123,10 +123,11 @@ impl PeerInterest {
         [key, FilterKey::any(key.tenant)].into_iter().find_map(|key| self.groups.get(key)?.get(&id))
     }
 
-    /// Returns the number of new groups that a tenant may add within [`GROUPS_PER_TOPIC_MAX`], whatever their filters.
-    #[must_use]
-    pub fn room_for_groups(&self, tenant: u64) -> usize {
-        GROUPS_PER_TOPIC_MAX.saturating_sub(self.overlap.of(tenant))
+    /// Returns whether a client may join a group: if it exists, or fits within
+    /// [`GROUPS_PER_TOPIC_MAX`](crate::GROUPS_PER_TOPIC_MAX).
+    pub fn admits_member(&self, key: FilterKey, id: u64, new: &mut NewGroups) -> bool {
+        self.group(key, id).is_some()
+            || self.overlap.admits(key, self.groups.get(key).map_or(0, GroupsById::len), new)
     }
 
     /// Returns whether `node` is an owner of any group.

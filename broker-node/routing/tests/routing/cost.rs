@@ -2,7 +2,7 @@
 
 use revoq_mqtt::{QoS, Topic, TopicFilter};
 use revoq_routing::{
-    GROUPS_PER_TOPIC_MAX, MemberSelectionInput, OwnInterest, PeerInterest, QosClasses,
+    FilterKey, GROUPS_PER_TOPIC_MAX, MemberSelectionInput, NewGroups, OwnInterest, PeerInterest, QosClasses,
     SharedSubscriptionStrategy, SharedSubscriptions, SubscriptionTable, stable_hash,
 };
 
@@ -125,25 +125,36 @@ fn a_search_gives_up_after_its_steps_however_many_subscriptions_match() {
     }
 }
 
+/// Joins a group on node 1, if the limit allows that.
+fn join(own: &mut OwnInterest, peers: &mut PeerInterest, group: &str) -> bool {
+    let group = filter(group);
+    let key = FilterKey::new(TENANT, &group.inner().expect("it is shared"));
+    peers.admits_member(key, stable_hash(group.as_bytes()), &mut NewGroups::default())
+        && peers.apply(1, &own.add(TENANT, &group, QosClasses::EVERYTHING).expect("a further member"))
+}
+
 #[test]
 fn only_groups_that_can_match_one_topic_count_towards_their_limit() {
     for devices in [1_000, 10_000] {
-        let mut own = OwnInterest::new(keys());
-        let mut peers = PeerInterest::new(keys(), usize::MAX);
-        let of_devices =
-            (0..devices).flat_map(|n| ["a", "b"].map(|name| filter(&format!("$share/{name}/d/{n}"))));
-        let overlapping = groups(GROUPS_PER_TOPIC_MAX - 2);
-        for group in of_devices.chain(overlapping.clone()) {
-            assert!(peers.room_for_groups(TENANT) > 0);
-            peers.apply(1, &own.add(TENANT, &group, QosClasses::EVERYTHING).expect("the group is new"));
-        }
-        assert_eq!(
-            [TENANT, TENANT + 1].map(|tenant| peers.room_for_groups(tenant)),
-            [0, GROUPS_PER_TOPIC_MAX]
-        );
-        peers.apply(1, &own.remove(TENANT, &overlapping[0], QosClasses::EVERYTHING).expect("the group ends"));
-        assert_eq!(peers.room_for_groups(TENANT), 1);
+        let own = &mut OwnInterest::new(keys());
+        let peers = &mut PeerInterest::new(keys(), usize::MAX);
+        assert!((0..2 * devices).all(|n| join(own, peers, &format!("$share/{}/d/{}", n % 2, n / 2))));
+        let joined = (0..devices).filter(|n| join(own, peers, &format!("$share/{n}/t/+"))).count();
+        assert_eq!(joined, GROUPS_PER_TOPIC_MAX - 2);
+        let further = ["0/t/+", "a/u/+", "b/u/+", "a/other", "b/other", "c/d/1"];
+        let accepted = further.map(|group| join(own, peers, &format!("$share/{group}")));
+        assert_eq!(accepted, [true, true, true, true, false, false]);
         peers.remove_node(1);
-        assert_eq!(peers.room_for_groups(TENANT), GROUPS_PER_TOPIC_MAX);
+        assert!(join(own, peers, "$share/c/d/1") && join(own, peers, "$share/d/d/1"));
     }
+}
+
+#[test]
+fn groups_with_distinct_shapes_are_limited_too() {
+    let own = &mut OwnInterest::new(keys());
+    let peers = &mut PeerInterest::new(keys(), usize::MAX);
+    let shape =
+        |n: usize| Vec::from_iter((0..14).map(|level| if n >> level & 1 == 1 { "+" } else { "a" })).join("/");
+    let joined = (0..10_000).filter(|n| join(own, peers, &format!("$share/g/{}", shape(*n)))).count();
+    assert_eq!(joined, 2 * GROUPS_PER_TOPIC_MAX);
 }

@@ -114,10 +114,11 @@ async fn a_topic_at_its_limit_of_groups_accepts_members_but_no_new_group() {
     );
     let mut client = broker.tcp("late").await;
     assert_eq!(client.subscribe_with("$share/0/t", 0).await, 0);
-    assert_eq!(client.subscribe_with("$share/new/+", 0).await, 0x97);
+    assert_eq!(client.subscribe_with("$share/new/t", 0).await, 0x97);
     members[1].send(&request(false, ["$share/77/t".to_owned()].into_iter())).await;
     expect_reasons(&mut members[1], 0xb0, &[0]).await;
-    assert_eq!(client.subscribe_with("$share/new/+", 0).await, 0);
+    assert_eq!(client.subscribe_with("$share/new/t", 0).await, 0);
+    assert_eq!(client.subscribe_with("$share/new/another/topic", 0).await, 0);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

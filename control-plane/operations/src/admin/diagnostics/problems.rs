@@ -24,6 +24,8 @@ const CHECK_TLS: &str =
     "Check the device's TLS log. The manual's page on embedded TLS has the settings for each stack.";
 const PUBLISH_LESS: &str = "Make the client publish less, or raise the `limit` in its policy, the tenant's quota or the node's \
      `publish_rate_max`.";
+const SUBSCRIBE_LESS: &str =
+    "Use fewer or more uniform filters and groups. The guide to sessions lists the limits on subscriptions.";
 const READ_FASTER: &str = "Make the client read and acknowledge faster, or subscribe to less.";
 const RECONNECT: &str =
     "Nothing is wrong with the client. If it stays offline, make it reconnect after a disconnect.";
@@ -131,6 +133,10 @@ fn of_event(
     let is_suspension = cause.is_suspension();
     let problem = |text: &str, next_step: &str| problem(cause.clone(), text, next_step);
     match (kind.as_str(), reason.as_str()) {
+        ("denied", _) if code == CauseCode::LimitSubscriptions => problem(
+            &format!("`{}` was refused {when} ({detail})", format!("{reason} {topic}").trim_end()),
+            SUBSCRIBE_LESS,
+        ),
         ("denied", _) => {
             let explain = if client.device.is_empty() {
                 "revoqctl policy list".to_owned()
@@ -347,6 +353,7 @@ mod tests {
             (event("refused", "wrong password", CauseCode::TlsAlert), CHECK_TLS),
             (event("disconnected", "connection_lost", CauseCode::TlsAlert), CHECK_TLS),
             (event("disconnected", "connection_lost", CauseCode::RateQuota), PUBLISH_LESS),
+            (event("denied", "subscribe", CauseCode::LimitSubscriptions), SUBSCRIBE_LESS),
         ] {
             let found = of_event(&Default::default(), &event, &Default::default()).expect("a problem");
             assert_eq!((found.next_step.as_str(), found.typed_cause), (next_step, event.typed_cause));
