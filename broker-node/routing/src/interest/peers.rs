@@ -353,7 +353,7 @@ mod tests {
         };
         let stored = |peers: &mut PeerInterest| {
             let mut count = 0;
-            peers.filters.retain(|_| {
+            peers.filters.retain(|_, _, _| {
                 count += 1;
                 true
             });
