@@ -29,7 +29,7 @@ struct TraversalCursor<'a> {
     after: Option<&'a [&'a [u8]]>,
 }
 
-/// What one traversal shares among all nodes.
+/// The state that one traversal shares among all nodes.
 struct Traversal<'a, F> {
     visit: F,
     steps: usize,

@@ -24,7 +24,7 @@ use workload::Workload;
 /// Options of `revoq-bench tenants`.
 #[derive(Args, Clone, Debug, Serialize)]
 pub(crate) struct TenantsArguments {
-    /// What the busy tenant does [default: each in turn].
+    /// The workloads of the busy tenant [default: each in turn].
     #[arg(long, value_enum, value_delimiter = ',', hide_default_value = true)]
     #[arg(default_values_t = Workload::value_variants().to_vec())]
     workloads: Vec<Workload>,

@@ -1,4 +1,4 @@
-//! What the busy tenant does in each workload.
+//! The workloads of the busy tenant.
 
 use std::fmt;
 use std::iter::{once, repeat_n};

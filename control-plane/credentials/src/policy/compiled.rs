@@ -69,7 +69,7 @@ struct VariableUses {
     leading: StatementSet,
 }
 
-/// What a client asks for.
+/// A request of a client.
 pub(super) struct Request<'a, 'topics> {
     pub(super) action: Action,
     pub(super) is_anonymous: bool,

@@ -34,7 +34,7 @@ pub(super) struct FilterIndex {
 #[derive(Clone, Copy)]
 struct SetId(u16);
 
-/// What the filters have at one depth.
+/// The levels of the filters at one depth.
 struct Level {
     /// The statements with `+` here.
     wildcard: SetId,
