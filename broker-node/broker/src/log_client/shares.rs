@@ -14,7 +14,7 @@ pub(super) struct CommandShares {
     /// The tenant and the [weight](CommandQueue::weight) of the commands in flight, by number.
     commands: HashMap<u64, (Share, usize)>,
     in_flight: Holdings,
-    /// The memory of the commands that wait, in bytes.
+    /// The weight of the commands that wait, in bytes.
     waiting: Holdings,
     /// The size of each tenant's latest command. Room is checked before a packet is read, so this stands in for
     /// the size of the next.

@@ -530,7 +530,7 @@ impl Dispatcher<'_> {
     fn add_waiting(&mut self, command: &EncodedCommand) {
         *self.overflow_bytes += command.memory();
         if let Some(share) = command.share {
-            self.shares.add_waiting(share, command.memory());
+            self.shares.add_waiting(share, command.waiting_weight());
         }
     }
 

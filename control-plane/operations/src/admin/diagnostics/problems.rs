@@ -356,7 +356,7 @@ mod tests {
             (event("denied", "subscribe", CauseCode::LimitSubscriptions), SUBSCRIBE_LESS),
         ] {
             let found = of_event(&Default::default(), &event, &Default::default()).expect("a problem");
-            assert_eq!((found.next_step.as_str(), found.typed_cause), (next_step, event.typed_cause));
+            assert_eq!((found.next_step.as_str(), found.typed_cause), (next_step, Some(cause_of(&event))));
         }
     }
 
