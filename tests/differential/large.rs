@@ -6,7 +6,8 @@ use rand::{RngExt as _, SeedableRng as _};
 
 use crate::script::{LONG_S, MqttTestScript, OVERLAPPING_TOPICS, POOLED_TOPIC};
 
-const GROUPS_MAX: usize = 300;
+/// Within the limit of groups that can match one topic.
+const GROUPS_MAX: usize = 200;
 /// The limit of shared subscriptions in one session.
 const GROUPS_PER_MEMBER_MAX: usize = 100;
 /// The cost of `sync` grows with the square of the number of clients.
