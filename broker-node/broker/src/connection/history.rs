@@ -13,7 +13,7 @@ use crate::access::ClientRights;
 use crate::clock;
 use crate::history::{ClientEvent, ClosedConnection, Count, EndedConnection, EventKind, Explanation};
 use crate::registry::ConnectionEntry;
-use crate::router::SubscriptionLimit;
+use crate::sessions::SubscriptionLimit;
 
 /// Only connections shorter than this are signs of flapping, or of a fight over a client ID.
 const SHORT_MS: u64 = 60_000;

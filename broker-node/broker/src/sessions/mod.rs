@@ -22,6 +22,7 @@ use crate::log_client::{ClaimError, ClaimRequest, LogClient, PendingPublish, Sto
 use crate::metrics::Metrics;
 use crate::registry::ConnectionEntry;
 use crate::router::NodeMessageRouter;
+pub(crate) use crate::router::SubscriptionLimit;
 pub(crate) use memory::MemorySessionStore;
 use offline::{DelayedWill, DueSessionEvent, PreviousSession};
 pub(crate) use offline::{OfflineSession, OfflineSessionTotals};

@@ -165,7 +165,7 @@ async fn add_source(cluster: &Cluster, tenant: &TenantName, config: CrlSourceCon
     if exists || authority.is_some_and(|authority| authority.sealed_key.is_some()) {
         return Ok(());
     }
-    let step = query::crls::if_unchanged(&reader, tenant, &name, None, CrlStep::Configure { config });
+    let step = plan::if_unchanged(&reader, tenant, &name, None, CrlStep::Configure { config });
     let rehearsed = step.and_then(|step| {
         let command = Command::new(ACTOR, cluster.state.clock.stamp(), step.on(tenant, &name));
         // A dry run keeps refusals from filling the audit log.

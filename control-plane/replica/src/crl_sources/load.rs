@@ -321,8 +321,7 @@ impl CrlLoader {
 
     async fn propose_if_unchanged(&self, job: &CrlJob, step: CrlStep) -> Result<Revision, Error> {
         let CrlJob { actor, tenant, name, configured, .. } = job;
-        let step =
-            query::crls::if_unchanged(&self.cluster.state.read().await?, tenant, name, *configured, step)?;
+        let step = plan::if_unchanged(&self.cluster.state.read().await?, tenant, name, *configured, step)?;
         Ok(self.cluster.propose(actor, step.on(tenant, name)).await??.revision)
     }
 

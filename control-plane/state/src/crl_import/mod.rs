@@ -13,6 +13,7 @@ use revoq_rows::{ReadError, Reader};
 use crate::command::Operation;
 use crate::error::Error;
 use crate::limits::{CRL_BATCH_MAX, HELD_ISSUERS_PER_CRL_MAX, count};
+use crate::plan;
 use crate::revocation::crl::sequence::ImportMode;
 use crate::revocation::crl::{CrlBatch, CrlEntry, CrlSource, CrlStep, PendingImport, RevocationList};
 use crate::revocation::query::crls;
@@ -196,7 +197,7 @@ impl CrlImport {
         self.starts += 1;
         let mut begin = CrlStep::Begin { header, entries };
         if self.configured.is_some() {
-            begin = crls::if_unchanged(reader, &self.tenant, &self.source, self.configured, begin)?;
+            begin = plan::if_unchanged(reader, &self.tenant, &self.source, self.configured, begin)?;
         }
         self.queue_step(begin, Effect::Begin);
         Ok(None)

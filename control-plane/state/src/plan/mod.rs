@@ -6,6 +6,7 @@
 
 pub(crate) mod authorities;
 pub(crate) mod certificates;
+mod crl_steps;
 pub(crate) mod due;
 mod precautions;
 mod revocation;
@@ -13,6 +14,7 @@ mod sealed_values;
 
 pub use authorities::*;
 pub use certificates::*;
+pub use crl_steps::if_unchanged;
 pub use due::{due_operations, supersessions};
 pub use precautions::{incomplete_certificates, precautions};
 pub use revocation::*;

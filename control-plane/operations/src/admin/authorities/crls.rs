@@ -62,7 +62,7 @@ impl AdminOperations {
         let entries =
             query::crls::source(&reader, &job.tenant, &job.name)?.map_or(0, |source| source.entries);
         let step = CrlStep::Configure { config: job.config };
-        let operation = query::crls::if_unchanged(&reader, &job.tenant, &job.name, job.configured, step)?
+        let operation = plan::if_unchanged(&reader, &job.tenant, &job.name, job.configured, step)?
             .on(&job.tenant, &job.name);
         let revision = if job.dry_run {
             self.dry_run_operation(&reader, permit, operation)?.result.map(|_| 0)?

@@ -12,7 +12,6 @@ use crate::error::Error;
 use crate::format::is_in_use;
 use crate::keys::table;
 use crate::limits::CRL_BATCH_MAX;
-use crate::plan::check_source_namesakes;
 use crate::read::{row, rows, successor};
 use crate::revocation::crl::{CertificateListing, CrlEntry, CrlSource, CrlStep, ListedSerial};
 use crate::revocation::{crl, keys};
@@ -34,23 +33,6 @@ pub(crate) fn expect_source(
 ) -> Result<CrlSource, Error> {
     source(reader, tenant, name)?
         .ok_or_else(|| Refusal::not_found("revocation list", &format!("{tenant}/{name}")).into())
-}
-
-/// Makes a step conditional on the source's last change, and checks that condition now. While replicas of earlier
-/// releases may apply the step, this is the only check. A new issuer is checked with [`check_source_namesakes`].
-pub fn if_unchanged(
-    reader: &dyn Reader,
-    tenant: &TenantName,
-    name: &CrlSourceName,
-    configured: Option<Revision>,
-    step: CrlStep,
-) -> Result<CrlStep, Error> {
-    check_unchanged(reader, tenant, name, configured, &step)?;
-    if let CrlStep::Configure { config } = &step {
-        check_source_namesakes(reader, tenant, name, config)?;
-    }
-    let is_supported = is_in_use(reader, Feature::DerivedDenials)?;
-    Ok(if is_supported { CrlStep::IfUnchanged { configured, step: Box::new(step) } } else { step })
 }
 
 /// Refuses a step that was prepared before a later command changed the source; see [`CrlStep::IfUnchanged`].

@@ -56,7 +56,7 @@ impl Site {
         let configure = CrlStep::Configure { config: config(ca) };
         let results = [
             plan::check_namesakes(store, &tenant(), std::slice::from_ref(&ca.der)),
-            query::crls::if_unchanged(store, &tenant(), &name("new"), None, configure).map(drop),
+            plan::if_unchanged(store, &tenant(), &name("new"), None, configure).map(drop),
             self.plan_registration(&ca.leaf(7), &[ca]).map(drop),
         ];
         results.map(|result| match result.err()? {
