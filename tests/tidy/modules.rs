@@ -153,7 +153,7 @@ const EDGES: &[(&str, &[&str])] = &[
 
 const STATE: &str = "control-plane/state/src";
 /// The modules of the state machine. Each may use only earlier ones. A submodule can have a place of its own.
-const STATE_ORDER: &str = "error limits origin keys read format counts transaction \
+const STATE_ORDER: &str = "error limits origin keys read format counts signature_cache transaction \
     audit tenants cluster policies sso webhooks recovery authorities certificates logins bridges revocation \
     admission command plan recovery::reports lifecycle recovery::apply compat apply crl_import low_disk query";
 /// The modules that may use a later one.

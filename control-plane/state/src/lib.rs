@@ -46,6 +46,7 @@ pub mod query;
 mod read;
 pub mod recovery;
 pub mod revocation;
+mod signature_cache;
 pub mod sso;
 pub mod tenants;
 mod transaction;

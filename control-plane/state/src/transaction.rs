@@ -9,7 +9,7 @@ use revoq_rows::{CachedReader, ReadError, Reader, Rows, Write, WriteBuffer};
 
 use crate::command::Command;
 use crate::counts::ClusterRowCounts;
-use crate::plan::authorities::SignatureCache;
+use crate::signature_cache::SignatureCache;
 use crate::{counts, format, keys};
 
 /// A revision with its time.

@@ -3,7 +3,7 @@
 //! Candidates are found by name, and signatures are then checked from the anchors downwards. A certificate that merely
 //! has the name of a CA therefore costs one check for each anchored key, and not one for each of its namesakes.
 
-use std::cell::{OnceCell, RefCell};
+use std::cell::OnceCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 
@@ -14,14 +14,12 @@ use revoq_rows::{ReadError, Reader};
 use super::intermediates;
 use crate::revocation::crl::CrlSource;
 use crate::revocation::query::crls;
+use crate::signature_cache::SignatureCache;
 
 /// Certificates by their fingerprints.
 type Certificates = BTreeMap<Fingerprint, Rc<Ca>>;
 /// See [`CertificateSummary::issuer_hashes`].
 type Name = [Fingerprint; 2];
-
-/// The results of signature checks, by the fingerprints of the certificate and of the key.
-pub(crate) type SignatureCache = Rc<RefCell<BTreeMap<[Fingerprint; 2], SignatureCheck>>>;
 
 /// The CA certificates that a tenant knows. `apply` depends on the results.
 pub(crate) struct KnownCas {

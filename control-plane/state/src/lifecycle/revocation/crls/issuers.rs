@@ -12,9 +12,10 @@ use crate::error::Error;
 use crate::lifecycle::authorities::links;
 use crate::limits::ANNOUNCED_INTERMEDIATES_PER_TENANT_MAX;
 use crate::plan::authorities::intermediates::is_unregistered;
-use crate::plan::authorities::{KeySearch, KnownCas, SignatureCache};
+use crate::plan::authorities::{KeySearch, KnownCas};
 use crate::revocation::crl::CrlSource;
 use crate::revocation::query::crls;
+use crate::signature_cache::SignatureCache;
 use crate::transaction::{CommandTransaction, check_limit};
 use crate::{authorities, certificates, plan, read, tenants};
 
