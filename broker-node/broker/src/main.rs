@@ -67,12 +67,8 @@ fn run(config: ExtendedConfig) -> anyhow::Result<()> {
         Some(threads) => threads,
         None => available_parallelism()?.get(),
     };
-    let mut runtime = match threads {
-        // A single-threaded runtime avoids synchronization and cross-thread wakeups.
-        1 => Builder::new_current_thread(),
-        _ => Builder::new_multi_thread(),
-    };
-    let runtime = runtime.worker_threads(threads).enable_all().build()?;
+    // Even with one worker, because only this runtime lets a long step move to another thread.
+    let runtime = Builder::new_multi_thread().worker_threads(threads).enable_all().build()?;
     let ended = runtime.block_on(serve(config));
     // A pending DNS lookup cannot be cancelled.
     runtime.shutdown_background();

@@ -36,8 +36,7 @@ struct LongStep<'a> {
 impl Scheduler {
     /// Runs a step that may take several time slices, without delaying other tenants.
     ///
-    /// A tenant's other work waits while its long steps use all CPUs but one. With only one worker thread, the step is an
-    /// ordinary call.
+    /// A tenant's other work waits while its long steps use all CPUs but one.
     #[cold]
     pub(crate) fn run_long<T>(&self, share: Share, step: impl FnOnce() -> T) -> T {
         let has_threads = |runtime: &Handle| runtime.runtime_flavor() == RuntimeFlavor::MultiThread;
