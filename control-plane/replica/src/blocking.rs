@@ -1,12 +1,18 @@
 //! Runs slow reads off the async runtime.
 
 use std::any::Any;
-use std::sync::LazyLock;
+use std::sync::{Arc, LazyLock};
 
 use revoq_resources::memory::reclaim_freed_buffers;
 use tokio::runtime::{Builder, Handle, Runtime};
+use tokio::sync::Semaphore;
 
 use crate::error::Error;
+
+tokio::task_local! {
+    /// The threads that the current request shares with others. See [`crate::request_threads`].
+    pub(crate) static THREADS: Arc<Semaphore>;
+}
 
 /// Runs a read on the blocking thread pool, so that the runtime's workers keep serving calls.
 pub async fn run_blocking<T: Send + 'static>(
@@ -40,7 +46,12 @@ async fn run_erased(
     runtime: &Handle,
     read: Box<dyn FnOnce() -> Box<dyn Any + Send> + Send>,
 ) -> Result<Box<dyn Any + Send>, Error> {
-    let read = || {
+    let permit = match THREADS.try_get() {
+        Ok(threads) => threads.acquire_owned().await.ok(),
+        Err(_) => None,
+    };
+    let read = move || {
+        let _held = permit;
         reclaim_freed_buffers();
         read()
     };

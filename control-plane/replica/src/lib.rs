@@ -41,6 +41,7 @@ pub mod peers;
 pub mod plane;
 #[cfg(test)]
 mod recovery_test;
+pub mod request_threads;
 pub mod signer;
 pub mod slots;
 pub mod state;

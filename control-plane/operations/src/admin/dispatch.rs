@@ -6,6 +6,7 @@ use futures_util::TryFutureExt as _;
 use prost::Message;
 use revoq_api::{AdminAction, Api, ApiError, ApiFuture, AuthenticatedCaller, Operations, TenantField as _};
 use revoq_proto::current as v1;
+use revoq_replica::request_threads::RequestClass;
 
 use super::AdminOperations;
 use super::change_rate::Metering;
@@ -48,12 +49,17 @@ macro_rules! dispatch {
                     request.$field.default_to(caller.scope());
                 )?
                 honour_key!($kind self $Action [<$Action:snake>] caller request);
-                Box::pin(async move {
+                let threads = self.threads.budget(RequestClass {
+                    tenant: caller.bound_to(),
+                    is_read: AdminAction::$Action.is_read(),
+                    bytes: request.encoded_len(),
+                });
+                Box::pin(threads.run(Box::pin(async move {
                     let metering = Metering::Request(Arc::default());
                     let operations = AdminOperations { committed: Default::default(), metering, ..self.clone() };
                     let result = Self::[<$Action:snake>](&operations, &caller, request).await;
                     result.map_err(|error| operations.committed.report_outcome(error.into()))
-                })
+                })))
             })*)*
 
             fn with_expected_count(&self, expected_count: Option<u64>) -> Api {

@@ -55,6 +55,7 @@ use revoq_replica::kept_responses::KeptResponses;
 use revoq_replica::locks::KeyedLocks;
 use revoq_replica::message_log::MessageLogHost;
 use revoq_replica::plane::ControlPlane;
+use revoq_replica::request_threads::RequestThreads;
 use revoq_replica::signer::AuthoritySigner;
 use revoq_replica::state::CredentialState;
 use revoq_rows::Reader;
@@ -83,6 +84,7 @@ pub struct AdminOperations {
     brokers: Arc<BrokerNodes>,
     traces: Arc<TraceSlots>,
     web_slots: Arc<web::WebSlots>,
+    threads: Arc<RequestThreads>,
     /// See [`policies::turn`].
     policy_turns: Arc<KeyedLocks<TenantName>>,
     publish_audit: Arc<messages::PublishAudit>,
@@ -136,6 +138,7 @@ impl AdminOperations {
             brokers: plane.brokers.clone(),
             traces: Arc::default(),
             web_slots: Arc::default(),
+            threads: Arc::default(),
             policy_turns: Arc::default(),
             publish_audit: Arc::default(),
             token_patterns: Arc::default(),
