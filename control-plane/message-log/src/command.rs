@@ -388,7 +388,8 @@ pub enum UpgradeRule {
     #[n(9)]
     SessionSpace = 9,
     /// An entry removes a limited number of the subscriptions of sessions that end, and [`LogCommand::Tick`] removes the rest.
-    /// A step of a leader command also ends early if its sessions, groups or messages have many rows.
+    /// A step of a leader command also ends early if its sessions, groups or messages have many rows, and a claim can be
+    /// [deferred](crate::Outcome::Deferred).
     #[n(10)]
     BoundedSteps = 10,
 }

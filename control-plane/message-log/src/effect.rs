@@ -158,4 +158,8 @@ pub enum Outcome {
     /// The claim had no effect, because it exceeds [`connections_max`](crate::ClaimCommand::connections_max).
     #[n(11)]
     TooManyConnections,
+    /// The claim had no effect, because its session has many shared subscriptions and the entry has no room left for them.
+    /// Holds its [work](crate::LogCommand::work), with which the node submits it again.
+    #[n(12)]
+    Deferred(#[n(0)] u32),
 }

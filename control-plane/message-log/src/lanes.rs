@@ -20,6 +20,14 @@ const SUBSCRIPTION_WORK: usize = 4;
 const BYTES_PER_WORK: usize = 2 * 1024;
 /// The number of messages in a session's report that make one unit of work. Most cost only a read.
 const REPORTED_PER_WORK: usize = 16;
+/// A session with at most this many shared subscriptions connects and disconnects like any other.
+const ORDINARY_GROUPS: usize = 8;
+
+/// The work of connecting or disconnecting a persistent session with this many shared subscriptions.
+#[must_use]
+pub fn session_work(groups: usize) -> usize {
+    groups.saturating_sub(ORDINARY_GROUPS)
+}
 
 impl<'b> LogCommand<'b> {
     /// Estimates the work of applying a broker node's command beyond that of an ordinary one, whose number in flight is

@@ -60,7 +60,7 @@ pub use cursor::DeliveryCursor;
 pub use effect::{Effect, Outcome};
 pub use entry::{CommandBatch, MessageLogEntry, TenantLimits};
 pub use events::ConnectionOrigin;
-pub use lanes::{WORK_MAX, WorkLanes};
+pub use lanes::{WORK_MAX, WorkLanes, session_work};
 pub use pacing::{DEFAULT_SHARE, PacedCommands, Pacing};
 pub use position::{POSITIONS_PER_ENTRY, Position};
 pub use process::Process;

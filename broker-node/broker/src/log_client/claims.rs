@@ -12,7 +12,7 @@ use revoq_credentials::{DeviceName, Principal};
 use revoq_message::Message;
 use revoq_message_log::{
     ClaimCommand, Client, ConnectionOrigin, DeliveryCursor, Fingerprint, LogCommand, Outcome, Pacing,
-    Position, ReplaceCredentialsCommand, Session, Will, WillAuthorization,
+    Position, ReplaceCredentialsCommand, Session, Will, WillAuthorization, session_work,
 };
 use revoq_overload::Share;
 use revoq_session::SessionState;
@@ -210,8 +210,15 @@ impl LogClient {
             if sender.is_closed() {
                 return;
             }
-            let (generation, result) = log_client.submit_claim(&claimant, &request, until);
-            let result = result.await;
+            let mut work = 0;
+            let (generation, result) = loop {
+                let (generation, result) = log_client.submit_claim(&claimant, &request, until, work);
+                let result = result.await;
+                match result.as_ref().map(|result| result.outcome) {
+                    Ok(Outcome::Deferred(needed)) if !sender.is_closed() => work = needed,
+                    _ => break (generation, result),
+                }
+            };
             drop(room);
             if let Ok(result) = result {
                 let _ = sender.send(SessionClaim::new(
@@ -244,17 +251,37 @@ impl LogClient {
     pub(super) fn reclaim(self: &Arc<LogClient>, valid_claims: &HashSet<Position>, until: Position) {
         let lost = self.state.lock().claimed(|claim| claim <= until && !valid_claims.contains(&claim));
         for (claim, entry) in lost {
-            let returned = self.command(&LogCommand::Reattach { client: client(&entry), claim });
+            let mut returned = self.reattach(&entry, claim, 0);
             let log_client = self.clone();
             tokio::spawn(async move {
-                match returned.await.map(|result| result.outcome) {
-                    Ok(Outcome::TakenOver) => log_client.cut(claim, DisconnectCause::TakenOver),
-                    // The session was set to end with its connection, and has ended.
-                    Ok(Outcome::Unknown) => log_client.cut(claim, DisconnectCause::Lapsed),
-                    _ => {}
+                loop {
+                    match returned.await.map(|result| result.outcome) {
+                        Ok(Outcome::Deferred(work)) => returned = log_client.reattach(&entry, claim, work),
+                        Ok(Outcome::TakenOver) => return log_client.cut(claim, DisconnectCause::TakenOver),
+                        // The session was set to end with its connection, and has ended.
+                        Ok(Outcome::Unknown) => return log_client.cut(claim, DisconnectCause::Lapsed),
+                        _ => return,
+                    }
                 }
             });
         }
+    }
+
+    /// Restores a claim, unless its connection has ended. The report of that end must be its last command.
+    fn reattach(
+        &self,
+        entry: &ConnectionEntry,
+        claim: Position,
+        work: u32,
+    ) -> oneshot::Receiver<LogCommandResult> {
+        let mut command = EncodedCommand::new(&LogCommand::Reattach { client: client(entry), claim });
+        command.work = work as usize;
+        let (sender, receiver) = oneshot::channel();
+        let mut state = self.state.lock();
+        if state.holds(claim) {
+            state.submit(command, Some(CommandWaiter { sender, action: LogResponseAction::Nothing }));
+        }
+        receiver
     }
 
     fn submit_claim(
@@ -262,6 +289,7 @@ impl LogClient {
         entry: &Arc<ConnectionEntry>,
         request: &ClaimRequest,
         until: Option<Instant>,
+        work: u32,
     ) -> (LogGeneration, oneshot::Receiver<LogCommandResult>) {
         let left = until.map(|until| until.saturating_duration_since(Instant::now()));
         let will = request.will.as_ref().map(|(will, delay_s)| (self.epoch.encode(will), *delay_s));
@@ -281,15 +309,11 @@ impl LogClient {
             origin: Some(ConnectionOrigin { node: self.name.clone(), address }),
             connections_max: request.connections_max,
         });
+        let mut command = self.gathered(&command).paced(Pacing::Claim);
+        command.work = work as usize;
         let (sender, receiver) = oneshot::channel();
-        (
-            self.submit(
-                None,
-                self.gathered(&command).paced(Pacing::Claim),
-                Some(CommandWaiter { sender, action: LogResponseAction::RecordClaim(entry.clone()) }),
-            ),
-            receiver,
-        )
+        let waiter = CommandWaiter { sender, action: LogResponseAction::RecordClaim(entry.clone()) };
+        (self.submit(None, command, Some(waiter)), receiver)
     }
 }
 
@@ -588,6 +612,7 @@ impl Drop for SessionClaim {
             && self.expiry_s == self.requested_expiry_s
             && self.streams_opened == 0;
         let mut detach = report.encode(self.will);
+        detach.work = session_work(self.queue_reader.as_ref().map_or(0, |reader| reader.group_count()));
         if let Some(check) = self.will_check.take() {
             detach = detach.updated_by(move |clock| report.encode(check(clock)));
         }

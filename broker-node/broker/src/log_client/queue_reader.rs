@@ -152,6 +152,11 @@ impl QueueReader {
         self.state.lock().queues.len()
     }
 
+    /// The number of shared subscriptions.
+    pub(super) fn group_count(&self) -> usize {
+        self.state.lock().filters.keys().filter(|filter| filter.is_shared()).count()
+    }
+
     /// Releases the buffer of a session that has disconnected, and returns its queues. A subscription that
     /// completes later gets no queue.
     pub(crate) fn close(&self) -> Vec<Position> {

@@ -488,6 +488,11 @@ impl LogClientState {
         selected.map(|(claim, entry)| (*claim, entry.clone())).collect()
     }
 
+    /// Whether a local connection still has this claim.
+    pub(super) fn holds(&self, claim: Position) -> bool {
+        self.claims.contains_key(&claim)
+    }
+
     /// Forgets a claim that its connection has released. Returns `false` if it had been lost or taken over.
     pub(super) fn release(&mut self, generation: LogGeneration, claim: Position) -> bool {
         generation == self.generation && self.claims.remove(&claim).is_some()

@@ -8,10 +8,10 @@ use super::{
 use crate::command::{
     ClaimCommand, Client, DetachCommand, Fingerprint, ReplaceCredentialsCommand, Session, WillAuthorization,
 };
-use crate::records::{PurgedCredentialRow, SessionRow, WillRow};
+use crate::records::{DeliveryProgressRow, PurgedCredentialRow, SessionRow, WillRow};
 use crate::transaction::LogEntryTransaction;
 use crate::{Effect, Outcome, Position, Process, SessionRef, TAKEOVERS_MAX, Takeover};
-use crate::{keys, query};
+use crate::{keys, query, session_work};
 
 /// The longest that a takeover lasts, in milliseconds. The leader normally ends it sooner.
 const DISCONNECT_GRACE_MS: u64 = 1000;
@@ -51,6 +51,11 @@ pub(super) fn claim(
         && session_space::is_used_up(transaction, tenant)?
     {
         return Ok(Outcome::Full);
+    }
+    if let Some(stored) = &stored
+        && let Some(deferred) = defer(transaction, tenant, stored)?
+    {
+        return Ok(deferred);
     }
     let before =
         stored.map(|stored| take_over(transaction, &key, stored, claim.clean_start)).transpose()?.flatten();
@@ -92,6 +97,25 @@ pub(super) fn claim(
     transaction.put(key, &session);
     handovers::report(transaction, client, connected.is_some())?;
     Ok(Outcome::Claimed { session: number, claim: position, is_present })
+}
+
+/// Charges the entry for a session's shared subscriptions, or defers the command if the entry has no room. A broker node
+/// cannot weigh a claim, because it does not know the session yet.
+fn defer(
+    transaction: &mut LogEntryTransaction<'_>,
+    tenant: &str,
+    session: &SessionRow,
+) -> Result<Option<Outcome>, ReadError> {
+    if compat::has_unbounded_steps(transaction)? {
+        return Ok(None);
+    }
+    let progress = transaction.row::<DeliveryProgressRow>(&keys::progress(tenant, session.number))?;
+    let work = session_work(progress.map_or(0, |progress| progress.groups.len()));
+    if work > 0 && transaction.claim_room == 0 {
+        return Ok(Some(Outcome::Deferred(u32::try_from(work).unwrap_or(u32::MAX))));
+    }
+    transaction.claim_room = transaction.claim_room.saturating_sub(work);
+    Ok(None)
 }
 
 /// Whether the tenant's quota or the disk prevents a new session.
@@ -310,6 +334,9 @@ pub(super) fn reattach(
         return Ok(Outcome::TakenOver);
     }
     if session.holder.is_none() {
+        if let Some(deferred) = defer(transaction, client.tenant, &session)? {
+            return Ok(deferred);
+        }
         sessions::remove_from_indexes(transaction, &key, &session);
         session.holder = Some(process);
         session.expires_at = None;

@@ -40,6 +40,12 @@ const INTERVAL_MAX: Duration = Duration::from_millis(5);
 const PROBE_PERIOD: u64 = 256;
 /// How long deferrable commands wait for an entry that is needed anyway.
 const DEFERRAL_MAX: Duration = Duration::from_millis(20);
+/// The number of the leader's commands that await their first step. Further ones wait in the driver.
+const FIRST_STEPS_MAX: usize = 4;
+/// The number of later steps of long commands that are queued at a time.
+const LATER_STEPS_MAX: usize = 2;
+/// The number of long commands that take turns.
+const PAUSED_MAX: usize = 256;
 
 #[derive(Debug)]
 pub(super) struct EntryBatcher {
@@ -57,8 +63,27 @@ pub(super) struct EntryBatcher {
     /// The work of the last entry.
     last_work: u64,
     /// The leader's own unapplied commands, by sequence number. Some take several steps.
-    own: BTreeMap<u64, Bytes>,
+    own: BTreeMap<u64, OwnStep>,
+    /// The long commands that wait for their next step, in the order of their turns.
+    paused: VecDeque<Bytes>,
     last_own: u64,
+}
+
+#[derive(Debug)]
+struct OwnStep {
+    command: Bytes,
+    turn: StepTurn,
+}
+
+/// What follows a step after which more work remains.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum StepTurn {
+    /// The next step, at once. Such a command works for all tenants.
+    Continuous,
+    /// This is the first step. The command then takes turns with the other long ones.
+    First,
+    /// This step had such a turn.
+    Later,
 }
 
 #[derive(Debug)]
@@ -98,6 +123,7 @@ impl EntryBatcher {
             entries: 0,
             last_work: 0,
             own: BTreeMap::new(),
+            paused: VecDeque::new(),
             last_own: term << 32,
         }
     }
@@ -118,15 +144,32 @@ impl EntryBatcher {
 
     /// Enqueues one of the leader's own commands, and returns its sequence number.
     pub(super) fn push_own(&mut self, command: &LogCommand<'_>) -> u64 {
-        let mut commands = Vec::new();
-        command.encode(&mut commands);
-        self.step(commands.into());
+        self.step(revoq_rows::encode(command).into(), StepTurn::Continuous);
         self.last_own
     }
 
-    fn step(&mut self, commands: Bytes) {
+    /// Like [`EntryBatcher::push_own`], for a command that one tenant can make long. It is ignored if the same command
+    /// is already taking turns.
+    pub(super) fn push_in_turn(&mut self, command: &LogCommand<'_>) {
+        let command = Bytes::from(revoq_rows::encode(command));
+        let is_running = |step: &OwnStep| step.turn == StepTurn::Later && step.command == command;
+        if !self.paused.contains(&command) && !self.own.values().any(is_running) {
+            self.step(command, StepTurn::First);
+        }
+    }
+
+    /// Whether [`EntryBatcher::push_in_turn`] may be called.
+    pub(super) fn has_free_turn(&self) -> bool {
+        self.steps(StepTurn::First) < FIRST_STEPS_MAX && self.paused.len() < PAUSED_MAX
+    }
+
+    fn steps(&self, turn: StepTurn) -> usize {
+        self.own.values().filter(|step| step.turn == turn).count()
+    }
+
+    fn step(&mut self, commands: Bytes, turn: StepTurn) {
         self.last_own += 1;
-        self.own.insert(self.last_own, commands.clone());
+        self.own.insert(self.last_own, OwnStep { command: commands.clone(), turn });
         let first = self.last_own;
         let deadline = MonotonicTime::ZERO;
         self.add(QueuedBatch { from: None, first, count: 1, awaited: 1, work: 0, deadline, commands });
@@ -141,10 +184,15 @@ impl EntryBatcher {
 
     /// Handles the outcome of one of the leader's own commands, and resubmits it if more work remains.
     pub(super) fn handle_own_outcome(&mut self, number: u64, outcome: Outcome) {
-        if let Some(command) = self.own.remove(&number)
-            && outcome == Outcome::More
+        match self.own.remove(&number).filter(|_| outcome == Outcome::More) {
+            Some(OwnStep { command, turn: turn @ StepTurn::Continuous }) => self.step(command, turn),
+            Some(OwnStep { command, .. }) => self.paused.push_back(command),
+            None => {}
+        }
+        while self.steps(StepTurn::Later) < LATER_STEPS_MAX
+            && let Some(command) = self.paused.pop_front()
         {
-            self.step(command);
+            self.step(command, StepTurn::Later);
         }
     }
 
@@ -156,7 +204,7 @@ impl EntryBatcher {
     /// Whether one of the leader's own commands that await their outcome equals this one.
     pub(super) fn has_own(&self, command: &LogCommand<'_>) -> bool {
         let encoded = revoq_rows::encode(command);
-        self.own.values().any(|own| *own == encoded)
+        self.own.values().any(|own| own.command == encoded)
     }
 
     /// Drops the unsubmitted commands of a process whose stream has ended. The process resends them.
@@ -184,7 +232,7 @@ impl EntryBatcher {
 
     /// The number of the leader's own commands that are unfinished.
     pub(super) fn own_commands_pending(&self) -> usize {
-        self.own.len()
+        self.own.len() + self.paused.len()
     }
 
     /// When the next entry is due regardless of its size. `None` if no commands are queued, or if an entry is
@@ -339,6 +387,29 @@ mod tests {
         push(&mut batcher, 3, 32, 0);
         assert_eq!(next(&mut batcher), [20, 21, 11, 32]);
         assert_eq!(next(&mut batcher), [12]);
+    }
+
+    #[test]
+    fn long_commands_take_turns_and_delay_a_new_one_by_few_steps() {
+        for count in [10, 100] {
+            let mut batcher = EntryBatcher::new(1);
+            let run_step = |batcher: &mut EntryBatcher| {
+                let step = batcher.waiting.pop_front().expect("a step waits");
+                batcher.handle_own_outcome(step.first, Outcome::More);
+                step.commands
+            };
+            let commands = Vec::from_iter((0..count).map(|n| LogCommand::ConfirmWill(crate::Position(n))));
+            for command in commands.iter().chain(&commands[..1]) {
+                while !batcher.has_free_turn() {
+                    run_step(&mut batcher);
+                }
+                batcher.push_in_turn(command);
+                assert!(batcher.waiting.len() <= FIRST_STEPS_MAX + LATER_STEPS_MAX);
+            }
+            assert_eq!(batcher.own_commands_pending(), commands.len(), "the repetition is ignored");
+            let stepped = BTreeSet::from_iter((0..2 * count).map(|_| run_step(&mut batcher)));
+            assert_eq!(stepped.len(), commands.len());
+        }
     }
 
     #[test]

@@ -692,13 +692,20 @@ impl LogLeader {
         }
     }
 
-    /// Enqueues one of the leader's own commands, such as [`LogCommand::Tick`] or
-    /// [`LogCommand::DecideWills`]. A tick is ignored while another is unfinished, because the ticks for one tenant's
-    /// timers would otherwise take every place among the [pending commands](LogLeader::own_commands_pending).
+    /// Enqueues one of the leader's own commands, such as [`LogCommand::Purge`]. Long commands take turns step by step,
+    /// so they do not keep others out. A tick is ignored while another is unfinished.
     pub fn command(&mut self, command: &LogCommand<'_>) {
-        if *command != LogCommand::Tick || !self.batcher.has_own(command) {
+        if *command != LogCommand::Tick {
+            self.batcher.push_in_turn(command);
+        } else if !self.batcher.has_own(command) {
             self.batcher.push_own(command);
         }
+    }
+
+    /// Whether the driver may pass a further command, other than a tick, to [`LogLeader::command`].
+    #[must_use]
+    pub fn accepts_command(&self) -> bool {
+        self.batcher.has_free_turn()
     }
 
     /// Like [`LogLeader::command`], for a single-step command that connections wait for. It is counted
@@ -738,8 +745,7 @@ impl LogLeader {
         self.batcher.bytes()
     }
 
-    /// The number of the leader's ordinary commands that are unfinished. Each may take many entries,
-    /// so run only a few at a time to leave room for broker nodes.
+    /// The number of the leader's ordinary commands that are unfinished.
     #[must_use]
     pub fn own_commands_pending(&self) -> usize {
         self.batcher.own_commands_pending() - self.urgent.len() - self.ending_takeovers.len()

@@ -14,7 +14,7 @@ use crate::entry::{MessageLogEntry, TenantLimits};
 use crate::keys;
 use crate::quota::TenantUsage;
 use crate::records::{ConsumerActivity, FilterShapesRow, QueueRow};
-use crate::{ClusterQuotas, Effect, POSITIONS_PER_ENTRY, Position, TenantQuota, UpgradeRule};
+use crate::{ClusterQuotas, Effect, POSITIONS_PER_ENTRY, Position, TenantQuota, UpgradeRule, WORK_MAX};
 use members::ConnectedMemberCache;
 use overlay::RowOverlay;
 
@@ -62,6 +62,8 @@ pub(crate) struct LogEntryTransaction<'a> {
     pub(crate) eviction_budget: EvictionBudget,
     /// The remainder of [`REMOVED_ROWS_MAX`] for the sessions that end in this entry.
     pub(crate) removal_room: usize,
+    /// The remainder of [`WORK_MAX`] for the sessions that connect in this entry.
+    pub(crate) claim_room: usize,
     /// The rows that the current leader command has processed beyond one for each item, such as a session's subscriptions.
     pub(crate) step_rows: usize,
     /// The message bytes that this entry has copied into queues.
@@ -116,6 +118,7 @@ impl<'a> LogEntryTransaction<'a> {
             quotas,
             eviction_budget: EvictionBudget::FULL,
             removal_room: REMOVED_ROWS_MAX,
+            claim_room: WORK_MAX,
             step_rows: 0,
             copied_bytes: 0,
             effects: Vec::new(),

@@ -123,6 +123,34 @@ fn a_step_is_bounded_whatever_the_groups_of_the_sessions_that_go_offline() {
 }
 
 #[test]
+fn claims_of_sessions_with_many_groups_are_deferred_to_later_entries() {
+    for count in [10, 100] {
+        let (mut log, sessions) = fleet(count, &[]);
+        log.complete(&ENABLE);
+        for group in 0..100 {
+            log.subscribe(&sessions, &[format!("$share/{group}/a")], Some(group));
+        }
+        log.complete(&LogCommand::ProcessLost(A));
+        log.complete(&LogCommand::RegisterProcess(A));
+        let mut waiting = names("c", count);
+        log.accesses.take();
+        while !waiting.is_empty() {
+            let claims: Vec<_> = waiting.iter().map(|id| LogCommand::Claim(claim(id))).collect();
+            let mut outcomes = log.send(&claims).into_iter();
+            waiting.retain(|_| match outcomes.next() {
+                Some(Outcome::Claimed { is_present: true, .. }) => false,
+                other => {
+                    assert_eq!(other, Some(Outcome::Deferred(92)));
+                    true
+                }
+            });
+        }
+        let largest = log.accesses.take().entry_total_max;
+        assert!(largest <= ENTRY_MAX / 2, "{largest} accesses for {count} sessions");
+    }
+}
+
+#[test]
 fn a_step_is_bounded_whatever_the_queues_of_the_messages_that_it_removes() {
     let message = expiring(DEEP_TOPIC, QoS::AtLeastOnce, false, "x", Some(1));
     for shapes in [25, 250] {

@@ -33,8 +33,7 @@ use crate::fence::lease::LeaseBackend as _;
 
 /// The maximum size of the commands that are queued for proposal, in bytes. Above it, no stream is read.
 const BACKLOG_MAX: usize = 8 * 1024 * 1024;
-/// The maximum number of the leader's own commands in flight. Each may need many entries, which are
-/// interleaved with those of broker nodes.
+/// The maximum number of the leader's own commands that wait in the driver, and of its urgent ones in flight.
 const OWN_COMMANDS_MAX: usize = 4;
 /// How often the leader checks which broker nodes have client connections, the deadlines and the node rows.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
@@ -204,7 +203,7 @@ impl LeaderDriver {
                     self.handle_stream_event(event)?;
                     self.handle_queued_stream_events(stream_events)?;
                 }
-                Some(command) = self.own_commands.1.recv(), if self.leader.own_commands_pending() < OWN_COMMANDS_MAX => {
+                Some(command) = self.own_commands.1.recv(), if self.leader.accepts_command() => {
                     match command {
                         LeaderCommand::SetPurgeCursor(cursor) => self.purge_cursor = Some(cursor),
                         command => self.leader.command(&command.to_log_command()),
@@ -398,8 +397,7 @@ impl LeaderDriver {
             check.unconfirmed_until,
             check.overdue_before,
         );
-        // A tick may exceed the limit, because the leader's other commands can be slow.
-        if check.is_due && self.leader.own_commands_pending() <= OWN_COMMANDS_MAX {
+        if check.is_due {
             self.leader.command(&LogCommand::Tick);
         }
     }
