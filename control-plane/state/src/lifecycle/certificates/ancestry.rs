@@ -4,7 +4,9 @@
 //! status from the direct predecessors, and runs again whenever one of them changes. A deleted certificate
 //! therefore keeps its row for as long as a denial of it matters to a successor.
 
-use revoq_credentials::{Certificate, CertificateId, RevocationReason, State, Status, Transition};
+use std::collections::BTreeSet;
+
+use revoq_credentials::{Certificate, CertificateId, Feature, RevocationReason, State, Status, Transition};
 use revoq_rows::ReadError;
 
 use crate::admission::renewals::{imposed_by, passed_on};
@@ -56,13 +58,53 @@ pub(crate) fn link(
     if !predecessors(transaction, &successor)?.contains(&predecessor.id) {
         update(transaction, &successor, |own| own.other_predecessors.push(predecessor.id))?;
     }
-    let mut all = successors(transaction, &predecessor.id)?;
-    if !all.contains(&successor) {
-        all.push(successor);
-        transaction.put(certificates::keys::successors(&predecessor.id), &all);
-    }
+    add_successor(transaction, &predecessor.id, successor)?;
     lifecycle::certificates::lineages::pass_on(transaction, predecessor)?;
     refresh_successors(transaction, &predecessor.id)
+}
+
+/// Like [`link`] for each possible predecessor of a lost certificate, without visiting their other successors. The
+/// predecessors belong to one device.
+pub(crate) fn link_possible(
+    transaction: &mut CommandTransaction<'_>,
+    possible: &[Certificate],
+    lost: &Certificate,
+) -> Result<(), ReadError> {
+    if !format::is_in_use(transaction, Feature::Format8)? {
+        return possible.iter().try_for_each(|predecessor| link(transaction, predecessor, lost.id));
+    }
+    let Some(first) = possible.first() else { return Ok(()) };
+    let known = BTreeSet::from_iter(predecessors(transaction, &lost.id)?);
+    let new = possible.iter().map(|predecessor| predecessor.id).filter(|id| !known.contains(id));
+    update(transaction, &lost.id, |own| own.other_predecessors.extend(new))?;
+    let mut is_extended = false;
+    let mut may_deny = false;
+    for predecessor in possible {
+        add_successor(transaction, &predecessor.id, lost.id)?;
+        is_extended |= lifecycle::certificates::lineages::inherit(transaction, predecessor, lost)?;
+        may_deny |=
+            known.contains(&predecessor.id) || !denials_from(transaction, predecessor, lost)?.is_empty();
+    }
+    if is_extended {
+        lifecycle::certificates::lineages::pass_on(transaction, lost)?;
+    }
+    if may_deny {
+        refresh(transaction, &first.id, vec![lost.id])?;
+    }
+    Ok(())
+}
+
+fn add_successor(
+    transaction: &mut CommandTransaction<'_>,
+    predecessor: &CertificateId,
+    successor: CertificateId,
+) -> Result<(), ReadError> {
+    let mut all = successors(transaction, predecessor)?;
+    if !all.contains(&successor) {
+        all.push(successor);
+        transaction.put(certificates::keys::successors(predecessor), &all);
+    }
+    Ok(())
 }
 
 /// Links a certificate that is registered again to the successors that it had before it was deleted.
@@ -82,7 +124,16 @@ pub(crate) fn refresh_successors(
     transaction: &mut CommandTransaction<'_>,
     first: &CertificateId,
 ) -> Result<(), ReadError> {
-    let mut unvisited = successors(transaction, first)?;
+    let unvisited = successors(transaction, first)?;
+    refresh(transaction, first, unvisited)
+}
+
+/// Like [`refresh_successors`], for some of the successors of `first`.
+fn refresh(
+    transaction: &mut CommandTransaction<'_>,
+    first: &CertificateId,
+    mut unvisited: Vec<CertificateId>,
+) -> Result<(), ReadError> {
     let mut is_changed = false;
     while let Some(id) = unvisited.pop() {
         let successor = row_by_id(transaction, &id)?;
@@ -106,13 +157,23 @@ fn derive(
 ) -> Result<Option<Status>, ReadError> {
     let mut denials = Vec::new();
     for id in predecessors(transaction, &certificate.id)? {
-        denials.extend(passed_on(transaction, &row_by_id(transaction, &id)?, certificate)?);
-        // Lost certificates from the same second may each precede the other. They share all other
-        // predecessors, and must not keep each other suspended.
-        let Ancestry { inherited, other_predecessors, .. } = ancestry(transaction, &id)?;
-        denials.extend(inherited.filter(|_| !other_predecessors.contains(&certificate.id)));
+        denials.extend(denials_from(transaction, &row_by_id(transaction, &id)?, certificate)?);
     }
     Ok(denials.into_iter().max_by_key(|one| (one.state, one.reason == Some(RevocationReason::KeyCompromise))))
+}
+
+/// The denials that a certificate inherits from one predecessor, including those which that one has inherited.
+fn denials_from(
+    transaction: &CommandTransaction<'_>,
+    predecessor: &Certificate,
+    certificate: &Certificate,
+) -> Result<Vec<Status>, ReadError> {
+    let mut denials = passed_on(transaction, predecessor, certificate)?;
+    // Lost certificates from the same second may each precede the other. They share all other
+    // predecessors, and must not keep each other suspended.
+    let Ancestry { inherited, other_predecessors, .. } = ancestry(transaction, &predecessor.id)?;
+    denials.extend(inherited.filter(|_| !other_predecessors.contains(&certificate.id)));
+    Ok(denials)
 }
 
 /// Keeps the successors of a suspended certificate suspended when it is revoked for `reason`.

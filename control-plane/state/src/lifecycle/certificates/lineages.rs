@@ -40,16 +40,25 @@ pub(crate) fn pass_on(
     while let Some(predecessor) = unvisited.pop() {
         for id in renewals::successors(transaction, &predecessor.id)? {
             let successor = row_by_id(transaction, &id)?;
-            let (mut authorities, mut paths) = stored(transaction, &predecessor)?;
-            if predecessor.authority != successor.authority {
-                add_own_path(transaction, &predecessor, &mut authorities, &mut paths)?;
-            }
-            if extend(transaction, &successor, authorities, paths)? {
+            if inherit(transaction, &predecessor, &successor)? {
                 unvisited.push(successor);
             }
         }
     }
     Ok(())
+}
+
+/// Like [`pass_on`], for only one successor. Returns whether its lineage changed.
+pub(super) fn inherit(
+    transaction: &mut CommandTransaction<'_>,
+    predecessor: &Certificate,
+    successor: &Certificate,
+) -> Result<bool, ReadError> {
+    let (mut authorities, mut paths) = stored(transaction, predecessor)?;
+    if predecessor.authority != successor.authority {
+        add_own_path(transaction, predecessor, &mut authorities, &mut paths)?;
+    }
+    extend(transaction, successor, authorities, paths)
 }
 
 /// Adds to a certificate's lineage, and returns whether it changed.

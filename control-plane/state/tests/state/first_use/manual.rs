@@ -198,6 +198,27 @@ fn linking_another_possible_predecessor_is_linear_in_the_earlier_ones() {
 }
 
 #[test]
+fn recording_a_lost_certificate_is_linear_in_the_certificates_of_its_device() {
+    let [few, many] = [9, 90].map(|count| {
+        let mut plane = recovered(site_rule());
+        plane
+            .run_unchecked(Operation::UseFeature { name: Feature::Format8.name().to_owned() })
+            .expect("enables");
+        for number in 1..=count {
+            let earlier = NewCertificate { device: name("pump"), ..manual(&plane, "factory", number) };
+            plane.run_unchecked(add_certificate(&earlier)).expect("registers");
+        }
+        let selector = Selector::Id(manual(&plane, "factory", 1).id);
+        plane.transition(selector, Transition::Suspend).expect("suspends");
+        let allocations =
+            work(&plane, Operation::RecordCertificate { certificate: Box::new(lost_successor()) });
+        assert!(!admits(&mut plane, &lost_successor()), "it inherits the suspension");
+        allocations
+    });
+    assert!(few < many && many <= 10 * few, "{few} and {many}");
+}
+
+#[test]
 fn a_registration_is_linear_in_the_past_rules() {
     let [few, many] = [3, 30].map(|count| {
         let mut plane = recovered(None);

@@ -79,9 +79,7 @@ impl Origin {
             Origin::RenewalOf(old) => ancestry::link_renewal(transaction, &old, recorded.id)?,
             Origin::Uncertain(candidates) => {
                 ancestry::update(transaction, &recorded.id, |own| own.is_uncertain = true)?;
-                for candidate in candidates {
-                    ancestry::link(transaction, &candidate, recorded.id)?;
-                }
+                ancestry::link_possible(transaction, &candidates, recorded)?;
                 let mut possible =
                     lifecycle::certificates::lineages::all_authorities(transaction, &recorded.tenant)?;
                 possible
@@ -158,7 +156,7 @@ fn link_if_possible(
         || own.other_predecessors.len() < POSSIBLE_PREDECESSORS_MAX
         || own.other_predecessors.contains(&candidate.id)
     {
-        return Ok(ancestry::link(transaction, candidate, lost.id)?);
+        return Ok(ancestry::link_possible(transaction, std::slice::from_ref(candidate), lost)?);
     }
     let selector = Selector::Fingerprint(lost.fingerprint);
     let revoke = Transition::Revoke(RevocationReason::default());
