@@ -126,6 +126,9 @@ async fn brokers_join_look_up_and_get_server_certificates() -> Result<()> {
         device: "odd".into(),
         certificate: leaf.into(),
     };
+    let chain = revoq_credentials::pem::encode_certificates(&vec![register.certificate.clone(); 34]);
+    let long = v1::RegisterCertificateRequest { certificate: chain.into(), ..register.clone() };
+    expect_error(certificates.register(long).await, Code::InvalidArgument, &["at most 32"])?;
     let registered =
         certificates.register(register.clone()).await?.into_inner().certificate.context("a leaf")?;
     expect_error(certificates.register(register).await, Code::AlreadyExists, &["odd"])?;

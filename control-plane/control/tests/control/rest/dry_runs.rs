@@ -33,6 +33,8 @@ async fn a_dry_run_is_honoured_or_refused_and_never_revokes() -> Result<()> {
         let (code, problem) = revoke(query).await?;
         ensure!(code == 400 && problem["field"] == field, "{query}: {problem}");
     }
+    let (code, problem) = revoke(&Vec::from_iter((0..=100).map(|n| format!("extra{n}=1"))).join("&")).await?;
+    ensure!(code == 400 && problem.to_string().contains("more than 100 unknown"), "{problem}");
     ensure!(client.get(0, &format!("{PUMP}?dryrun=1")).await?.1["state"] == before["state"]);
 
     let (code, done) = revoke("dry-run=false&trace=abc").await?;
