@@ -56,7 +56,8 @@ async fn the_tenants_benchmark_measures_every_phase() -> Result<()> {
 async fn a_quiet_tenant_is_served_beside_every_workload_of_a_busy_one() -> Result<()> {
     let runs = bench("tenants", &words("--scale 0.01 --fan-out 5 --seconds 0.1 --stall-s 120")).await?;
     let run = &runs[0];
-    let in_message_log = words("repeated-filters retained-scans offline-groups offline-groups-empty");
+    let in_message_log =
+        words("repeated-filters retained-scans offline-groups offline-groups-empty large-messages");
     let with_subscribers = words("shared-groups overlapping-filters flood");
     let others = words(
         "policy-filters policy-tests expanding-policy many-statements topic-aliases unfinished-packets",

@@ -45,6 +45,8 @@ pub(super) enum Workload {
     OfflineGroups,
     /// The same with empty messages.
     OfflineGroupsEmpty,
+    /// Nine clients publish messages of 1 MB to an offline session.
+    LargeMessages,
     /// An auditor runs 24 policy tests at a time with a long client ID, against 35 policies that repeat `${client_id}`.
     PolicyTests,
     /// 100 clients with long IDs reconnect under one such policy.
@@ -83,6 +85,7 @@ impl Workload {
             Workload::RetainedScans => retained_scans(busy).await,
             Workload::OfflineGroups => offline_groups(busy, 3_000).await,
             Workload::OfflineGroupsEmpty => offline_groups(busy, 0).await,
+            Workload::LargeMessages => large_messages(busy).await,
             Workload::PolicyTests => {
                 policies::apply_expanding(busy, scaled(35)).await?;
                 policies::test_concurrently(busy, scaled(24)).await
@@ -112,8 +115,8 @@ impl Workload {
     }
 
     pub(super) fn uses_message_log(self) -> bool {
-        use Workload::{OfflineGroups, OfflineGroupsEmpty, RepeatedFilters, RetainedScans};
-        matches!(self, RepeatedFilters | RetainedScans | OfflineGroups | OfflineGroupsEmpty)
+        use Workload::{LargeMessages, OfflineGroups, OfflineGroupsEmpty, RepeatedFilters, RetainedScans};
+        matches!(self, RepeatedFilters | RetainedScans | OfflineGroups | OfflineGroupsEmpty | LargeMessages)
     }
 
     /// Whether connected clients receive the messages.
@@ -136,6 +139,7 @@ impl Workload {
             Workload::SharedGroups
             | Workload::OfflineGroups
             | Workload::OfflineGroupsEmpty
+            | Workload::LargeMessages
             | Workload::OverlappingFilters
             | Workload::OverlappingClients
             | Workload::Flood => 1_024.0,
@@ -192,6 +196,16 @@ async fn offline_groups(busy: &Arc<BusyTenant>, payload_bytes: usize) -> Result<
         BusyClient::new(busy, n, persistent(&format!("member-{n}"))?).prepare(vec![batch]).await?;
     }
     publish(busy, TOPIC, payload_bytes, QoS::AtLeastOnce, MESSAGES_IN_FLIGHT)
+}
+
+async fn large_messages(busy: &Arc<BusyTenant>) -> Result<()> {
+    let subscribe = Batch::subscribe(once(TOPIC.into()), live(QoS::AtLeastOnce), 1)?;
+    BusyClient::new(busy, 0, persistent("backend")?).prepare(vec![subscribe]).await?;
+    let batch = Batch::publish(repeat_n(filled(TOPIC, 1_000_000)?, 4), QoS::AtLeastOnce)?;
+    for n in 0..busy.arguments.scaled(9) {
+        busy.on_start(BusyClient::new(busy, n, clean(&format!("publisher-{n}"))?).repeat(batch.clone()));
+    }
+    Ok(())
 }
 
 /// The bits of a filter's number select the levels that are wildcards.
