@@ -7,7 +7,8 @@ use std::fmt;
 use serde::{Deserialize, Serialize};
 
 use crate::client::Identity;
-use crate::{Error, SERVER_NAME, input, pem};
+use crate::secret::Secret;
+use crate::{Error, SERVER_NAME, input, key_file, pem};
 
 /// The mode of a bundle file, which only its owner can access.
 pub const FILE_MODE: u32 = 0o600;
@@ -34,7 +35,16 @@ impl Bundle {
     /// # Errors
     /// [`Error::Bundle`] if the TOML is invalid or lacks a key, and the errors of [`Bundle::check`].
     pub fn parse(text: &str) -> Result<Bundle, Error> {
-        let bundle: Bundle = input::toml(text).map_err(Error::Bundle)?;
+        Bundle::open(text, &[])
+    }
+
+    /// Like [`Bundle::parse`], but also reads the first bundle, whose key is [encrypted](key_file).
+    ///
+    /// # Errors
+    /// Also [`Error::EncryptedKey`].
+    pub fn open(text: &str, secrets: &[Secret]) -> Result<Bundle, Error> {
+        let mut bundle: Bundle = input::toml(text).map_err(Error::Bundle)?;
+        bundle.key = key_file::decrypt(&bundle.key, secrets)?;
         bundle.check()?;
         Ok(bundle)
     }

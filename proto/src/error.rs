@@ -31,6 +31,9 @@ pub enum Error {
     /// A malformed join token.
     #[error("join token: {0}; create a new one with `revoqctl cluster join`")]
     Token(&'static str),
+    /// A key that none of the given secrets decrypts.
+    #[error("its key is encrypted with the replicas' `secret`, which is missing or differs")]
+    EncryptedKey,
     /// The cryptography libraries failed to derive a key from a shared secret.
     #[error("cannot derive a key from the shared secret")]
     Secret,

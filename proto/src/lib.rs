@@ -38,6 +38,7 @@ pub mod durable;
 mod error;
 mod exit;
 pub mod input;
+pub mod key_file;
 pub mod listen;
 #[doc(hidden)]
 pub mod net;

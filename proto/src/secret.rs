@@ -80,6 +80,10 @@ impl Secret {
         Ok(Secret(Zeroizing::new(text.to_owned())))
     }
 
+    pub(crate) fn passphrase(&self) -> &str {
+        &self.0
+    }
+
     fn key(&self) -> Key {
         Key::new(HMAC_SHA256, self.0.as_bytes())
     }

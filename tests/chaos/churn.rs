@@ -65,7 +65,7 @@ async fn no_acknowledged_message_is_lost_while_subscribers_join_and_leave() -> R
     fleet.wait_message_log().await?;
     fleet.wait_linked().await?;
     let device = fleet.issue("device").await?;
-    fleet.revoqctl_ok(&["tenant", "create", "acme"]).await?;
+    fleet.create_open_tenant("acme").await?;
     fleet.revoqctl_ok(&["authority", "create", "acme-ca", "--tenant", "acme"]).await?;
     let stranger = fleet.issue_in("acme", "acme-ca", "device").await?;
     let connect = connect("stranger", Version::V5, true)?;

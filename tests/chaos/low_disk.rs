@@ -125,7 +125,7 @@ async fn expect_repeats_store_nothing(fleet: &ProcessFleet, device: &DeviceWithC
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_tenant_that_fills_the_disk_does_not_stop_a_revocation_with_mounts() -> Result<()> {
     let fleet = ProcessFleet::start(FleetConfig { small_disk: Some(0), ..FleetConfig::sized(1, 1) }).await?;
-    fleet.revoqctl_ok(&["tenant", "create", TENANT]).await?;
+    fleet.create_open_tenant(TENANT).await?;
     let first = fleet.issue("first").await?;
     let second = fleet.issue("second").await?;
     fleet.revoqctl_ok(&["device", "create", "repeated", "--label", "site=north"]).await?;
@@ -184,7 +184,7 @@ fn token(tenant: &str) -> String {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_tenant_that_adds_ever_new_subscriptions_does_not_stop_the_log_with_mounts() -> Result<()> {
     let fleet = ProcessFleet::start(FleetConfig { small_disk: Some(0), ..FleetConfig::sized(1, 1) }).await?;
-    fleet.revoqctl_ok(&["tenant", "create", TENANT]).await?;
+    fleet.create_open_tenant(TENANT).await?;
     for tenant in [TENANT, "default"] {
         let request = v1::CreateTokenRequest {
             tenant: tenant.into(),
@@ -247,7 +247,7 @@ async fn a_tenant_that_revokes_ever_new_jwts_does_not_stop_another_with_mounts()
     let clock = FakeClock::new(&fleet, 0)?;
     clock.restart(&fleet, 0).await?;
     fleet.wait_ready().await?;
-    fleet.revoqctl_ok(&["tenant", "create", TENANT]).await?;
+    fleet.create_open_tenant(TENANT).await?;
     fleet.set("client_certificate", "off").await?;
     std::fs::write(fleet.directory().join("secret"), JWT_SECRET)?;
     for tenant in [TENANT, "default"] {
@@ -301,7 +301,7 @@ async fn a_tenant_that_revokes_ever_new_jwts_does_not_stop_another_with_mounts()
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn one_low_disk_counts_only_if_the_majority_needs_it_with_mounts() -> Result<()> {
     let fleet = ProcessFleet::start(FleetConfig { small_disk: Some(1), ..FleetConfig::sized(3, 1) }).await?;
-    fleet.revoqctl_ok(&["tenant", "create", TENANT]).await?;
+    fleet.create_open_tenant(TENANT).await?;
     leave_free(&fleet, RESERVE_MIB)?;
     let device = fleet.issue("device").await?;
     for n in 0..3 {

@@ -170,6 +170,7 @@ async fn a_replica_joins_once_although_the_response_is_lost() -> Result<()> {
     let relay = TcpListener::bind("127.0.0.1:0").await?;
     let mut command = Command::new(binary("revoq-control")?);
     command.args(["--name", "new", "--listen", "127.0.0.1:0", "--data"]).arg(directory.path().join("data"));
+    command.env("REVOQ_CONTROL_SECRET", revoq_tests::fleet::SECRET);
     command.env("REVOQ_CONTROL_JOIN_TOKEN", token(&lab, NodeKind::Replica).await?);
     command.env("REVOQ_CONTROL_JOIN_ENDPOINTS", relay.local_addr()?.to_string());
     let mut replica = command.kill_on_drop(true).spawn()?;

@@ -106,6 +106,11 @@ async function createTenant() {
   await menu("Admin", "Tenants");
   await fill("Name of a new tenant", "acme");
   await follow("Create tenant");
+  await menu("Security", "Policies");
+  await follow("Open every topic");
+  await follow("Preview");
+  await follow("Apply");
+  await effective();
   await menu("Overview");
 }
 
@@ -242,11 +247,10 @@ async function setPasswordAndDelete() {
   await follow("Accept tokens and passwords");
   await follow("Cancel");
   await follow("Accept tokens and passwords");
-  for (const title of ["Set anonymous to refuse?", "Set client_certificate to optional?"]) {
-    assert.deepEqual([await text("h1"), await text("#scope strong"), await page.locator("#anonymous").count()], [title, "all tenants", 0]);
-    await inspect(title.split(" ")[1], "All tenants");
-    await follow("Apply");
-  }
+  const title = "Set client_certificate to optional?";
+  assert.deepEqual([await text("h1"), await text("#scope strong"), await page.locator("#anonymous").count()], [title, "all tenants", 0]);
+  await inspect("client_certificate", "All tenants");
+  await follow("Apply");
   assert.equal(await page.locator(".prerequisite").count(), 0);
   await submit("Set password", /Save this password now/);
   const generated = { username: "acme/meter", password: await text("#password code") };
@@ -405,7 +409,6 @@ async function setQuota() {
   await inspect("tenants");
   await follow("acme");
   await shows(".figures", /5\s+devices/);
-  assert.match(await text(".warning"), /^In tenant acme, every client may publish and subscribe to every topic/);
   await inspect("tenant-overview");
   await switchTo("All tenants");
   await until(async () => (await page.locator(".figures li").count()) === 8);

@@ -68,12 +68,15 @@ async function createDevice(name, labels = "") {
 async function acceptTokens() {
   const hasToken = (await page.locator("#token").count()) > 0;
   const [tab] = await Promise.all([hasToken ? page.context().waitForEvent("page") : page, click("Accept tokens and passwords")]);
-  for (const key of ["anonymous", "client_certificate"]) {
-    await tab.getByRole("heading", { name: `Set ${key}` }).waitFor();
-    await click("Apply", tab);
-  }
+  await tab.getByRole("heading", { name: "Set client_certificate" }).waitFor();
+  await click("Apply", tab);
   await tab.getByText(hasToken ? "Effective everywhere" : "The device sends the token").waitFor();
   if (hasToken) await tab.close();
+}
+
+function allowKaaTopics() {
+  writeFileSync("kaa.policy", "allow publish kp1/#");
+  revoqctl("policy", "apply", "kaa", "kaa.policy", "--all", "--wait");
 }
 
 async function copy(selector) {
@@ -195,7 +198,6 @@ const scenarios = {
     assert.notEqual(attempt(command.replace(/ -u \S+/, "")).status, 0, "anonymous clients are rejected");
 
     revoqctl("topic-map", "set", "thingsboard", "--wait");
-    revoqctl("policy", "apply", "own-topics", "--wait");
     shell(command.replace(/ -t .* -m /, " -t v1/devices/me/telemetry -m "));
     await page.reload();
     assert.equal(await page.locator("#token, .prerequisite").count(), 0);
@@ -205,6 +207,8 @@ const scenarios = {
   },
 
   async thingsboardCertificate() {
+    // A name with wildcards has no topics of its own.
+    revoqctl("policy", "apply", "allow-all", "--wait");
     await createDevice("boiler #1+");
     await click("Register its own certificate");
     await page.getByText("Create a self-signed certificate").click();
@@ -245,6 +249,7 @@ const scenarios = {
     await click("Apply", setting);
     await setting.getByText("Effective everywhere").waitFor();
     await setting.close();
+    allowKaaTopics();
     shell(command);
     const events = startKaaClient(command, "", "", token);
     await expectChart("21");
@@ -253,6 +258,7 @@ const scenarios = {
     await inspect("devices");
 
     await createDevice("backend");
+    revoqctl("device", "label", "backend", "service=yes");
     await click("Issue a certificate");
     const backend = (await submit("Issue")).replace("mosquitto_pub", "mosquitto_sub").replace(/ -p \d+/, ` -p ${portOf(command)}`);
     assert.equal(shell(backend.replace(/ -t .*/, " -t 'kp1/+/dcx/+/json' -C 1")), '[{"temperature": 21}]');
@@ -283,6 +289,7 @@ const scenarios = {
     assert.match(subject, /CN=Zähler 7/);
     assert.match(issuer, /CN=field/);
     assert.equal(Math.round((Date.parse(validTo) - Date.now()) / 86_400_000), 10);
+    allowKaaTopics();
     startKaaClient(command, "client.crt", "client.key", "endpoint");
     await expectChart("21");
     await expectStatus("meter", "online");
@@ -305,6 +312,7 @@ const scenarios = {
   async fleet() {
     await editLabels();
     writeFileSync("plant.policy", "allow connect\nallow publish plant/+/${device}/#\n");
+    revoqctl("policy", "delete", "own-topics");
     revoqctl("policy", "apply", "plant", "plant.policy", "--all", "--wait");
     await click("pump");
     await click("Issue a certificate");

@@ -327,6 +327,7 @@ const scenarios = {
     await open("/");
     await steps.browseRetained(page, "a/#/b");
     assert.match(await text(".problem"), /not valid/);
+    revoqctl("setting set message_access allow");
     await steps.browseRetained(page);
     await steps.seeValue(page, "site/north/status", "secret of site/north/status");
     await select("status");
@@ -351,7 +352,7 @@ const scenarios = {
     for (const name of ["site", "Delete", "Delete 1 retained message"]) await steps.navigate(plain, steps.control(plain, name));
     assert.deepEqual(retainedTopics(), ["site/northern", "site/south/level"]);
 
-    revoqctl("setting set message_access withhold");
+    revoqctl("setting set message_access refuse");
     for (const address of ["/retained/topics?tenant=default", "/retained/delete?tenant=default&filter=%23", "/retained/message?tenant=default&topic=site/northern", "/retained"]) {
       const body = await (await open(address)).text();
       assert(body.includes("site/northern") && !body.includes("secret"), address);

@@ -516,7 +516,7 @@ const scenarios = {
     for (let n = 10; n <= 30; n++) revoqctl(`policy apply p${n} policy.txt`);
     await menu("Security", "Policies");
     await follow("More");
-    assert.deepEqual(await page.locator("h2").allInnerTexts(), ["p30", "Test a request"]);
+    assert.deepEqual(await page.locator("h2").allInnerTexts(), ["p29", "p30", "Test a request"]);
   },
 
   async policies() {
@@ -564,7 +564,14 @@ const scenarios = {
     assert.match(await text("#effect"), /affects 1 of 2/);
     revoqctl("setting set client_certificate optional");
     await follow("Detach from label kind=pump");
+    assert.match(await text("#effect"), /1 will lose the permission to connect/);
+    await menu("Security", "Policies");
+    await follow("Open every topic");
+    await follow("Preview");
     assert.match(await text("#anonymous"), /can use every topic/);
+    await apply();
+    await open("/policy?name=pumps");
+    await follow("Detach from label kind=pump");
     await apply();
     await pump.publishAsync("pumps/valve", "", { qos: 1 });
     await open("/policy?name=pumps");

@@ -28,8 +28,7 @@ const UNCONFIRMED_TIME: &str = "the time of the recovery is not confirmed";
 
 /// One replica with a secret, and one broker node.
 pub(crate) fn single_replica_plan() -> FleetConfig {
-    let replica_environment = vec![("REVOQ_CONTROL_SECRET", fleet::SECRET)];
-    FleetConfig { replica_environment, ..FleetConfig::sized(1, 1) }
+    FleetConfig::sized(1, 1)
 }
 
 fn persistent_connect(device: &DeviceWithCertificate) -> Result<Connect> {

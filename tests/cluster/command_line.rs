@@ -92,21 +92,15 @@ async fn a_repeated_revocation_waits_for_the_fence_and_a_hold_is_warned_about() 
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn policy_warnings_name_the_lines_of_the_file() -> Result<()> {
+async fn a_mistake_in_a_policy_is_refused_with_its_line_in_the_file() -> Result<()> {
     let lab = InProcessTestCluster::start(1, 0).await?;
     std::fs::write(
         lab.directory().join("acl"),
         "# Pumps\r\n\r\ndeny publish ‘secret/a’\r\nallow publish %c/#\r\n",
     )?;
     let done = lab.revoqctl(&["policy", "apply", "pumps", "acl", "--all"]).await?;
-    for expected in [
-        "line 3: ",
-        "`deny publish secret/a`",
-        "line 4: ",
-        "`allow publish ${client_id}/#`",
-        "`allow connect`",
-    ] {
-        ensure!(done.code == 0 && done.err.contains(expected), "{expected}: {done:?}");
+    for expected in ["acl: line 3", "`deny publish secret/a`", "`# literal`"] {
+        ensure!(done.code == 2 && done.err.contains(expected), "{expected}: {done:?}");
     }
     let done = lab.revoqctl(&["policy", "apply", "own-topics"]).await?;
     ensure!(done.code == 0 && !done.err.contains("Warning"), "{done:?}");

@@ -53,6 +53,7 @@ impl Site {
         let mut command = Command::new(program);
         command.args(arguments.split_whitespace()).current_dir(self.0.path());
         command.envs([("REVOQ_CONTEXT", "data/administrator.toml"), ("REVOQ_CONFIG", "contexts.toml")]);
+        command.env("REVOQ_CONTROL_SECRET", revoq_tests::fleet::SECRET);
         Ok(command)
     }
 

@@ -5,13 +5,12 @@ use anyhow::{Result, ensure};
 use revoq_broker::ListenerKind;
 use revoq_tests::InProcessTestCluster;
 use revoq_tests::process::{node, run_with};
-use tempfile::TempDir;
 
 const SCRIPT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/clients/console-day.js");
 
 /// Runs a scenario on a new cluster that has default settings, the default listener and no authority.
 async fn run(scenario: &str) -> Result<()> {
-    let lab = InProcessTestCluster::open_with_only(TempDir::new()?, 1, 1, "", Vec::new()).await?;
+    let lab = InProcessTestCluster::start_unchanged().await?;
     let link = lab.revoqctl_ok(&["console"]).await?;
     let port = lab.address(0, ListenerKind::Tls)?.port().to_string();
     let done =

@@ -11,7 +11,7 @@ const SCRIPT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/clients/console-devic
 /// Runs a scenario on a new cluster that has default settings, the default listener and no authority.
 async fn run(scenario: &str, replicas: usize, brokers: usize) -> Result<()> {
     let lab =
-        InProcessTestCluster::open_with_only(TempDir::new()?, replicas, brokers, "", Vec::new()).await?;
+        InProcessTestCluster::open_unchanged(TempDir::new()?, replicas, brokers, "", Vec::new()).await?;
     let revoqctl = lab.revoqctl_command(&[])?;
     let mut command = node()?;
     command.envs(revoqctl.as_std().get_envs().filter_map(|(name, value)| Some((name, value?))));

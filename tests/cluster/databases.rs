@@ -96,7 +96,8 @@ impl Postgres {
 
     /// Waits until the table has exactly these messages, at least once each.
     async fn expect(&self, numbers: Range<u32>) -> Result<()> {
-        let expected: BTreeSet<String> = numbers.map(|n| format!("sensors/{}|{n}\\000", n % 7)).collect();
+        let expected: BTreeSet<String> =
+            numbers.map(|n| format!("devices/sensor/{}|{n}\\000", n % 7)).collect();
         let rows = || async {
             let rows = self.query("SELECT topic, encode(payload, 'escape') FROM messages").await?;
             anyhow::Ok(rows.lines().map(str::to_owned).collect::<BTreeSet<_>>())
@@ -178,7 +179,7 @@ async fn prepare(fleet: &ProcessFleet, postgres: &Postgres) -> Result<()> {
 /// Each payload ends in NUL, which a text column would reject.
 async fn publish(client: &mut MqttTestClient, numbers: Range<u32>) -> Result<()> {
     for n in numbers {
-        client.publish(&format!("sensors/{}", n % 7), &format!("{n}\0")).await?;
+        client.publish(&format!("devices/sensor/{}", n % 7), &format!("{n}\0")).await?;
         client.expect_puback().await?;
     }
     Ok(())

@@ -69,8 +69,15 @@ async fn devices_are_registered_on_first_use() -> Result<()> {
     let mut lab = InProcessTestCluster::start(1, 2).await?;
     let factory = ExternalAuthority::root("Pump factory")?;
     let line = factory.intermediate("Line 7")?;
-    let options =
-        ["--registration", "on-first-use", "--device-name", "Pumpe ${cn}", "--label", "site=${dn.L}"];
+    let options = [
+        "--registration",
+        "on-first-use",
+        "--device-name",
+        "Pumpe ${cn}",
+        "--label",
+        "site=${dn.L}",
+        "--several-keys",
+    ];
     trust(&lab, "pumps", &factory, &options).await?;
 
     // A device's first certificate is presented to two broker nodes at once. Its second certificate is added

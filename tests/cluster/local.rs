@@ -114,11 +114,12 @@ async fn backup_and_restore_work_with_the_defaults() -> Result<()> {
     let local = RevoqLocalProcess::start(directory, &[])?;
     let cluster = local.ready().await?;
     cluster.create_authority(AUTHORITY).await?;
+    succeed(&cluster, "policy apply allow-all --wait").await?;
     let device = subscribe_offline(&cluster, "reader", "news").await?;
     let mut publisher = cluster.connect(0, &cluster.issue("publisher").await?, "publisher").await?;
     publisher.publish_acknowledged("news", "queued").await?;
     retain(&mut publisher, "state", "retained").await?;
-    succeed(&cluster, "cluster backup --messages revoq.backup").await?;
+    succeed(&cluster, "cluster backup revoq.backup").await?;
     local.stop().await?;
     expect_refusal(directory, &restore, "already holds a cluster").await?;
 

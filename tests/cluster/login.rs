@@ -238,16 +238,10 @@ async fn every_combination_of_settings_and_credentials_has_the_expected_outcome(
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn allowing_anonymous_clients_causes_a_warning() -> Result<()> {
     let fleet = ProcessFleet::start(FleetConfig::sized(1, 0)).await?;
-    let status = async || fleet.revoqctl_ok(&["cluster", "status"]).await;
-    ensure!(status().await?.contains("revoqctl policy apply own-topics"), "{}", status().await?);
-    fleet.revoqctl_ok(&["policy", "apply", "own-topics"]).await?;
-    ensure!(!status().await?.contains("warning"), "unexpected warning");
     let opened = fleet.revoqctl(&["setting", "set", "client_certificate", "optional"]).await?;
     ensure!(opened.err.contains("revoqctl setting set anonymous refuse"), "{opened:?}");
-    ensure!(status().await?.contains("clients without credentials are accepted"), "{}", status().await?);
     let closed = fleet.revoqctl(&["setting", "set", "anonymous", "refuse"]).await?;
     ensure!(closed.code == 0 && !closed.err.contains("Warning"), "{closed:?}");
-    ensure!(!status().await?.contains("warning"), "the warning remains");
     Ok(())
 }
 

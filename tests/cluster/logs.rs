@@ -70,6 +70,7 @@ async fn revoq_local_stops_cleanly() -> Result<()> {
         let local = RevoqLocalProcess::start(directory.path(), &["--replicas", replicas, "--brokers", "2"])?;
         let cluster = local.ready().await?;
         cluster.create_authority(AUTHORITY).await?;
+        cluster.open_tenant("default").await?;
         let _clients = start_traffic(&cluster).await?;
         check(&local.stop().await?)?;
     }

@@ -70,6 +70,7 @@ mod revocation;
 mod revoqctl;
 mod robustness;
 mod rotation;
+mod safe_defaults;
 mod secrets;
 mod selectors;
 mod serial_numbers;

@@ -56,8 +56,7 @@ async fn wait_for_no_followers(lab: &InProcessTestCluster) -> Result<()> {
 /// Creates another tenant with a device called `name`.
 async fn device_in_other_tenant(lab: &InProcessTestCluster, name: &str) -> Result<DeviceWithCertificate> {
     let tenant = || "acme".to_owned();
-    let mut tenants = v1::tenants_client::TenantsClient::new(lab.channel(0)?);
-    tenants.create(v1::CreateTenantRequest { name: tenant() }).await?;
+    lab.create_open_tenant("acme").await?;
     let request =
         v1::CreateAuthorityRequest { tenant: tenant(), name: "factory".into(), ..Default::default() };
     v1::authorities_client::AuthoritiesClient::new(lab.channel(0)?).create(request).await?;
@@ -244,13 +243,14 @@ async fn a_stream_ends_with_its_api_token_even_if_the_name_is_reused() -> Result
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn withhold_hides_retained_payloads_and_refuse_does_not() -> Result<()> {
+async fn withhold_hides_retained_payloads_and_allow_does_not() -> Result<()> {
     let lab = InProcessTestCluster::start(1, 1).await?;
     lab.set("sessions", "replicated").await?;
     let pump = lab.issue("pump").await?;
     publish(&lab, 0, &pump, &["-t", "state", "-q", "1", "-r", "-m", "secret"]).await?;
+    lab.set("message_access", "allow").await?;
     let table = lab.revoqctl_ok(&["retained", "list"]).await?;
-    ensure!(table.contains("secret"), "`refuse` hides the payload: {table}");
+    ensure!(table.contains("secret"), "`allow` hides the payload: {table}");
 
     lab.revoqctl_ok(&["setting", "set", "message_access", "withhold", "--wait"]).await?;
     let table = lab.revoqctl_ok(&["retained", "list"]).await?;

@@ -5,6 +5,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
+use revoq_tests::fleet::SECRET;
 use revoq_tests::hosts::proxies::reserve_port;
 use revoq_tests::process::{OutputFollower, ProcessOutput, binary, run, run_with};
 use revoq_tests::until;
@@ -17,7 +18,8 @@ async fn revoqctl(directory: &Path, arguments: &[&str]) -> Result<ProcessOutput>
     command
         .args(arguments)
         .current_dir(directory)
-        .env("REVOQ_CONTEXT", directory.join("data/administrator.toml"));
+        .env("REVOQ_CONTEXT", directory.join("data/administrator.toml"))
+        .env("REVOQ_CONTROL_SECRET", SECRET);
     run_with(command.env("REVOQ_CONFIG", directory.join("contexts.toml"))).await
 }
 
@@ -61,6 +63,7 @@ async fn a_server_certificate_from_files_is_reloaded_without_a_restart() -> Resu
     let tls = tls.port();
     let mut control = Command::new(binary("revoq-control")?);
     control.args(["--name", "control-1", "--data", "data", "--listen", &grpc]).current_dir(directory);
+    control.env("REVOQ_CONTROL_SECRET", SECRET);
     let _control = OutputFollower::start(&mut control)?;
     until("the replica responds", TIMEOUT, || async {
         Ok((revoqctl(directory, &["cluster", "status"]).await?.code == 0).then_some(()))
@@ -116,7 +119,9 @@ async fn configuration_errors_name_the_file_and_key() -> Result<()> {
     let data = directory.path().join("data").display().to_string();
     let arguments =
         ["--name", "x", "--data", &data, "--listen", "127.0.0.1:0", "--join-endpoints", "127.0.0.1:1"];
-    let done = run(binary("revoq-control")?, arguments).await?;
+    let done =
+        run_with(Command::new(binary("revoq-control")?).args(arguments).env("REVOQ_CONTROL_SECRET", SECRET))
+            .await?;
     ensure!(done.code == 2 && done.err.contains("join.token"), "{done:?}");
     Ok(())
 }

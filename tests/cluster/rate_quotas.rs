@@ -31,7 +31,7 @@ async fn start() -> Result<(ProcessFleet, DeviceWithCertificate)> {
     .await?;
     fleet.wait_feature("format-7").await?;
     fleet.wait_linked().await?;
-    revoqctl(&fleet, "tenant create acme").await?;
+    fleet.create_open_tenant("acme").await?;
     revoqctl(&fleet, "authority create factory --tenant acme").await?;
     let device = fleet.issue_in("acme", "factory", "pump").await?;
     // The fence also tells that every node knows the authority.

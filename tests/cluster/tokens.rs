@@ -111,7 +111,7 @@ async fn an_invalid_token_is_refused_with_a_remedy() -> Result<()> {
 async fn a_token_cannot_equal_a_token_or_username_of_any_tenant() -> Result<()> {
     let lab = InProcessTestCluster::start(1, 1).await?;
     lab.set("client_certificate", "off").await?;
-    lab.revoqctl_ok(&["tenant", "create", "acme"]).await?;
+    lab.create_open_tenant("acme").await?;
     let refused = |done: ProcessOutput, why: &str| {
         ensure!(done.code != 0 && done.err.contains(why), "{why:?} was expected: {done:?}");
         Ok(())

@@ -24,7 +24,7 @@ async fn cluster() -> Result<InProcessTestCluster> {
     let free = "127.0.0.1:0".parse()?;
     let bound = KINDS.map(|kind| Listener { tenant: tenant.clone(), ..Listener::new(kind, free) });
     let lab = InProcessTestCluster::open_with_listeners(TempDir::new()?, 1, 1, "", bound.into()).await?;
-    lab.revoqctl_ok(&["tenant", "create", "acme"]).await?;
+    lab.create_open_tenant("acme").await?;
     let file = lab.directory().join("passwords").display().to_string();
     for (tenant, usernames) in [("acme", &USERNAMES[..]), ("default", &["pump"])] {
         let lines: Vec<_> = usernames.iter().map(|username| format!("{username}:{tenant}-1\n")).collect();

@@ -9,6 +9,7 @@ use std::time::Duration;
 use anyhow::{Context, Result};
 use async_recursion::async_recursion as boxed;
 use revoq_broker::ListenerKind;
+use revoq_credentials::policy::built_in;
 use revoq_mqtt::{Connect, Version};
 use revoq_proto::client::{Identity, Options as ClientOptions, Tls, endpoint};
 use revoq_proto::context::Bundle;
@@ -330,6 +331,41 @@ impl ClusterAccess {
         Ok(())
     }
 
+    /// Replaces the initial policies of a tenant by `allow-all`, which yields to the first policy of a test.
+    ///
+    /// A release before 0.8.0 gives a tenant no policies, and leaves it open.
+    #[boxed]
+    pub async fn open_tenant(&self, tenant: &str) -> Result<()> {
+        let mut client = v1::policies_client::PoliciesClient::new(self.channel(0)?);
+        let initial =
+            client.list(v1::ListPoliciesRequest { tenant: tenant.into() }).await?.into_inner().policies;
+        if initial.is_empty() {
+            return Ok(());
+        }
+        let text = built_in::allow_all().to_string();
+        let policy = Some(v1::Policy { tenant: tenant.into(), name: built_in::ALLOW_ALL.into(), text });
+        let clients = Some((&revoq_credentials::Attachment::Tenant).into());
+        let mut changed = client.apply(v1::ApplyPolicyRequest { policy, clients, beside: None }).await?;
+        for name in [built_in::OWN_TOPICS, built_in::SERVICES] {
+            changed = client.delete(v1::PolicyName { tenant: tenant.into(), name: name.into() }).await?;
+        }
+        self.fence(0, changed.into_inner().revision).await.map(drop)
+    }
+
+    /// Creates a tenant in which every client may use every topic.
+    #[boxed]
+    pub async fn create_open_tenant(&self, tenant: &str) -> Result<()> {
+        self.revoqctl_ok(&["tenant", "create", tenant]).await?;
+        self.open_tenant(tenant).await
+    }
+
+    /// Opens the tenant `default`, and accepts anonymous clients wherever certificates are optional.
+    #[boxed]
+    pub(crate) async fn relax_defaults(&self) -> Result<()> {
+        self.open_tenant(TENANT).await?;
+        self.set("anonymous", "allow").await.map(drop)
+    }
+
     /// Applies a policy to `clients` and waits for its fence.
     #[boxed]
     pub async fn apply_policy(
@@ -504,6 +540,10 @@ impl ClusterAccess {
         let mut command = Command::new(binary("revoqctl")?);
         command.args(arguments).env("REVOQ_CONTEXT", &self.bundle_path);
         command.env("REVOQ_CONFIG", self.directory().join("contexts.toml")).current_dir(self.directory());
+        // As in a replica's container, where it decrypts the key in the data directory.
+        if arguments.windows(2).any(|pair| pair[0] == "--context" && self.directory.join(pair[1]).is_dir()) {
+            command.env("REVOQ_CONTROL_SECRET", crate::fleet::SECRET);
+        }
         Ok(command)
     }
 

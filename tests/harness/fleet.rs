@@ -9,6 +9,7 @@ use anyhow::{Context, Result, ensure};
 use async_recursion::async_recursion as boxed;
 use futures_util::future::join_all;
 use revoq_broker::ListenerKind;
+use revoq_proto::secret::Secret;
 use revoq_proto::v1;
 use tempfile::TempDir;
 use tokio::time::timeout;
@@ -33,8 +34,10 @@ const TOKEN_TTL_MS: u64 = 24 * 60 * 60 * 1_000;
 /// The size of a small disk: enough for the log files that RocksDB preallocates in both stores.
 const DISK_BYTES: u64 = 384 * 1024 * 1024;
 
-/// The shared secret of statically configured replicas.
+/// The shared secret of the replicas.
 pub const SECRET: &str = "of replicas in tests, which need not be random";
+/// Lets a replica with a new secret decrypt its keys, without accepting the old secret from anyone.
+pub const FOR_THE_DISK: (&str, &str) = ("REVOQ_CONTROL_RESTORE_SECRET", SECRET);
 /// The secret with which broker nodes join those replicas.
 pub const BROKER_SECRET: &str = "of broker nodes in tests, which need not be random";
 
@@ -69,6 +72,8 @@ pub struct FleetConfig {
     /// Whether brokers get `transient_reason_codes`, so that a test sees why a client was turned away. True by
     /// default, unlike in the product.
     pub has_transient_reason_codes: bool,
+    /// Whether the tenant `default` and the setting `anonymous` stay as restrictive as in the product.
+    pub has_safe_defaults: bool,
 }
 
 impl Default for FleetConfig {
@@ -89,6 +94,7 @@ impl Default for FleetConfig {
             has_relays: false,
             is_on_loopback: false,
             has_transient_reason_codes: true,
+            has_safe_defaults: false,
         }
     }
 }
@@ -217,6 +223,11 @@ impl ProcessFleet {
         let serves = || async { Ok(self.status(0).await.ok().filter(|status| status.leader != 0)) };
         until("the first replica is the leader", START_TIMEOUT, serves).await?;
         self.create_authority(AUTHORITY).await?;
+        if !config.has_safe_defaults
+            && config.binaries.iter().all(|(host, _)| *host != TestClusterHost::Replica(0))
+        {
+            self.relax_defaults().await?;
+        }
         if config.binaries.is_empty() {
             // An older binary may not know the setting.
             self.set_sessions().await?;
@@ -522,7 +533,6 @@ fn configure_static_peers(replicas: &mut [ReplicaProcess]) {
     let all = replicas.iter().enumerate().map(address).collect::<Vec<_>>().join(",");
     for replica in replicas {
         replica.daemon.add_variable("REVOQ_CONTROL_REPLICAS", &all);
-        replica.daemon.add_variable("REVOQ_CONTROL_SECRET", SECRET);
         replica.daemon.add_variable("REVOQ_CONTROL_BROKER_SECRET", BROKER_SECRET);
     }
 }
@@ -552,6 +562,7 @@ impl ReplicaProcess {
         daemon.add_flag("--listen", grpc.listen.to_string());
         daemon.add_flag("--advertise", grpc.reached.to_string());
         daemon.add_flag("--http-listen", http.listen.to_string());
+        daemon.add_variable("REVOQ_CONTROL_SECRET", SECRET);
         config.replica_environment.iter().for_each(|(name, value)| daemon.add_variable(name, value));
         Ok(ReplicaProcess { daemon, grpc, http, data })
     }
@@ -588,7 +599,7 @@ impl BrokerProcess {
             daemon.add_flag("--mesh-listen", mesh.listen.to_string());
             daemon.add_flag("--advertise", mesh.reached.to_string());
         }
-        // Cover both multi-threaded and single-threaded scheduling, regardless of the CPU count.
+        // Cover both one and several workers, regardless of the CPU count.
         daemon.add_flag("--worker-threads", if n.is_multiple_of(2) { "2" } else { "1" });
         let mut other_listeners = Vec::new();
         for kind in config.other_listeners.iter().copied() {
@@ -629,7 +640,8 @@ async fn wait_for_bootstrap(
         Ok(replicas[0].data.join("node.toml").is_file().then_some(()))
     })
     .await?;
-    let mut bundle = revoq_proto::context::Bundle::parse(&std::fs::read_to_string(first)?)?;
+    let secret = Secret::parse(SECRET).ok();
+    let mut bundle = revoq_proto::context::Bundle::open(&std::fs::read_to_string(first)?, secret.as_slice())?;
     bundle.endpoints = replicas.iter().map(|replica| replica.grpc.reached.to_string()).collect();
     let path = directory.join("administrator.toml");
     std::fs::write(&path, bundle.to_toml())?;

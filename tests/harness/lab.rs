@@ -28,7 +28,7 @@ timings = { heartbeat = '500ms', election_min = '1s', election_max = '2s' }
 /// The reason code shows a test why a client was turned away.
 const BROKER_CONFIG: &str = "transient_reason_codes = true";
 
-/// A cluster with one authority, `factory`, in the tenant `default`. Dereferences to [`ClusterAccess`].
+/// A cluster with one authority, `factory`, in the open tenant `default`. Dereferences to [`ClusterAccess`].
 pub struct InProcessTestCluster {
     /// The replicas and brokers.
     pub cluster: Cluster,
@@ -54,6 +54,12 @@ impl InProcessTestCluster {
         lab.set_sessions().await?;
         lab.wait_for_voters(replicas).await?;
         Ok(lab)
+    }
+
+    /// Starts one replica and one broker with the product's policies and settings, and without an authority.
+    #[boxed]
+    pub async fn start_unchanged() -> Result<InProcessTestCluster> {
+        InProcessTestCluster::open_unchanged(TempDir::new()?, 1, 1, "", Vec::new()).await
     }
 
     /// Waits until every replica votes in the message log, so that a test can stop any one of them.
@@ -113,6 +119,24 @@ impl InProcessTestCluster {
     /// Like [`Self::open_with_control`], but the brokers have only MQTT over TLS and `listeners`.
     #[boxed]
     pub async fn open_with_only(
+        directory: TempDir,
+        replicas: usize,
+        brokers: usize,
+        lines: &str,
+        listeners: Vec<Listener>,
+    ) -> Result<InProcessTestCluster> {
+        let is_new = !directory.path().join("data").exists();
+        let lab =
+            InProcessTestCluster::open_unchanged(directory, replicas, brokers, lines, listeners).await?;
+        if is_new && !lab.cluster.awaits_replay() {
+            lab.relax_defaults().await?;
+        }
+        Ok(lab)
+    }
+
+    /// Like [`Self::open_with_only`], but a new cluster keeps the product's policies and settings.
+    #[boxed]
+    pub async fn open_unchanged(
         directory: TempDir,
         replicas: usize,
         brokers: usize,

@@ -326,9 +326,9 @@ class Chart(unittest.TestCase):
         ports = render(values)["Service/revoq-broker"]["spec"]["ports"]
         self.assertIn({"name": "est", "port": 443, "targetPort": "est", "protocol": "TCP"}, ports)
 
-    def test_backups_include_messages_on_request(self) -> None:
-        self.assertNotIn("--messages", container(pods({})["backup"])["command"])
-        self.assertIn("--messages", container(pods({"backup": {**BACKUP, "messages": True}})["backup"])["command"])
+    def test_backups_omit_messages_only_on_request(self) -> None:
+        self.assertNotIn("--no-messages", container(pods({})["backup"])["command"])
+        self.assertIn("--no-messages", container(pods({"backup": {**BACKUP, "messages": False}})["backup"])["command"])
 
     def test_there_is_no_archive_by_default(self) -> None:
         found = pods({"archive": {}})

@@ -17,6 +17,7 @@ use revoq_proto::v1::credentials_client::CredentialsClient;
 use revoq_proto::v1::devices_client::DevicesClient;
 use revoq_proto::v1::jwts_client::JwtsClient;
 use revoq_proto::v1::passwords_client::PasswordsClient;
+use revoq_proto::v1::policies_client::PoliciesClient;
 use revoq_proto::v1::selector::Selector;
 use revoq_proto::v1::settings_client::SettingsClient;
 use revoq_proto::v1::tenants_client::TenantsClient;
@@ -87,8 +88,16 @@ impl ControlPlane {
         }
     }
 
+    /// Creates a tenant in which every client may use every topic.
     pub(crate) async fn create_tenant(&self, name: &str) -> Result<()> {
-        call!(self.change, TenantsClient::create, v1::CreateTenantRequest { name: name.to_owned() }).map(drop)
+        call!(self.change, TenantsClient::create, v1::CreateTenantRequest { name: name.to_owned() })?;
+        let initial =
+            call!(self.read, PoliciesClient::list, v1::ListPoliciesRequest { tenant: name.to_owned() })?;
+        // Before release 0.8.0, a new tenant had no policy and was open.
+        if !initial.policies.is_empty() {
+            call!(self.change, PoliciesClient::apply, crate::servers::admin::allow_all(name))?;
+        }
+        Ok(())
     }
 
     pub(crate) async fn create_authority(&self, request: v1::CreateAuthorityRequest) -> Result<()> {

@@ -2,6 +2,9 @@
 
 use anyhow::{Context, Result};
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
+use revoq_credentials::Attachment;
+use revoq_credentials::policy::built_in;
+use revoq_proto::convert::policies::to_policy;
 use revoq_proto::v1;
 use revoq_proto::v1::credentials_client::CredentialsClient;
 use revoq_proto::v1::selector::Selector;
@@ -20,6 +23,25 @@ const ISSUES_IN_FLIGHT: usize = 64;
 pub(crate) async fn set(channel: &Channel, key: &str, value: &str) -> Result<u64> {
     let request = v1::SetSettingRequest { key: key.into(), value: value.into(), before: None };
     Ok(v1::settings_client::SettingsClient::new(channel.clone()).set(request).await?.into_inner().revision)
+}
+
+/// Lets every client of a new tenant use every topic. Before release 0.8.0, a tenant had no policy and was open.
+pub(crate) async fn open_tenant(channel: &Channel, tenant: &str) -> Result<()> {
+    let mut client = v1::policies_client::PoliciesClient::new(channel.clone());
+    let initial = client.list(v1::ListPoliciesRequest { tenant: tenant.into() }).await?.into_inner().policies;
+    if !initial.is_empty() {
+        client.apply(allow_all(tenant)).await?;
+    }
+    for policy in initial.into_iter().filter_map(|listed| listed.policy) {
+        client.delete(v1::PolicyName { tenant: policy.tenant, name: policy.name }).await?;
+    }
+    Ok(())
+}
+
+/// The request that attaches `allow-all` to all clients.
+pub(crate) fn allow_all(tenant: &str) -> v1::ApplyPolicyRequest {
+    let policy = Some(to_policy(&tenant.parse().expect("a tenant name"), &built_in::allow_all()));
+    v1::ApplyPolicyRequest { policy, clients: Some((&Attachment::Tenant).into()), beside: None }
 }
 
 pub(crate) async fn create_authority(channel: &Channel, name: &str) -> Result<()> {

@@ -35,7 +35,9 @@ use crate::system::usage::ResourceUsage;
 pub(crate) use certificates::BenchAuthority;
 pub(crate) use nats::NatsCluster;
 pub(crate) use rabbitmq::RabbitMqCluster;
-pub(crate) use release::{ClusterOptions, ClusterSize, ReleaseCluster, broker_binary, count_lapsed_leases};
+pub(crate) use release::{
+    ClusterOptions, ClusterSize, ReleaseCluster, broker_binary, count_lapsed_leases, secret,
+};
 pub(crate) use revoq::LOGIN;
 pub(crate) use roles::{ByRole, ProcessRoles};
 pub(crate) use work::WorkCounts;

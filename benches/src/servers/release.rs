@@ -11,6 +11,7 @@ use futures_util::future::try_join_all;
 use revoq_credentials::pem;
 use revoq_proto::client::{Options, Tls, endpoint};
 use revoq_proto::context::Bundle;
+use revoq_proto::secret::Secret;
 use revoq_proto::v1;
 use rustix::process::Signal;
 use tempfile::TempDir;
@@ -21,13 +22,15 @@ use super::revoq::{DEVICE, credentials};
 use super::{POLL_INTERVAL, ProcessRoles, ServerKind, ServerProcess, Transport, first_line, free_addresses};
 use crate::load::{LoadProcess, ServerTarget};
 use crate::report::statistics::LatencySummary;
-use crate::servers::admin::{AUTHORITY, TENANT, create_authority, join_token};
+use crate::servers::admin::{AUTHORITY, TENANT, create_authority, join_token, open_tenant};
 use crate::system::clock::{now_ns, within};
 use crate::system::cpu_quota::CpuQuota;
 use crate::system::http::{metric, until_metric, until_ready, until_ready_within};
 use crate::system::process::{signal, terminate};
 use crate::system::usage::ResourceUsage;
 
+/// The replicas listen only on loopback.
+const SECRET: &str = "of replicas in benchmarks, which need not be random";
 const BUNDLE: &str = "replica-1/administrator.toml";
 const START_TIMEOUT: Duration = Duration::from_secs(120);
 /// A replica that joins a filled cluster receives the whole state.
@@ -79,6 +82,11 @@ pub(crate) struct ReleaseCluster {
     quotas: Vec<CpuQuota>,
 }
 
+/// The replicas' secret, which encrypts their keys and their archive.
+pub(crate) fn secret() -> Secret {
+    Secret::parse(SECRET).expect("it is long enough")
+}
+
 struct NodeLaunch {
     command: Command,
     http: SocketAddr,
@@ -119,12 +127,13 @@ impl ReleaseCluster {
         let spawn = |n, join: &[(&str, String)]| {
             let log = options.logs.map(|logs| logs.join(format!("{}.log", replica_name(n))));
             let mut command = server_command(&broker.with_file_name("revoq-control"), log.as_deref())?;
+            command.env("REVOQ_CONTROL_SECRET", SECRET);
             command.envs([options.replica_environment, join].concat());
             ReleaseReplica::spawn(command, &data, &replica_name(n), log)
         };
         let mut replicas = (0..existing.max(1)).map(|n| spawn(n, &[])).collect::<Result<Vec<_>>>()?;
         try_join_all(replicas.iter_mut().map(|replica| replica.until_ready(timeout))).await?;
-        let mut bundle = Bundle::parse(&std::fs::read_to_string(data.join(BUNDLE))?)?;
+        let mut bundle = Bundle::open(&std::fs::read_to_string(data.join(BUNDLE))?, &[secret()])?;
         let channel = replicas[0].endpoint(&bundle)?.connect().await?;
         for n in replicas.len()..count {
             let token = ("REVOQ_CONTROL_JOIN_TOKEN", join_token(&channel, v1::NodeKind::Replica).await?);
@@ -133,6 +142,7 @@ impl ReleaseCluster {
         }
         if existing == 0 {
             create_authority(&channel, AUTHORITY).await?;
+            open_tenant(&channel, TENANT).await?;
         }
         let root = pem::decode_all("authority", pem::CERTIFICATE, &bundle.authority)?.pop();
         let root = root.context("the bundle has no authority")?;
@@ -264,10 +274,6 @@ impl ReleaseCluster {
     pub(crate) fn limit_nodes(&mut self, cores: f64) -> Result<()> {
         self.quotas = self.nodes.iter().map(|node| CpuQuota::apply(node.id, cores)).collect::<Result<_>>()?;
         Ok(())
-    }
-
-    pub(crate) fn bundle_path(&self) -> PathBuf {
-        self.data.join(BUNDLE)
     }
 
     pub(crate) fn replica_data(&self, n: usize) -> PathBuf {

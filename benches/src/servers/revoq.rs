@@ -28,6 +28,7 @@ pub(super) async fn apply_policy(channel: &Channel) -> Result<()> {
 
 /// Allows plain TCP clients, issues a certificate for TLS clients, and sets a password for its device.
 pub(super) async fn credentials(channel: Channel, root: Vec<u8>) -> Result<ClientTlsCredentials> {
+    set(&channel, "anonymous", "allow").await?;
     set(&channel, "client_certificate", "optional").await?;
     let leaf = issue_certificate(channel.clone(), AUTHORITY, DEVICE.into()).await?.leaf;
     let (username, password) = LOGIN;

@@ -15,8 +15,6 @@ use crate::view::{LAST_USED_NOTE, Timestamp, printable};
 use crate::{contexts, parse};
 
 const TENANT_VARIABLE: &str = "REVOQ_TENANT";
-const SECRET_VARIABLE: &str = "REVOQ_CONTROL_SECRET";
-const SECRET_FILE_VARIABLE: &str = "REVOQ_CONTROL_SECRET_FILE";
 
 /// Options that every command accepts.
 #[derive(Clone, Debug, Args)]
@@ -100,10 +98,7 @@ impl<'a> CommandContext<'a> {
     pub(crate) fn accept_replicas_secret(&mut self) -> Result<(), Error> {
         let is_wanted = self.global.context.is_none() && !self.global.endpoint.is_empty();
         if is_wanted {
-            let given = std::env::var_os(SECRET_VARIABLE).map(|text| Secret::parse(&text.to_string_lossy()));
-            let given =
-                given.transpose().map_err(|problem| Error::Usage(format!("{SECRET_VARIABLE}: {problem}")))?;
-            self.secret = secret_or_file(given)?;
+            self.secret = crate::replica_secret::from_environment()?;
         }
         Ok(())
     }
@@ -185,19 +180,6 @@ impl<'a> CommandContext<'a> {
         }
         Ok(ControlPlaneClient::new(bundle, self.global.timeout)?.limited_to(self.scope.clone()))
     }
-}
-
-/// Returns the replicas' secret that was `given`, or else the one in the file that `REVOQ_CONTROL_SECRET_FILE` names.
-pub(crate) fn secret_or_file(given: Option<Secret>) -> Result<Option<Secret>, Error> {
-    let Some(path) = std::env::var_os(SECRET_FILE_VARIABLE).filter(|path| !path.is_empty()) else {
-        return Ok(given);
-    };
-    let failed = |problem: String| Error::Usage(format!("{SECRET_FILE_VARIABLE}: {problem}"));
-    if given.is_some() {
-        return Err(failed(format!("--secret or {SECRET_VARIABLE} is also set; give only one")));
-    }
-    let text = revoq_proto::input::read_text(path.as_ref()).map_err(|error| failed(error.to_string()))?;
-    Secret::parse(&text).map(Some).map_err(failed)
 }
 
 fn tenant_from_environment() -> Result<Option<TenantName>, Error> {

@@ -6,6 +6,8 @@ use std::path::{Path, PathBuf};
 
 use revoq_proto::context::Bundle;
 use revoq_proto::input;
+use revoq_proto::key_file::{self, SecretSource};
+use revoq_proto::secret::Secret;
 use serde::{Deserialize, Serialize};
 
 use crate::error::Error;
@@ -125,7 +127,8 @@ pub fn read_bundle(path: &Path) -> Result<Bundle, Error> {
         return read_data_directory(path);
     }
     let text = files::read_text(path)?;
-    Bundle::parse(&text).map_err(|error| invalid_bundle(path.display().to_string(), &error))
+    let secrets = replica_secrets(path.parent().unwrap_or(path));
+    Bundle::open(&text, &secrets).map_err(|error| invalid_bundle(path.display().to_string(), &error))
 }
 
 /// The fields of a replica's `node.toml` that a bundle needs.
@@ -135,7 +138,7 @@ struct ReplicaNodeFile {
     address: String,
 }
 
-/// Builds a bundle from the replica's own identity. Anyone who can read the replica's data directory already
+/// Builds a bundle from the replica's own identity. Anyone who can read that directory and the secret already
 /// has full access.
 fn read_data_directory(directory: &Path) -> Result<Bundle, Error> {
     let read = |name: &str| files::read_text(&directory.join(name));
@@ -157,11 +160,18 @@ fn read_data_directory(directory: &Path) -> Result<Bundle, Error> {
         endpoints: vec![member.address],
         authority: read("authority.pem")?,
         certificate: read("certificate.pem")?,
-        key: read("key.pem")?,
+        key: key_file::decrypt(&read("key.pem")?, &replica_secrets(directory))
+            .map_err(|error| invalid_bundle(directory.display().to_string(), &error))?,
     };
     bundle.check().map_err(|error| invalid_bundle(directory.display().to_string(), &error))?;
     // This context must work after the cluster authority has expired.
     Ok(Bundle { authority: bundle.identity().trusting_issuer().authority_pem, ..bundle })
+}
+
+/// The secrets that may decrypt the keys in a data directory. An invalid one counts as missing.
+fn replica_secrets(directory: &Path) -> Vec<Secret> {
+    let given = crate::replica_secret::from_environment().ok().flatten();
+    given.into_iter().chain(SecretSource::secrets_of(directory)).collect()
 }
 
 fn checked(name: String, bundle: Bundle) -> Result<(String, Bundle), Error> {
@@ -170,13 +180,14 @@ fn checked(name: String, bundle: Bundle) -> Result<(String, Bundle), Error> {
 }
 
 fn invalid_bundle(place: String, error: &revoq_proto::Error) -> Error {
-    Error::Context {
-        place,
-        reason: error.to_string(),
-        remedy: "use the bundle that `revoq-control` writes at its first start (administrator.toml), or one \
-                 from `revoqctl administrator issue`"
-            .to_owned(),
-    }
+    let remedy = match error {
+        revoq_proto::Error::EncryptedKey => "set REVOQ_CONTROL_SECRET or REVOQ_CONTROL_SECRET_FILE",
+        _ => {
+            "use the bundle that `revoq-control` writes at its first start (administrator.toml), or one from \
+             `revoqctl administrator issue`"
+        }
+    };
+    Error::Context { place, reason: error.to_string(), remedy: remedy.to_owned() }
 }
 
 fn no_current_context() -> Error {

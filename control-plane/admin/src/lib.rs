@@ -23,6 +23,7 @@ pub mod output;
 pub mod parse;
 pub mod password_list;
 pub mod progress;
+mod replica_secret;
 pub mod scram;
 pub mod source_status;
 mod yaml;

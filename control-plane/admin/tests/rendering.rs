@@ -286,13 +286,11 @@ fn policies(output: &mut RenderedOutput) {
     ];
     output.list("statements", statements.clone().map(PolicyStatement::from).to_vec());
     let [_, by, ..] = statements;
-    for (title, allowed, by, is_open) in
-        [("yes", true, Some(by), false), ("no", false, None, false), ("yes to everything", true, None, true)]
-    {
+    for (title, allowed, by) in [("yes", true, Some(by)), ("no", false, None)] {
         let test = PolicyTestResult::from(v1::TestPolicyResponse {
             allowed,
             by,
-            is_open,
+            is_open: false,
             revision: 17,
             is_filtered: false,
         });

@@ -10,7 +10,6 @@
 //! `.proto` files, and [`view`] has their forms for JSON and text.
 
 mod backend;
-pub mod built_in_policies;
 mod caller;
 mod device_queries;
 mod error;

@@ -60,7 +60,7 @@ pub enum PolicyChange {
 pub enum PolicyEffect {
     /// The client loses the permission to connect.
     LockedOut,
-    /// No policy remains in force, so the client may use every topic.
+    /// The client gains every topic that no statement denies.
     Unrestricted,
     /// The client gains the permission to connect.
     Admitted,

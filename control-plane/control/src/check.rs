@@ -17,11 +17,13 @@ pub(crate) fn all(config: &ExtendedConfig) -> Result<(), Error> {
         files.read()?;
     }
     let data = DataDirectory::inspect(&config.data)?;
+    data.set_secrets(config.secret.clone(), config.backup_secrets());
     if data.is_removed() {
         return if config.can_join() { Ok(()) } else { Err(Error::Removed) };
     }
     let Some(stored) = data.member()? else {
         join_token(config, &data)?;
+        config.check_new_cluster()?;
         let source = restore::source(config).filter(|_| config.join.is_none());
         return source.map_or(Ok(()), |source| source.check_readable());
     };

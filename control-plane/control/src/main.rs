@@ -75,6 +75,7 @@ async fn serve(args: &ExtendedArgs) -> Result<()> {
         return Ok(writeln!(std::io::stdout(), "{}", verified.context("the verification was interrupted")?)?);
     }
     let config = ExtendedConfig::load(args)?;
+    config.require_secret()?;
     if args.check {
         Replica::check(&config)?;
         return Ok(writeln!(std::io::stdout(), "the configuration is valid")?);

@@ -101,6 +101,7 @@ impl Replica {
             }
             data.clear()?;
         }
+        data.set_secrets(config.secret.clone(), config.backup_secrets());
         let (listener, address) = bind(&config, &data).await?;
         let clock = Clock::system();
         let mut startup = begin(&config, &data, &listener, address, &clock).await?;
@@ -215,10 +216,11 @@ impl Replica {
 
     async fn finish_startup(
         &self,
-        config: &Config,
+        config: &ExtendedConfig,
         startup: &mut StartupState,
         is_forced_recovery: bool,
     ) -> Result<(), Error> {
+        self.data.resume_encryption(config.secret_source.as_ref())?;
         if let Some(initialize) = startup.initialize.take() {
             return self.bootstrap_cluster(&startup.member, initialize, config).await;
         }
@@ -264,8 +266,7 @@ impl Replica {
             cluster = member.cluster,
             administrator = %self.data.administrator().display(),
             root_key = %self.data.root_key().display(),
-            "cluster bootstrapped: keep the administrator's bundle, and move the root key to a safe place \
-             off this machine"
+            "cluster bootstrapped: keep a copy of the administrator's bundle and of the root key"
         );
         Ok(())
     }
@@ -548,6 +549,7 @@ async fn begin(
     let advertised = address.clone();
     let member = |node, cluster| ReplicaMetadata { cluster, node, name, listen, address: advertised };
     check::join_token(config, data)?;
+    config.check_new_cluster()?;
     match &config.join {
         Some(join) => {
             let member = join::join(join, data, JoiningReplica::new(&config.name, &address)?, member).await?;

@@ -175,6 +175,9 @@ pub enum Change {
     /// A CA certificate became known that completes the paths of registered certificates.
     #[n(310)]
     Intermediate(#[n(0)] KnownIntermediate),
+    /// The upgrade to 0.8.0 has attached `allow-all` where it is needed, so a tenant without policies gives no rights.
+    #[n(800)]
+    DenialByDefault,
 }
 
 /// A change of labels.

@@ -142,7 +142,8 @@ features! {
     /// Everything that release 0.7.0 adds to the replicated data, such as the quotas of plans.
     Format7 = "format-7",
     // Release 0.8.0
-    /// Everything that release 0.8.0 adds to the replicated data: the message log ends large sessions in steps.
+    /// Everything that release 0.8.0 adds to the replicated data, such as `allow everything-else`. A tenant without
+    /// policies gives no rights, and the message log ends large sessions in steps.
     Format8 = "format-8",
 }
 

@@ -11,6 +11,8 @@
 //! |---|---|---|
 //! | `rp` | | progress of the migration to format 3 |
 //! | `r4` | | progress of the migration to format 4 |
+//! | `r8` | | progress of the adoption of the defaults of 0.8.0 |
+//! | `kd` | kind, tenant, name | [`KeptDefault`](crate::format::KeptDefault) |
 //! | `fe` | feature | the revision since which the feature is in use |
 //! | `nu` | | [`ClusterRowCounts`](crate::counts::ClusterRowCounts) of the cluster |
 
@@ -88,3 +90,9 @@ pub(crate) fn format_4() -> Vec<u8> {
 pub(crate) fn repair() -> Vec<u8> {
     table(*b"rp")
 }
+
+pub(crate) fn defaults() -> Vec<u8> {
+    table(*b"r8")
+}
+
+pub(crate) const KEPT_DEFAULTS: [u8; 2] = *b"kd";

@@ -37,6 +37,8 @@ pub(crate) struct CommandTransaction<'a> {
     pub(crate) grown_tenant: Option<TenantName>,
     /// The change that the current batch is part of.
     pub(crate) part_of: Option<u64>,
+    /// Whether the command is part of a run of `revoqctl apply`, which states every change itself.
+    pub(crate) is_declared: bool,
     /// Each registration in a batch may relate the same CA certificates again.
     pub(crate) signatures: SignatureCache,
 }
@@ -90,8 +92,17 @@ impl<'a> CommandTransaction<'a> {
             consequences: Vec::new(),
             grown_tenant: None,
             part_of: None,
+            is_declared: false,
             signatures: SignatureCache::default(),
         }
+    }
+
+    /// Records that an operator has chosen the value that a kept default stood for.
+    pub(crate) fn choose(&mut self, default: &format::KeptDefault) -> Result<(), ReadError> {
+        if self.exists(&default.key())? {
+            self.delete(default.key());
+        }
+        Ok(())
     }
 
     /// Adds an audit entry about `subject`, and returns it so that the caller can set its other fields.

@@ -267,7 +267,7 @@ backup:
   # How many full backups are kept.
   keep: 7
   # Includes persistent sessions, queued messages and retained messages in full backups.
-  messages: false
+  messages: true
 
 # The pods of the Jobs, the CronJobs and `helm test`.
 jobs:

@@ -9,7 +9,9 @@ use anyhow::{Context, Result, bail, ensure};
 use async_recursion::async_recursion as boxed;
 use revoq_broker::{Broker, Listener};
 use revoq_control::{ExtendedConfig, NodeKind, Replica, Verification};
+use revoq_proto::context::Bundle;
 use revoq_proto::durable;
+use revoq_proto::key_file::SecretSource;
 use revoq_proto::secret::Secret;
 
 use crate::config::ConfigFiles;
@@ -190,14 +192,15 @@ impl Cluster {
         let sources = [self.replica_folder(0).join(BUNDLE), path.clone()];
         let Some(first) = sources.iter().find(|source| source.exists()) else { return Ok(()) };
         let text = std::fs::read_to_string(first).with_context(|| format!("reading {}", first.display()))?;
-        let mut bundle: toml::Table = text.parse().with_context(|| format!("reading {}", first.display()))?;
+        let mut bundle = Bundle::open(&text, std::slice::from_ref(&self.secret))
+            .with_context(|| format!("reading {}", first.display()))?;
         let endpoints = (0..self.options.replicas).map(|n| {
             let advertised = self.replica_config(n)?.base.advertise;
-            Ok(advertised.unwrap_or_else(|| self.layout.replicas[n].grpc.to_string()).into())
+            Ok(advertised.unwrap_or_else(|| self.layout.replicas[n].grpc.to_string()))
         });
-        bundle.insert("endpoints".to_owned(), toml::Value::Array(endpoints.collect::<Result<_>>()?));
+        bundle.endpoints = endpoints.collect::<Result<_>>()?;
         // The bundle contains a private key.
-        durable::write(&path, toml::to_string(&bundle)?.as_bytes(), 0o600)
+        durable::write(&path, bundle.to_toml().as_bytes(), 0o600)
             .with_context(|| format!("writing {}", path.display()))
     }
 
@@ -389,7 +392,11 @@ impl Cluster {
         let mut config = self.options.config_files.replica(n, self.layout.replicas[n])?;
         config.name = format!("replica-{}", n + 1);
         config.data = self.replica_folder(n);
-        config.secret = Some(self.secret.clone());
+        if config.secret.is_none() {
+            config.secret = Some(self.secret.clone());
+            config.secret_source =
+                Some(SecretSource::File(std::path::absolute(self.options.data.join(secret::FILE))?));
+        }
         config.restore = self.backup.clone().or(config.base.restore.take()).filter(|_| n == 0);
         config.drill = n == 0 && (config.drill || self.restore.drill);
         config.drop_later_denials = n == 0 && (config.drop_later_denials || self.restore.drop_later_denials);

@@ -35,7 +35,7 @@ struct LocalClusterArguments {
     #[arg(long)]
     free_ports: bool,
     /// Listen for MQTT over plain TCP too. These clients have no certificate, and are rejected until you run
-    /// `revoqctl setting set anonymous refuse` and `revoqctl setting set client_certificate optional`.
+    /// `revoqctl setting set client_certificate optional`.
     #[arg(long)]
     tcp: bool,
     /// Listen for certificate enrolment over EST too.
@@ -140,6 +140,7 @@ async fn serve(
     cluster.start_brokers().await?;
     let summary = summary(cluster)?;
     print!("{summary}");
+    eprintln!("{TOPICS}");
     if serves_without_tls(cluster) {
         eprintln!("{WITHOUT_TLS}");
     }
@@ -175,10 +176,15 @@ async fn wait_until_open(cluster: &Cluster) {
     }
 }
 
+/// Explains why a first `mosquitto_pub -t test` is denied.
+const TOPICS: &str = "\
+In a new tenant, a device may use the topics devices/ITS-NAME/#, and one with the label service=yes may use all.
+To open every topic to every device: revoqctl policy apply allow-all --wait";
+
 /// Explains why a listener without TLS rejects every client by default.
 const WITHOUT_TLS: &str = "\
 Clients without TLS have no certificate, and are rejected while the setting client_certificate is `required`, the default.
-To accept passwords and tokens on every listener: revoqctl setting set anonymous refuse && revoqctl setting set client_certificate optional --wait";
+To accept passwords and tokens on every listener: revoqctl setting set client_certificate optional --wait";
 
 fn serves_without_tls(cluster: &Cluster) -> bool {
     let mut kinds = cluster.brokers().flat_map(Broker::addresses).map(|(kind, _)| *kind);

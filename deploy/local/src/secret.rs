@@ -1,4 +1,4 @@
-//! The replicas' secret, which encrypts backups.
+//! The replicas' secret, which encrypts backups and the replicas' keys.
 
 use std::path::Path;
 use std::{fs, io};
@@ -7,7 +7,7 @@ use anyhow::{Context, Result, anyhow, ensure};
 use revoq_proto::durable;
 use revoq_proto::secret::Secret;
 
-const FILE: &str = "secret";
+pub(crate) const FILE: &str = "secret";
 
 /// Reads the secret in the directory `data`. If there is none, generates one, unless a backup is being
 /// restored.

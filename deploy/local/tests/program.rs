@@ -191,6 +191,8 @@ async fn the_files_of_both_programs_say_what_is_served() -> Result<()> {
     // The startup message explains how to accept clients without a certificate.
     ensure!(program.log().contains("revoqctl setting set client_certificate optional"), "{}", program.log());
     ensure!(connect(program.at("tcp")?).await? == 5, "without a certificate");
+    ensure!(program.log().contains("devices/ITS-NAME/#") && program.log().contains("policy apply allow-all"));
+    program.set("anonymous", "allow").await?;
     program.set("client_certificate", "optional").await?;
     let deadline = Instant::now() + TIMEOUT;
     while connect(program.at("tcp")?).await.ok() != Some(0) {

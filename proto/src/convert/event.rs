@@ -52,6 +52,7 @@ pub fn change_for_broker(
         Change::SerialRevoked(revoked) => Wire::SerialRevoked(revoked.into()),
         Change::IssuerHold(hold) => Wire::IssuerHold(hold.as_ref().into()),
         Change::Intermediate(ca) => Wire::Intermediate(ca.into()),
+        Change::DenialByDefault => Wire::DenialByDefault(true),
         Change::Horizon(time) => Wire::HorizonMs(time.0),
         Change::Labels(change) => Wire::LabelsChanged(change.into()),
         Change::Setting { key, value } => {
@@ -141,6 +142,7 @@ impl TryFrom<v1::Change> for Change {
             Wire::SerialRevoked(revoked) => Change::SerialRevoked((&revoked).try_into()?),
             Wire::IssuerHold(hold) => Change::IssuerHold(Box::new((&hold).try_into()?)),
             Wire::Intermediate(ca) => Change::Intermediate((&ca).try_into()?),
+            Wire::DenialByDefault(_) => Change::DenialByDefault,
             Wire::HorizonMs(time) => Change::Horizon(Millis(time)),
             Wire::LabelsChanged(change) => Change::Labels(change.try_into()?),
             Wire::Setting(setting) => Change::Setting { key: setting.key, value: setting.value },
@@ -359,6 +361,7 @@ mod tests {
                 reason: RevocationReason::Superseded,
             }),
             Change::Horizon(Millis(8)),
+            Change::DenialByDefault,
             Change::IssuerHold(Box::new(revoq_credentials::IssuerHold {
                 tenant: TenantName::default(),
                 source: "plant".parse().expect("a name"),

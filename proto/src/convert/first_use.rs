@@ -19,6 +19,7 @@ impl From<&FirstUse> for v1::FirstUse {
             labels: rule.labels().iter().map(label).collect(),
             existing_devices: rule.options().existing_devices,
             direct_only: rule.options().direct_only,
+            several_keys: rule.options().several_keys.then_some(true),
         }
     }
 }
@@ -38,8 +39,11 @@ impl TryFrom<v1::FirstUse> for FirstUse {
                 return Err(ConvertError::new("first_use.labels", key, "each label key may be given once"));
             }
         }
-        let options =
-            FirstUseOptions { existing_devices: wire.existing_devices, direct_only: wire.direct_only };
+        let options = FirstUseOptions {
+            existing_devices: wire.existing_devices,
+            direct_only: wire.direct_only,
+            several_keys: wire.several_keys(),
+        };
         FirstUse::new(wire.needs_approval, device, labels)
             .map(|rule| rule.with_options(options))
             .map_err(|error| ConvertError::name("first_use", error))
@@ -59,6 +63,7 @@ mod tests {
             labels: vec![label("${dn.L}")],
             existing_devices: true,
             direct_only: false,
+            several_keys: Some(true),
         };
         let rule = FirstUse::try_from(good.clone()).expect("valid");
         assert_eq!(v1::FirstUse::from(&rule), good);

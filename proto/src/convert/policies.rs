@@ -1,4 +1,5 @@
 //! Conversions of policies, their attachments, and topic maps.
+use revoq_credentials::policy::PolicyError;
 use revoq_credentials::{Attachment, Policy, TenantName, TopicMap};
 
 use super::ConvertError;
@@ -19,10 +20,13 @@ pub fn to_policy(tenant: &TenantName, policy: &Policy) -> v1::Policy {
 pub fn policy(wire: &v1::Policy) -> Result<(TenantName, Policy), ConvertError> {
     let tenant = parse("policy.tenant", &wire.tenant)?;
     let name = parse("policy.name", &wire.name)?;
-    let policy = Policy::parse(name, &wire.text).map_err(|error| {
-        ConvertError::new("policy.text", &error.found, format!("line {}: {}", error.line, error.remedy))
-    })?;
-    Ok((tenant, policy))
+    Ok((tenant, Policy::parse(name, &wire.text).map_err(|error| policy_error(&error))?))
+}
+
+/// Attributes an error to the text of a policy in a request.
+#[must_use]
+pub fn policy_error(error: &PolicyError) -> ConvertError {
+    ConvertError::new("policy.text", &error.found, format!("line {}: {}", error.line, error.remedy))
 }
 
 /// Converts a tenant's topic map to protobuf.

@@ -267,7 +267,7 @@ async fn the_removals_of_one_run_count_together_toward_the_threshold() -> Result
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_example_of_the_guide_applies() -> Result<()> {
-    let lab = InProcessTestCluster::start(1, 0).await?;
+    let lab = InProcessTestCluster::start_unchanged().await?;
     let ca = ExternalAuthority::root("Factory")?;
     let url = serve(ca.crl(1, [])?).await?;
     let example =
@@ -286,7 +286,7 @@ async fn the_example_of_the_guide_applies() -> Result<()> {
         succeed(&lab, &format!("policy attach services --label site-{label} --tenant acme")).await?;
     }
     expect(&lab, &example, &[], 0, &["it stays attached to 2 more"]).await?;
-    let open = example.replace("anonymous = \"refuse\"", "");
+    let open = example.replace("[settings]", "[settings]\nanonymous = 'allow'");
     expect(&lab, &open, &["--prune", "--dry-run"], 0, &["clients without credentials are accepted"]).await?;
     lab.cluster.shutdown().await;
     Ok(())

@@ -8,7 +8,7 @@ use revoq_archive::{Archive, Location};
 use revoq_proto::v1;
 use revoq_proto::v1::archiving_client::ArchivingClient;
 use revoq_tests::disk::SmallDisk;
-use revoq_tests::{ProcessFleet, process, until};
+use revoq_tests::{ProcessFleet, fleet, process, until};
 use serde_json::Value;
 use tempfile::TempDir;
 
@@ -277,7 +277,12 @@ async fn an_archive_that_is_ahead_of_the_cluster_is_preserved_and_reported() -> 
 
     // The cluster overtakes the archive, and can no longer open it to compare the digests.
     write_policies(&fleet, 10).await?;
-    restart(&fleet, 0, &[("REVOQ_CONTROL_SECRET", "the new secret of the replicas in tests")]).await?;
+    restart(
+        &fleet,
+        0,
+        &[("REVOQ_CONTROL_SECRET", "the new secret of the replicas in tests"), fleet::FOR_THE_DISK],
+    )
+    .await?;
     expect_status(&fleet, 0, "that this cluster never had").await?;
     assert_eq!(files(archive.path(), ".backup")?, before);
 
@@ -319,7 +324,7 @@ async fn rotations_and_retention_leave_the_archive_restorable() -> Result<()> {
 
     let secret = ("REVOQ_CONTROL_SECRET", "the new secret of the replicas in tests");
     let old = [files(archive, ".backup")?, files(archive, ".segment")?].concat();
-    restart(&fleet, 0, &[secret, ("REVOQ_CONTROL_ARCHIVE_KEEP", "1")]).await?;
+    restart(&fleet, 0, &[secret, fleet::FOR_THE_DISK, ("REVOQ_CONTROL_ARCHIVE_KEEP", "1")]).await?;
     let pruned = || async { Ok(old.iter().all(|path| !path.exists()).then_some(())) };
     until("a base with the new secret has replaced the old files", TIMEOUT, pruned).await?;
     expect_valid(archive, &[secret]).await?;

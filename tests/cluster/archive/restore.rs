@@ -181,8 +181,15 @@ async fn a_restore_has_the_lost_digest_after_rotations_of_secret_and_key() -> Re
 
     // The leader may have committed more since.
     let location = format!("{}@{revision}", archive.path().display());
+    // `revoqctl` finds this file through the data directory.
+    let file = fleet.directory().join("secret").display().to_string();
+    fs::write(&file, NEW_SECRET)?;
+    let secret = [("REVOQ_CONTROL_SECRET", ""), ("REVOQ_CONTROL_SECRET_FILE", file.as_str())];
     fleet
-        .start_replica_with(0, &[new, ("REVOQ_CONTROL_RESTORE", &location), ("REVOQ_CONTROL_ARCHIVE", "")])
+        .start_replica_with(
+            0,
+            &[secret, [("REVOQ_CONTROL_RESTORE", &location), ("REVOQ_CONTROL_ARCHIVE", "")]].concat(),
+        )
         .await?;
     let open = format!("{} cluster open", context(&fleet, 0));
     let preview = || async { Ok(json(&fleet, &format!("{open} --dry-run")).await.ok()) };
@@ -427,7 +434,7 @@ async fn forced_recovery_takes_changes_and_keys_from_the_archive() -> Result<()>
         failed_start(&fleet, &[("REVOQ_CONTROL_ARCHIVE", &empty.path().display().to_string())]).await?;
     ensure!(unmounted.contains("start it once without `archive`"), "{unmounted}");
     let wrong_secret = failed_start(&fleet, &[("REVOQ_CONTROL_SECRET", NEW_SECRET)]).await?;
-    ensure!(wrong_secret.contains("restore_secret"), "{wrong_secret}");
+    ensure!(wrong_secret.contains("encrypted with the replicas' `secret`"), "{wrong_secret}");
     // As if a run had been killed.
     fs::create_dir_all(fleet.data(0).join("state/archived/rocksdb"))?;
     let [behind, ahead] =

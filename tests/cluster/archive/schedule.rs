@@ -115,7 +115,7 @@ async fn a_gap_or_a_rotation_causes_one_early_backup() -> Result<()> {
     fleet.wait_ready().await?;
     expect_early_backup(&fleet, "journal").await?;
 
-    let rotated = [("REVOQ_CONTROL_SECRET", NEW_SECRET)];
+    let rotated = [("REVOQ_CONTROL_SECRET", NEW_SECRET), fleet::FOR_THE_DISK];
     fleet.replica_process(0).terminate(TIMEOUT).await?;
     fleet.start_replica_with(0, &rotated).await?;
     fleet.wait_ready().await?;

@@ -55,15 +55,13 @@ async fn sessions_and_messages_survive_the_loss_of_the_cluster() -> Result<()> {
         [connect_with_will(&fleet, "compromised").await?, connect_with_will(&fleet, "honest").await?];
     let device = fleet.issue("publisher").await?;
     let mut publisher = fleet.connect(0, &device, "publisher").await?;
-    back_up(&fleet, "backups", &[]).await?;
     for payload in ["one", "two"] {
         publisher.publish_acknowledged("news", payload).await?;
     }
     retain(&mut publisher, "state", "on").await?;
-    // The newest backup is recent, but lacks messages.
-    back_up(&fleet, "backups", &["--messages"]).await?;
+    back_up(&fleet, "backups", &[]).await?;
     succeed(&fleet, "device revoke compromised --yes").await?;
-    back_up(&fleet, "backups", &["--messages"]).await?;
+    back_up(&fleet, "backups", &[]).await?;
     let [backup] =
         <[_; 1]>::try_from(backups(&fleet.directory().join("backups"))?).map_err(|all| anyhow!("{all:?}"))?;
 
@@ -190,15 +188,12 @@ async fn a_large_backup_streams_in_bounded_memory() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_released_replica_neither_omits_messages_nor_restores_them_with_releases() -> Result<()> {
+async fn a_release_without_messages_in_backups_refuses_to_restore_one_with_releases() -> Result<()> {
     let released = UnpackedRelease::find(SECOND)?;
     let programs = vec![(TestClusterHost::Replica(0), released.path("revoq-control"))];
     let fleet =
         ProcessFleet::start(FleetConfig { brokers: 0, binaries: programs, ..single_replica_plan() }).await?;
     let backup = fleet.directory().join("all.backup");
-    let refused = run(&fleet, "cluster backup --messages all.backup").await?;
-    ensure!(refused.code == 4 && refused.err.contains("too old") && !backup.exists(), "{refused:?}");
-
     fleet.upgrade_replica(0).await?;
     let written =
         || async { Ok((run(&fleet, "cluster backup --messages all.backup").await?.code == 0).then_some(())) };

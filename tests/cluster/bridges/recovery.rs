@@ -14,7 +14,7 @@ use crate::revoqctl::stdout;
 const BRIDGE: &str = "plant --tenant acme";
 
 async fn create_tenant(fleet: &ProcessFleet) -> Result<Endpoint> {
-    succeed(fleet, "tenant create acme").await?;
+    fleet.create_open_tenant("acme").await?;
     succeed(fleet, "authority create factory --tenant acme").await?;
     Endpoint::new(fleet, 0, &fleet.issue_in("acme", "factory", "tester").await?)
 }

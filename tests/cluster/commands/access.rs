@@ -11,7 +11,7 @@ async fn a_messenger_publishes_where_its_tenant_allows_it_and_cannot_revoke() ->
     let lab = InProcessTestCluster::start(1, 1).await?;
     lab.set("lease", "1m").await?;
     lab.set("sessions", "replicated").await?;
-    lab.revoqctl_ok(&["tenant", "create", "acme"]).await?;
+    lab.create_open_tenant("acme").await?;
     let messenger = Backend::with_role(&lab, "messenger", &[]).await?;
     let auditor = Backend::with_role(&lab, "auditor", &[]).await?;
     let owner = Backend::with_role(&lab, "administrator", &["--tenant", "acme"]).await?;

@@ -110,7 +110,7 @@ async fn check_role_audit_and_end(cluster: &ClusterAccess) -> Result<()> {
 }
 
 async fn check_selectors(cluster: &ClusterAccess, pump: &DeviceWithCertificate) -> Result<()> {
-    succeed(cluster, "tenant create acme").await?;
+    cluster.create_open_tenant("acme").await?;
     succeed(cluster, "authority create ca --tenant acme").await?;
     let stranger = cluster.issue_in("acme", "ca", "pump").await?;
     let valve = cluster.issue("valve").await?;
@@ -144,6 +144,7 @@ async fn check_selectors(cluster: &ClusterAccess, pump: &DeviceWithCertificate) 
         );
         ensure!(!trace.has_payloads && events.iter().all(|event| event.payload.is_empty()), "{events:#?}");
     }
+    succeed(cluster, "policy apply allow-all").await?;
     succeed(cluster, "policy detach site --all --wait").await.map(drop)
 }
 

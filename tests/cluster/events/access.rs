@@ -38,13 +38,14 @@ async fn reading_needs_an_explicit_grant() -> Result<()> {
     grant(&lab, "default").await?;
     expect_no_access(&lab, &pump, "with-broad-policy").await?;
 
-    // Detaching the last policy opens every other topic, but ends the grant, also for queued events.
+    // `allow-all` opens every other topic, but replacing the policies ends the grant, also for queued events.
     let own = ["data", "$revoq/events/presence/valve/+"];
     let valve = lab.issue("valve").await?;
     disconnect(connect(&lab, 0, &monitor, session("offline", true)?, &own).await?).await?;
     let mut online = connect(&lab, 0, &monitor, session("online", false)?, &own).await?;
     let _seen = lab.connect(1, &valve, "seen").await?;
     expect(&mut online, "new_session").await?;
+    run(&lab, "policy apply allow-all").await?;
     run(&lab, "policy detach reader --device monitor --wait").await?;
     run(&lab, "policy detach open --all --wait").await?;
     lab.connect(1, &valve, "unseen").await?.publish_acknowledged("data", "first").await?;

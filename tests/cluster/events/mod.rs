@@ -53,7 +53,7 @@ async fn prepare(cluster: &ClusterAccess) -> Result<(DeviceWithCertificate, Devi
 
 /// Like [`prepare`], for the new tenant `acme`, whose events stay disabled.
 async fn prepare_acme(cluster: &ClusterAccess) -> Result<(DeviceWithCertificate, DeviceWithCertificate)> {
-    run(cluster, "tenant create acme").await?;
+    cluster.create_open_tenant("acme").await?;
     run(cluster, "authority create ca --tenant acme").await?;
     let devices =
         (cluster.issue_in("acme", "ca", "monitor").await?, cluster.issue_in("acme", "ca", "pump").await?);

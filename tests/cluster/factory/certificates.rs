@@ -42,13 +42,11 @@ async fn chips_without_a_name_of_their_own_become_separate_devices() -> Result<(
     ensure!(explained.contains(missing) && explained.contains("revoqctl authority trust"), "{explained}");
 
     trust(&lab, "signer", "${cn}").await?;
-    for (chip, is_warned) in [("chip-1", false), ("chip-2", false), ("chip-3", true)] {
+    ensure!(connects(&lab, "chip-1").await?);
+    expect_refusal(&lab, "chip-2", "was registered with another key").await?;
+    succeed(&lab, "authority registration signer on-first-use --several-keys --wait").await?;
+    for chip in ["chip-2", "chip-3"] {
         ensure!(connects(&lab, chip).await?, "{chip}");
-        let status = json(&lab, "cluster status").await?.to_string();
-        ensure!(
-            status.contains("different keys have been registered as device default/IoT Node") == is_warned,
-            "{status}"
-        );
     }
     let diagnosis = lab.revoqctl_json(&["device", "diagnose", "IoT Node"]).await?.to_string();
     ensure!(diagnosis.contains("3 different keys"), "{diagnosis}");
@@ -63,7 +61,7 @@ async fn chips_without_a_name_of_their_own_become_separate_devices() -> Result<(
     let shown = json(&lab, "certificate show chip-5.pem").await?;
     ensure!(shown["device"].is_string() && shown["device"] == shown["fingerprint"], "{shown}");
 
-    // The remedy that the warning gives.
+    // The remedy that the diagnosis gives.
     let deleted = lab.revoqctl(&["device", "delete", "IoT Node", "--yes", "--wait"]).await?;
     ensure!(deleted.code == 0, "{deleted:?}");
     let revision = json(&lab, "certificate register chip-a1 chip-1.pem").await?["revision"].as_u64();

@@ -15,8 +15,8 @@ async fn import(lab: &InProcessTestCluster, arguments: &str, expected: [u64; 3])
 }
 
 async fn statuses_are_kept(lab: &InProcessTestCluster) -> Result<()> {
-    let shared = succeed(lab, "certificate import aws.json --dry-run").await?;
-    ensure!(shared.err.contains("3 certificates get the device name AWS IoT Certificate"), "{shared:?}");
+    fails(lab, "certificate import aws.json", "device AWS IoT Certificate has another key").await?;
+    let shared = succeed(lab, "certificate import aws.json --several-keys --dry-run").await?;
     ensure!(shared.out.contains("1 suspended and 1 revoked"), "{shared:?}");
     fails(lab, "certificate register pump revoked.json", "a status other than active").await?;
     import(lab, "aws.json --device-name ${fingerprint} --wait", [3, 1, 1]).await?;

@@ -56,7 +56,7 @@ async fn users_of_emqx_and_firmware_for_aws_and_azure_log_in() -> Result<()> {
     let refused = json(&lab, "session refused").await?.to_string();
     ensure!(refused.contains("ignore_username_query") && !refused.contains("Version=1.5.4"), "{refused}");
 
-    succeed(&lab, "tenant create acme").await?;
+    lab.create_open_tenant("acme").await?;
     succeed(&lab, "password import emqx.csv --tenant acme").await?;
     succeed(&lab, "setting set ignore_username_query on --tenant acme --wait").await?;
     ensure!(log_in(&lab, &format!("acme/{AWS}"), "kiosk-1").await?.is_some());

@@ -67,7 +67,7 @@ async fn the_flag_and_the_variable_limit_commands_that_name_no_tenant() -> Resul
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_tenants_administrator_need_not_name_the_tenant() -> Result<()> {
     let lab = start_lab().await?;
-    lab.revoqctl_ok(&["tenant", "create", ACME]).await?;
+    lab.create_open_tenant(ACME).await?;
     ensure!(
         run(&lab, ACME, "administrator issue olga --role administrator --out olga.toml").await?.code == 0
     );

@@ -310,7 +310,7 @@ async fn state_of(observer: &Channel, tenant: &str) -> Result<String> {
 
 impl TestTenant {
     async fn create(lab: &InProcessTestCluster, tenant: &str, mark: &str) -> Result<TestTenant> {
-        call::<()>(lab, "Tenants.Create", message!(CreateTenantRequest, name: tenant)).await?;
+        lab.create_open_tenant(tenant).await?;
         let credentials =
             UniqueCredentials::new("plant", &format!("token-text-0123456789-{}", &tenant[..1]))?;
         let (registered, token_id) = add_credentials(lab, tenant, mark, &credentials).await?;

@@ -77,6 +77,7 @@ impl Site {
     /// Runs `revoqctl`, by default with the first replica's data directory as its context.
     async fn run(&self, line: &str) -> Result<ProcessOutput> {
         let mut command = self.fleet.revoqctl_command(&line.split(' ').collect::<Vec<_>>())?;
+        command.env("REVOQ_CONTROL_SECRET", revoq_tests::fleet::SECRET);
         run_with(command.env("REVOQ_CONTEXT", self.fleet.data(0)).envs(self.clock.environment()?)).await
     }
 

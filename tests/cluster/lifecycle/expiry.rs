@@ -144,6 +144,7 @@ async fn commit_through_each_replica(fleet: &ProcessFleet, clock: &FakeClock) ->
 /// Runs `revoqctl` with the certificate of replica `n`, and returns its output if it succeeds.
 async fn as_replica(fleet: &ProcessFleet, clock: &FakeClock, n: usize, line: &str) -> Result<Option<String>> {
     let mut command = fleet.revoqctl_command(&["--endpoint", &fleet.replica(n).to_string()])?;
+    command.env("REVOQ_CONTROL_SECRET", revoq_tests::fleet::SECRET);
     command.args(line.split(' ')).env("REVOQ_CONTEXT", fleet.data(n)).envs(clock.environment()?);
     let done = run_with(&mut command).await?;
     Ok((done.code == 0).then_some(done.out))

@@ -133,8 +133,11 @@ async fn equal_secrets_are_reported_and_a_file_can_hold_each() -> Result<()> {
     for (broker_secret, is_reported) in [(fleet::SECRET, true), (fleet::BROKER_SECRET, false)] {
         fleet.replica_process(0).terminate(TIMEOUT).await?;
         let logged = fleet.replica_process(0).log_length();
-        let variables =
-            [("REVOQ_CONTROL_SECRET_FILE", file.as_str()), ("REVOQ_CONTROL_BROKER_SECRET", broker_secret)];
+        let variables = [
+            ("REVOQ_CONTROL_SECRET", ""),
+            ("REVOQ_CONTROL_SECRET_FILE", file.as_str()),
+            ("REVOQ_CONTROL_BROKER_SECRET", broker_secret),
+        ];
         fleet.start_replica_with(0, &variables).await?;
         fleet.wait_ready().await?;
         let warning = "`broker_secret` equals `secret`";
@@ -190,6 +193,7 @@ async fn nothing_from_a_leaked_backup_works_after_the_runbook() -> Result<()> {
     let secrets = [
         ("REVOQ_CONTROL_SECRET", "the new secret of the replicas in tests"),
         ("REVOQ_CONTROL_BROKER_SECRET", "the new secret of the broker nodes in tests"),
+        fleet::FOR_THE_DISK,
     ];
     fleet.start_replica_with(0, &secrets).await?;
     fleet.wait_ready().await?;

@@ -25,6 +25,13 @@ const OLD: Secrets = [fleet::SECRET, fleet::BROKER_SECRET];
 const NEW: Secrets =
     ["the new secret of the replicas in tests", "the new secret of the broker nodes in tests"];
 
+/// The decrypted content of a replica's file of keys.
+fn keyring(fleet: &ProcessFleet, n: usize) -> Result<Vec<u8>> {
+    let secrets: Vec<_> = [OLD[0], NEW[0]].into_iter().flat_map(Secret::parse).collect();
+    let stored = std::fs::read(fleet.data(n).join("key-encryption-key"))?;
+    Ok(revoq_proto::key_file::decrypt_bytes(&stored, &secrets)?.to_vec())
+}
+
 const ONLY_NEW: [(&str, &str); 2] =
     [("REVOQ_CONTROL_SECRET", NEW[0]), ("REVOQ_CONTROL_BROKER_SECRET", NEW[1])];
 const PREVIOUS: [(&str, &str); 2] =
@@ -106,7 +113,7 @@ async fn secrets_and_the_key_rotate_while_a_client_stays_connected() -> Result<(
     }
     succeed(&fleet, "token revoke --device revoked --yes --wait").await?;
     let mut live = log_in(&fleet, "live-token").await?.ok().context("the token is rejected")?;
-    let first_key = std::fs::read(fleet.data(0).join("key-encryption-key"))?;
+    let first_key = keyring(&fleet, 0)?;
     succeed(&fleet, "cluster rotate-key").await?;
 
     // This replica must join through replicas that know only the old secret.
@@ -140,7 +147,7 @@ async fn secrets_and_the_key_rotate_while_a_client_stays_connected() -> Result<(
         wait_until_accepted(&fleet, n, NEW).await?;
         ensure!(accepts(&fleet, n, OLD).await? == [false; 2], "replica {n} accepts an old secret");
         ensure!(keys["replicas"][n]["secrets"] == json!([keys["replicas"][0]["secrets"][0]]), "{keys}");
-        let file = std::fs::read(fleet.data(n).join("key-encryption-key"))?;
+        let file = keyring(&fleet, n)?;
         ensure!(
             !file.windows(first_key.len()).any(|bytes| bytes == first_key),
             "replica {n} has the old key"
@@ -155,7 +162,11 @@ async fn secrets_and_the_key_rotate_while_a_client_stays_connected() -> Result<(
 /// empties its caches.
 async fn restore(fleet: &ProcessFleet, variables: &[(&str, &str)]) -> Result<()> {
     fleet.broker_process(0).kill().await?;
-    fleet.start_replica_with(0, &[&ONLY_NEW, variables].concat()).await?;
+    // `revoqctl` finds this file through the data directory.
+    let file = fleet.directory().join("secret").display().to_string();
+    std::fs::write(&file, NEW[0])?;
+    let secrets = [("REVOQ_CONTROL_SECRET", ""), ("REVOQ_CONTROL_SECRET_FILE", file.as_str()), ONLY_NEW[1]];
+    fleet.start_replica_with(0, &[&secrets, variables].concat()).await?;
     let context = wait_restored(fleet, TIMEOUT).await?;
     succeed(fleet, &format!("{context} audit replay audit.json --finish")).await?;
     fleet.start_broker_with(0, &[("REVOQ_BROKER_JOIN_SECRET", NEW[1])]).await?;
@@ -170,6 +181,7 @@ async fn backups_from_before_and_after_a_rotation_are_restored() -> Result<()> {
     }
     succeed(&fleet, "token revoke --device early --yes").await?;
     succeed(&fleet, "cluster backup old.backup").await?;
+    restart(&fleet, 0, &[ONLY_NEW, PREVIOUS].concat()).await?;
     restart(&fleet, 0, &ONLY_NEW).await?;
     succeed(&fleet, "cluster rotate-key").await?;
     let rotated = settled_keys(&fleet).await?["key"].as_u64();

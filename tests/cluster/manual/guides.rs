@@ -39,6 +39,8 @@ fn token_listeners(page: &str) -> impl Iterator<Item = &str> {
 }
 
 async fn follow(lab: &InProcessTestCluster, page: &str) -> Result<()> {
+    // An empty value stands for the default.
+    lab.set("anonymous", "").await?;
     let pump = lab.issue("pump").await?;
     for arguments in settings(page) {
         lab.revoqctl_ok(&arguments).await?;

@@ -80,7 +80,7 @@ async fn expect_exactly(clients: &mut [MqttTestClient], expected: &BTreeSet<Stri
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn tenants_with_the_same_topics_and_groups_stay_apart() -> Result<()> {
     let fixture = MeshFixture::start().await?;
-    fixture.lab.revoqctl_ok(&["tenant", "create", "acme"]).await?;
+    fixture.lab.create_open_tenant("acme").await?;
     fixture.lab.revoqctl_ok(&["authority", "create", "acme-ca", "--tenant", "acme"]).await?;
     let stranger = fixture.lab.issue_in("acme", "acme-ca", "device").await?;
     let mut tenants = [

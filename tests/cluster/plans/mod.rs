@@ -21,7 +21,7 @@ const OLGA: &str = "--context ./olga.toml";
 async fn start(replicas: usize, brokers: usize) -> Result<InProcessTestCluster> {
     let lab = InProcessTestCluster::start(replicas, brokers).await?;
     lab.wait_feature("format-7").await?;
-    succeed(&lab, "tenant create acme").await?;
+    lab.create_open_tenant("acme").await?;
     succeed(&lab, "administrator issue olga --role administrator --tenant acme --out olga.toml").await?;
     Ok(lab)
 }

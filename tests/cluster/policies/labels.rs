@@ -57,7 +57,7 @@ async fn live_and_new_sessions_use_the_new_labels_once_the_fence_is_complete() -
 async fn selectors_and_the_audit_log_follow_the_new_labels() -> Result<()> {
     let lab = with_site_policy().await?;
     lab.issue("pump").await?;
-    lab.revoqctl_ok(&["tenant", "create", "rival"]).await?;
+    lab.create_open_tenant("rival").await?;
     let label = "site=Hall of tenant rival ";
     lab.revoqctl_ok(&["device", "label", "pump", label]).await?;
     for (label, is_listed) in [("site=north", false), (label, true), ("kind=pump", true)] {

@@ -73,7 +73,7 @@ async fn publishers_survive_a_killed_node_and_leader_a_revocation_and_a_restore(
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_setting_applies_to_one_tenant_until_its_deletion() -> Result<()> {
     let lab = start("replicated", 1).await?;
-    succeed(&lab, "tenant create acme").await?;
+    lab.create_open_tenant("acme").await?;
     succeed(&lab, &format!("setting set {KEY} on --tenant acme --wait")).await?;
     lab.set("message_access", "allow").await?;
     let is_recorded = async |tenant: &str| {

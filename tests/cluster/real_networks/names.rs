@@ -67,6 +67,7 @@ async fn connections_survive_a_dead_name_server_and_dead_addresses_with_namespac
     let is_linked = || async { Ok(cluster.wait_linked().await.ok()) };
     until("the broker nodes are linked", TIMEOUT, is_linked).await?;
     cluster.create_authority(AUTHORITY).await?;
+    cluster.open_tenant("default").await?;
     for (key, value) in
         [("sessions", "replicated"), ("message_access", "allow"), ("outbound_allow", "127.0.0.0/8")]
     {
@@ -148,7 +149,10 @@ async fn access(directory: &Path) -> Result<ClusterAccess> {
     let is_member = |n| directory.join(format!("replica-{n}/node.toml")).exists();
     until("every replica is a member", TIMEOUT, || async { Ok((1..=3).all(is_member).then_some(())) })
         .await?;
-    let mut bundle = Bundle::parse(&fs::read_to_string(directory.join("replica-1/administrator.toml"))?)?;
+    let mut bundle = Bundle::open(
+        &fs::read_to_string(directory.join("replica-1/administrator.toml"))?,
+        revoq_proto::secret::Secret::parse(SECRET).ok().as_slice(),
+    )?;
     let replicas: Vec<_> = (1..=3).map(|n| loopback(7400 + n)).collect();
     bundle.endpoints = replicas.iter().map(ToString::to_string).collect();
     let path = directory.join("administrator.toml");

@@ -25,7 +25,11 @@ const PROSE_FIELDS: [&str; 1] = ["description"];
 fn contains_all(now: &Value, then: &Value) -> bool {
     match (now, then) {
         (Value::Object(now), Value::Object(then)) => then.iter().all(|(key, value)| {
-            PROSE_FIELDS.contains(&key.as_str()) || now.get(key).is_some_and(|now| contains_all(now, value))
+            // The default of this setting has changed. Its value must not.
+            let is_new_default = key == "default" && then.get("key").is_some_and(|key| key == "anonymous");
+            is_new_default
+                || PROSE_FIELDS.contains(&key.as_str())
+                || now.get(key).is_some_and(|now| contains_all(now, value))
         }),
         (Value::Array(now), Value::Array(then)) => {
             then.iter().all(|value| now.iter().any(|now| contains_all(now, value)))

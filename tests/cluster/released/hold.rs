@@ -12,6 +12,7 @@ use super::commands::words;
 use super::{FINALIZE, HOLD, TIMEOUT, current, start_released};
 use crate::backup::{NO_UNKNOWN_BROKERS, destroy_all_replicas, restore, single_replica_plan};
 use crate::revoqctl::{fails, succeed};
+use crate::safe_defaults::disk::is_encrypted;
 
 /// Lets the leader try to enable the feature, which it does once a second.
 const ENABLING_TIME: Duration = Duration::from_millis(2_500);
@@ -82,10 +83,12 @@ async fn nodes_without_the_latest_feature_postpone_it_and_exit_once_it_is_in_use
     succeed(fleet, FINALIZE).await?;
     expect_exit(broker, fleet.start_broker(1), "start a newer release").await?;
 
-    // The released binary would misread the state.
+    // The released binary would misread the state, and cannot decrypt the keys.
+    until("the keys are encrypted", TIMEOUT, || async { Ok(is_encrypted(fleet.data(0))?.then_some(())) })
+        .await?;
     replica.terminate(TIMEOUT).await?;
     replica.replace_binary(release.path("revoq-control")).await;
-    expect_exit(replica, fleet.start_replica(0), Feature::LATEST.name()).await?;
+    expect_exit(replica, fleet.start_replica(0), "key-encryption-key is damaged").await?;
     fleet.upgrade_all().await?;
     expect_final(fleet).await
 }

@@ -5,6 +5,7 @@
 
 mod commands;
 mod data;
+mod defaults;
 mod hold;
 mod rest;
 pub(crate) mod rolling;

@@ -55,6 +55,7 @@ async fn until_enabled(fleet: &ProcessFleet, device: &DeviceWithCertificate) -> 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn messages_up_to_16_mib_are_queued_and_retained() -> Result<()> {
     let fleet = ProcessFleet::start(plan(if is_long() { 3 } else { 1 }, 1)).await?;
+    fleet.set("message_access", "allow").await?;
     let device = fleet.issue("device").await?;
     until_enabled(&fleet, &device).await?;
     let (mut connected, _) = connect_persistent(&fleet, 0, &device, "connected").await?;

@@ -228,15 +228,15 @@ async fn recovers_from_a_restore(flags: &[&str]) -> Result<()> {
     })
     .await?;
     fleet.wait_ready().await?;
-    expect_recovery(&fleet, &device, stale, !flags.is_empty()).await
+    expect_recovery(&fleet, &device, stale, flags.is_empty()).await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_broker_node_recovers_from_a_restore_without_messages() -> Result<()> {
-    recovers_from_a_restore(&[]).await
+    recovers_from_a_restore(&["--no-messages"]).await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_broker_node_recovers_from_a_restore_with_messages() -> Result<()> {
-    recovers_from_a_restore(&["--messages"]).await
+    recovers_from_a_restore(&[]).await
 }

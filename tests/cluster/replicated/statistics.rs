@@ -60,7 +60,7 @@ async fn statistics_count_the_message_log_per_tenant() -> Result<()> {
     };
     expect(&fleet, &device, counts(1, 5, 2, 1, 0)).await?;
 
-    fleet.revoqctl_ok(&["tenant", "create", "other"]).await?;
+    fleet.create_open_tenant("other").await?;
     fleet.revoqctl_ok(&["--tenant", "other", "authority", "create", "own"]).await?;
     expect(&fleet, &fleet.issue_in("other", "own", "stranger").await?, counts(0, 0, 0, 0, 0)).await?;
 

@@ -112,7 +112,7 @@ async fn an_incomplete_export_leaves_the_cluster_closed_with_releases() -> Resul
     let tenant = succeed(&fleet, "audit list --all --tenant default -o json").await?.out;
     let limited = succeed(&fleet, &format!("audit list --after {after} --limit 3 -o json")).await?.out;
     let mut old = tokio::process::Command::new(UnpackedRelease::find(THIRD)?.path("revoqctl"));
-    old.arg("--context").arg(fleet.data(0)).args(["audit", "list", "--after", &after, "-o", "json"]);
+    old.arg("--context").arg(fleet.bundle_path()).args(["audit", "list", "--after", &after, "-o", "json"]);
     let old = run_with(&mut old).await?.out;
     let context = restore(&fleet, binary("revoq-control")?).await?;
 

@@ -9,8 +9,8 @@ use super::*;
 /// Tenants `a` and `b`. The context `a.toml` is an administrator of `a`.
 async fn two_tenants() -> Result<InProcessTestCluster> {
     let lab = InProcessTestCluster::start(1, 1).await?;
-    succeed(&lab, "tenant create a").await?;
-    succeed(&lab, "tenant create b").await?;
+    lab.create_open_tenant("a").await?;
+    lab.create_open_tenant("b").await?;
     succeed(&lab, "administrator issue ann --role administrator --tenant a --out a.toml").await?;
     Ok(lab)
 }

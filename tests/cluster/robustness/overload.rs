@@ -41,7 +41,7 @@ async fn shed_clients_are_told_and_the_operator_sees_why() -> Result<()> {
 
 /// Sets the password `pencil` for 200 devices of a new tenant, and returns their CONNECT packets.
 async fn logins(fleet: &ProcessFleet, tenant: &str, iterations: u32) -> Result<Vec<Connect>> {
-    fleet.revoqctl_ok(&["tenant", "create", tenant]).await?;
+    fleet.create_open_tenant(tenant).await?;
     let verifier =
         v1::Verifier::from(&scram::verifier("pencil", vec![7; 16], 4_096).expect("a valid password"));
     let mut passwords = v1::passwords_client::PasswordsClient::new(fleet.channel(0)?);

@@ -78,7 +78,7 @@ async fn input_roles_and_tenants_are_checked() -> Result<()> {
 
     let saved = format!("\u{feff}{}\r\n", secret.trim());
     write(&lab, "utf16.secret", saved.encode_utf16().flat_map(u16::to_le_bytes).collect::<Vec<_>>())?;
-    succeed(&lab, "tenant create acme").await?;
+    lab.create_open_tenant("acme").await?;
     let create =
         format!("webhook create hook --tenant acme --filter data/# --url {url} --secret-file utf16.secret");
     succeed(&lab, &create).await?;

@@ -88,7 +88,7 @@ async fn headers_are_set_over_rest_never_returned_and_deleted_with_their_tenant(
         ensure!(done.code == 0 && !done.out.contains(TOKEN), "{method} {path}: {done:?}");
         Ok(serde_json::from_str(&done.out)?)
     };
-    succeed(&lab, "tenant create acme").await?;
+    lab.create_open_tenant("acme").await?;
     call("POST", "webhooks", json!({"name": "hook", "filter": "#", "url": url, "authorization": header}))
         .await?;
     let issuer = json!({"issuer": "sso", "audiences": ["mqtt"], "jwks_url": url, "authorization": header});
@@ -120,7 +120,7 @@ async fn a_key_rotation_reseals_more_headers_than_fit_in_one_command() -> Result
     let authorization = Some(require_header(&lab, &"x".repeat(8_000))?);
     let mut issuers = JwtIssuersClient::new(lab.channel(0)?);
     for tenant in ["a", "b", "c", "d", "e"] {
-        succeed(&lab, &format!("tenant create {tenant}")).await?;
+        lab.create_open_tenant(tenant).await?;
         for number in 0..16 {
             let issuer = Some(v1::ConfigureJwtIssuerRequest {
                 tenant: tenant.to_owned(),

@@ -199,7 +199,7 @@ async fn start_replicated(replicas: usize) -> Result<ProcessFleet> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_jwt_is_replaced_after_a_leader_change_and_ends_with_its_tenant() -> Result<()> {
     let fleet = start_replicated(3).await?;
-    revoqctl(&fleet, "tenant create acme").await?;
+    fleet.create_open_tenant("acme").await?;
     revoqctl(&fleet, &format!("--tenant acme {TRUST} --audience-claim /aud")).await?;
     let in_acme = |id| anyhow::Ok(Connect { username: Some("acme/jwt".parse()?), ..persistent(id)? });
     let mut client = connect_eventually(&fleet, &token("1")?, in_acme("pump")?).await?;

@@ -114,7 +114,11 @@ impl SimulatedBroker {
                 self.view.advance(Revision(revision));
                 let view = self.view.clone();
                 let seen = ViewUpdate::Progress;
-                engine.observe(ObservedClusterEvent::ViewUpdated { broker: self.slot, view, seen });
+                engine.observe(ObservedClusterEvent::ViewUpdated {
+                    broker: self.slot,
+                    view: Box::new(view),
+                    seen,
+                });
                 if !engine.has_fault(InjectedFault::ProgressUnacknowledged) {
                     self.watch.steps.push_back(WatchStep::Acknowledge);
                 }
@@ -171,7 +175,7 @@ impl SimulatedBroker {
             WatchStep::Publish(view, seen) => {
                 self.freshness.set_grace(self.clock.read(engine.now), view.settings().stale_grace);
                 self.view = View::clone(&view);
-                engine.observe(ObservedClusterEvent::ViewUpdated { broker: self.slot, view: *view, seen });
+                engine.observe(ObservedClusterEvent::ViewUpdated { broker: self.slot, view, seen });
             }
             WatchStep::Sweep(revision, affected) => {
                 let now = self.now(engine).millis();

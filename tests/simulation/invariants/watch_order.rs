@@ -70,7 +70,7 @@ impl Invariant for WatchOrderInvariant {
                 check_update(context.reference, *seen, how, revision)
                     .map_err(|error| format!("broker {broker} received {error}"))?;
                 *seen = revision.max(*seen);
-                if change.view != *view {
+                if change.view != **view {
                     return Err(format!(
                         "the view of broker {broker} at {revision} differs from the reference model"
                     ));

@@ -35,7 +35,7 @@ pub(crate) enum ObservedClusterEvent {
     /// A broker process started.
     BrokerStarted { broker: u8 },
     /// A broker now authorizes clients against this view.
-    ViewUpdated { broker: u8, view: View, seen: ViewUpdate },
+    ViewUpdated { broker: u8, view: Box<View>, seen: ViewUpdate },
     /// A broker received a lease of `lease_ms`, which it requested at the true time `asked`.
     Granted { broker: u8, asked: SimulatedTime, lease_ms: u64 },
     /// A broker accepted a client.

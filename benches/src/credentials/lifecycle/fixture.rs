@@ -78,7 +78,7 @@ impl<'a> LifecycleCluster<'a> {
     ) -> Result<LifecycleCluster<'a>> {
         let size = ClusterSize { replicas: arguments.replicas, nodes: arguments.brokers.get() };
         let cluster = ReleaseCluster::start(&broker_binary(binaries)?, size, None).await?;
-        std::fs::copy(cluster.bundle_path(), fleet.directory.path().join("administrator.toml"))?;
+        std::fs::write(fleet.directory.path().join("administrator.toml"), cluster.bundle.to_toml())?;
         let suspensions = SuspensionLoad::new(cluster.connect(0).await?, arguments.suspension_rate).await?;
         let channel = cluster.channel.clone();
         let started = LifecycleCluster { cluster, channel, suspensions, fleet };

@@ -13,7 +13,9 @@ use tonic::transport::Channel;
 
 use super::RevokeArguments;
 use crate::observers::{ClientFleetJob, FleetProcess};
-use crate::servers::admin::{IssuedCertificate, TENANT, create_authority, issue_many, transition};
+use crate::servers::admin::{
+    IssuedCertificate, TENANT, create_authority, issue_many, open_tenant, transition,
+};
 use crate::system::clock::now_ns;
 
 /// A cluster in a temporary directory, with brokers and replicas in this process.
@@ -62,6 +64,7 @@ impl RevokeFixture {
         let tls = Tls::Mutual(bundle.identity());
         let address = cluster.layout().replicas[leader].grpc.to_string();
         let channel = endpoint(&address, &tls, Dial::default())?.connect().await?;
+        open_tenant(&channel, TENANT).await?;
         Ok(RevokeFixture { cluster, root, channel, leader, _directory: directory })
     }
 

@@ -29,6 +29,7 @@ impl Tenant {
         let channel = cluster.channel.clone();
         let request = v1::CreateTenantRequest { name: name.clone() };
         v1::tenants_client::TenantsClient::new(channel.clone()).create(request).await?;
+        crate::servers::admin::open_tenant(&channel, &name).await?;
         let request =
             v1::CreateAuthorityRequest { tenant: name.clone(), name: AUTHORITY.into(), ..Default::default() };
         v1::authorities_client::AuthoritiesClient::new(channel.clone()).create(request).await?;

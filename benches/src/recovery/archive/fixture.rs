@@ -43,9 +43,7 @@ impl BenchArchive {
             Storage::Directory => (directory.path().display().to_string(), None),
             Storage::S3 => (format!("s3://{BUCKET}/archive"), Some(S3Server::start(directory.path()).await?)),
         };
-        let secret = format!("{:032x}", rand::random::<u128>());
-        let mut environment =
-            vec![("REVOQ_CONTROL_ARCHIVE", location.clone()), ("REVOQ_CONTROL_SECRET", secret)];
+        let mut environment = vec![("REVOQ_CONTROL_ARCHIVE", location.clone())];
         environment.extend(server.iter().flat_map(|server| server.environment.clone()));
         Ok(BenchArchive { location, environment, _server: server, _directory: directory })
     }

@@ -91,7 +91,7 @@ fn replica_identity(data: &Path) -> Result<Tls> {
     ensure!(data.join("node.toml").exists(), "the restore has not finished");
     let read = |name| std::fs::read_to_string(data.join(name));
     let certificates_pem = read("certificate.pem")?;
-    let key_pem = read("key.pem")?;
+    let key_pem = revoq_proto::key_file::decrypt(&read("key.pem")?, &[crate::servers::secret()])?;
     Ok(Tls::Mutual(Identity { certificates_pem, key_pem, authority_pem: read("authority.pem")? }))
 }
 

@@ -14,11 +14,11 @@ use crate::config::TopicToken;
 use crate::history::Explanation;
 use crate::lookup::ClientDetails;
 
-/// The compiled policies that apply to one client. If its tenant has no policies in force, everything is
-/// allowed except reading events.
+/// The compiled policies that apply to one client.
 #[derive(Clone, Default)]
 pub(crate) struct ClientRights {
-    /// `None` if no policies are in force.
+    /// `None` allows everything except reading events. That is the case only in a tenant without policies, while the
+    /// view does not [deny by default](View::denies_by_default).
     rules: Option<Arc<CompiledPolicyRules>>,
     /// The tenant's policies from which `rules` was compiled.
     policies: Option<Arc<TenantPolicies>>,
@@ -76,15 +76,17 @@ impl ClientRights {
         if lacks_details && needs_details() {
             return RightsUpdate::NeedDetails;
         }
-        if is_same && !self.has_new_details {
+        let is_restricted = || view.denies_by_default() || policies.is_some_and(|all| all.are_in_force());
+        if is_same && !self.has_new_details && (self.rules.is_some() || !is_restricted()) {
             return RightsUpdate::Same;
         }
         self.has_new_details = false;
         self.policies = policies.cloned();
         let (rules, limits, topic_maps) = match policies {
-            None => Default::default(),
+            None => self.compile(&TenantPolicies::default(), principal, client_id),
             Some(policies) => self.compile(policies, principal, client_id),
         };
+        let rules = is_restricted().then(|| Arc::new(rules));
         let has_same_rules = match (&rules, &self.rules) {
             (Some(new), Some(old)) => new.is_same(old),
             (new, old) => new.is_none() && old.is_none(),
@@ -110,7 +112,7 @@ impl ClientRights {
         policies: &TenantPolicies,
         principal: &Principal,
         client_id: &ClientId,
-    ) -> (Option<Arc<CompiledPolicyRules>>, Option<Arc<ClientLimits>>, TopicMaps) {
+    ) -> (CompiledPolicyRules, Option<Arc<ClientLimits>>, TopicMaps) {
         let details = self.details.clone().unwrap_or_default();
         let has_token = principal.secret.as_ref().is_some_and(|secret| secret.kind == SecretKind::Token);
         let subject = Subject {
@@ -123,8 +125,7 @@ impl ClientRights {
             certificate_uri: details.uri.as_deref().into(),
         };
         let device = principal.device.as_ref();
-        let rules =
-            policies.are_in_force().then(|| Arc::new(policies.rules(device, &details.labels, &subject)));
+        let rules = policies.rules(device, &details.labels, &subject);
         let maps = policies.maps_of(&subject);
         let limits =
             ClientLimits::of(policies.of(device, &details.labels).into_iter().map(|(_, policy)| policy));
@@ -239,7 +240,11 @@ mod tests {
         let pump = principal(Some("pump"));
         let may = |rights: &ClientRights, text: &str| rights.may_subscribe(&filter(text), QoS::AtMostOnce);
         assert_eq!(rights.renew(&View::new(), &pump, &client_id), RightsUpdate::Same);
-        assert!(rights.may_connect() && may(&rights, "#"), "without any policy");
+        assert!(rights.may_connect() && may(&rights, "#"), "before the upgrade");
+        let mut upgraded = View::new();
+        upgraded.change(&Change::DenialByDefault);
+        assert_eq!(rights.renew(&upgraded, &pump, &client_id), RightsUpdate::Changed);
+        assert!(!rights.may_connect() && !may(&rights, "x"), "without any policy");
         let own = view("allow subscribe ${device}/${client_id}/#", Attachment::Tenant);
         assert_eq!(rights.renew(&own, &pump, &client_id), RightsUpdate::Changed);
         assert_eq!(rights.renew(&own.clone(), &pump, &client_id), RightsUpdate::Same);

@@ -177,7 +177,8 @@ const KEYS: &[ConfigKey] = &[
     key!(
         http_listen,
         one_address,
-        "Address for health checks and metrics (IP:port), or off [default: [::]:7480]"
+        "Address for health checks and metrics (IP:port), or off. It needs no authentication, and names every tenant \
+         [default: 127.0.0.1:7480]"
     ),
     key!(
         mesh_listen,

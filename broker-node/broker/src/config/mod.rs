@@ -82,7 +82,7 @@ pub struct Config {
     /// Whether each connection starts with a PROXY protocol header, version 1 or 2. Does not apply to QUIC.
     /// Default: false.
     pub proxy_protocol: bool,
-    /// The address for health checks and metrics. Default: port 7480 on all interfaces.
+    /// The address for health checks and metrics. Default: port 7480 on loopback, because the metrics name every tenant.
     pub http_listen: Option<SocketAddr>,
     /// Server certificate files, each with its chain, as PEM (leaf first) or PKCS#12. The node selects one by
     /// SNI and by the client's algorithms, and falls back to the first.
@@ -260,7 +260,7 @@ impl Default for Config {
             trusted_proxies: TrustedProxies::default(),
             wss_request_certificate: true,
             proxy_protocol: false,
-            http_listen: Some(everywhere(7480)),
+            http_listen: Some((std::net::Ipv4Addr::LOCALHOST, 7480).into()),
             tls_certificate: Vec::new(),
             tls_key: Vec::new(),
             tls_passphrase: None,

@@ -92,6 +92,7 @@ impl Fields {
             self.labels(rule.labels);
             self.literal("existing_devices", rule.existing_devices.then_some(true));
             self.literal("direct_only", rule.direct_only.then_some(true));
+            self.literal("several_keys", rule.several_keys);
         }
         self.certificates("certificate", Some(pem::encode(pem::CERTIFICATE, &authority.certificate)));
     }

@@ -4,6 +4,7 @@
 //! replica compares them with the cluster, because only it can compare secrets. Nothing here calls the cluster, and
 //! files and variables are read only through [`References`].
 
+pub(crate) mod built_in;
 mod fields;
 mod objects;
 pub(crate) mod plan;

@@ -2,17 +2,30 @@
 //!
 //! As in an import from mosquitto, a run can stop after any step, so no prefix of the steps may grant more than both
 //! the cluster and the file do. Policies are in force before new credentials exist, a CRL is imported before its
-//! authority registers certificates, and the settings that admit more clients come last.
+//! authority registers certificates, and a setting is tightened first and relaxed late.
 
 use std::collections::BTreeSet;
 
+use revoq_credentials::settings::{Setting, table};
 use revoq_proto::v1;
 use revoq_proto::v1::declaration::Object;
 
 use super::{ConfigurationFile, Entry};
 
-/// The settings that decide which clients need a credential.
-const ADMISSION_SETTINGS: [&str; 2] = ["anonymous", "client_certificate"];
+/// The settings that grant something: the key, the strictest value, and the kind after which another value is set.
+/// Webhooks and bridges need some of them. Those that admit more clients come last.
+const GRANTING_SETTINGS: [(&Setting, &str, Kind); 10] = [
+    (&table::EVENTS, "off", Kind::TopicMap),
+    (&table::MESSAGE_ACCESS, "refuse", Kind::TopicMap),
+    (&table::PRESENCE_ADDRESS, "off", Kind::TopicMap),
+    (&table::PUBLISHER_IDENTITY, "off", Kind::TopicMap),
+    (&table::WILL_ON_CUT, "false", Kind::TopicMap),
+    (&table::ANONYMOUS, "refuse", Kind::Unknown),
+    (&table::CLIENT_CERTIFICATE, "required", Kind::Unknown),
+    (&table::IGNORE_USERNAME_QUERY, "off", Kind::Unknown),
+    (&table::STALE_NEW, "refuse", Kind::Unknown),
+    (&table::TOPIC_TOKEN, "none", Kind::Unknown),
+];
 
 /// A kind of object. Changes are made in this order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -91,7 +104,7 @@ pub(crate) enum Step {
 }
 
 /// Returns the removals of the objects that the file omits, within the tenants and the settings that it has.
-pub(crate) fn removals(file: &ConfigurationFile, existing: Vec<v1::Declaration>) -> Vec<Entry> {
+pub(crate) fn removals(file: &ConfigurationFile, existing: &[v1::Declaration]) -> Vec<Entry> {
     let identity = |of: &v1::Declaration| (Kind::of(of), of.tenant.clone(), of.name.clone());
     let declared: BTreeSet<_> = file.entries.iter().map(|entry| identity(&entry.declaration)).collect();
     let is_omitted = |of: &v1::Declaration| {
@@ -103,7 +116,7 @@ pub(crate) fn removals(file: &ConfigurationFile, existing: Vec<v1::Declaration>)
         is_covered && !declared.contains(&identity(of))
     };
     let removal = |of| Entry { declaration: v1::Declaration { remove: true, ..of }, ..Entry::default() };
-    existing.into_iter().filter(is_omitted).map(removal).collect()
+    existing.iter().filter(|of| is_omitted(of)).cloned().map(removal).collect()
 }
 
 /// Sorts the entries so that each follows those that it needs.
@@ -112,12 +125,7 @@ pub(crate) fn sort(entries: &mut [Entry]) {
         let kind = Kind::of(declaration);
         let name = declaration.name.as_str();
         let remove = declaration.remove;
-        let is_admission = kind == Kind::ClusterSetting && ADMISSION_SETTINGS.contains(&name);
         let is_early = match kind {
-            // Requiring certificates precedes accepting anonymous clients, and refusing them precedes the opposite.
-            Kind::ClusterSetting if name == "client_certificate" => {
-                remove || declaration.object == Some(Object::Setting("required".to_owned()))
-            }
             // `events` needs the message log.
             Kind::ClusterSetting => name == "sessions",
             // These can conflict with their successors. Other objects are removed once their successors exist.
@@ -125,10 +133,25 @@ pub(crate) fn sort(entries: &mut [Entry]) {
             _ => !remove,
         };
         // A tenant's devices, policies and topic maps are consecutive, so that they change together.
-        let group = if kind.is_authorization() { Kind::Device } else { kind };
-        let is_last = is_admission && name == "client_certificate";
-        (is_admission, group, declaration.tenant.clone(), kind, !is_early, is_last, *line)
+        let group =
+            if kind.is_authorization() { Kind::Device } else { relaxed_after(declaration).unwrap_or(kind) };
+        (group, declaration.tenant.clone(), kind, !is_early, *line)
     });
+}
+
+/// Returns the kind that a declaration follows, if it may relax a setting.
+fn relaxed_after(declaration: &v1::Declaration) -> Option<Kind> {
+    let Some(Object::Setting(value)) = &declaration.object else { return None };
+    let (setting, strictest, after) =
+        GRANTING_SETTINGS.into_iter().find(|(of, ..)| of.key == declaration.name)?;
+    let is_strictest = |value: &str| value.trim().eq_ignore_ascii_case(strictest) || value == "withhold";
+    // A removal carries the stored value. Without its own, a tenant has the cluster's, which is no stricter than the strictest.
+    let tightens = match (declaration.remove, declaration.tenant.is_empty()) {
+        (false, _) => is_strictest(value),
+        (true, true) => is_strictest(setting.default),
+        (true, false) => !is_strictest(value),
+    };
+    (!tightens).then_some(after)
 }
 
 /// Returns the steps for the sorted entries that change, in batches. The steps of one batch may run in any order.

@@ -133,15 +133,15 @@ fn no_prefix_of_the_steps_grants_more_than_the_file() {
         policies.p = { text = 'allow connect', devices = 'pump' }";
     let expected = [
         "setting sessions",
-        "setting events",
+        "setting anonymous",
         "tenant a",
         "device a/backend and device a/pump and policy a/p",
         "fence",
+        "setting events",
         "authority a/factory",
         "CRL source a/list",
         "rule of authority a/factory",
         "login a/backend",
-        "setting anonymous",
         "setting client_certificate",
     ];
     assert_eq!(steps(text), expected);
@@ -154,8 +154,35 @@ fn only_the_tenants_and_settings_of_the_file_are_pruned() {
     let all = "settings.lease = '9s'\n[tenants.a.logins.x]\n[tenants.a.logins.y]\n[tenants.b.logins.x]";
     for (text, expected) in [("[tenants.a.logins.y]", "login a/x"), ("[settings]", "setting lease")] {
         let existing = parse(all, &Fixed).expect("valid").entries.into_iter().map(|entry| entry.declaration);
-        let removals = plan::removals(&parse(text, &Fixed).expect("valid"), existing.collect());
+        let removals = plan::removals(&parse(text, &Fixed).expect("valid"), &existing.collect::<Vec<_>>());
         assert_eq!(Vec::from_iter(removals.iter().map(|entry| subject(&entry.declaration))), [expected]);
+    }
+}
+
+#[test]
+fn a_setting_is_tightened_first_and_relaxed_last() {
+    let order = |settings: &str, remove| {
+        let text =
+            format!("{settings}\n[tenants.a.policies.p]\ntext = 'allow connect'\n[tenants.a.logins.x]");
+        let mut entries = parse(&text, &Fixed).expect("valid").entries;
+        entries.retain(|entry| {
+            !matches!(plan::Kind::of(&entry.declaration), plan::Kind::Tenant | plan::Kind::Device)
+        });
+        for entry in entries.iter_mut().filter(|entry| entry.line == 1) {
+            entry.declaration.remove = remove;
+        }
+        plan::sort(&mut entries);
+        entries.iter().position(|entry| entry.line == 1).expect("the setting")
+    };
+    for (setting, remove, position) in [
+        ("settings.anonymous = 'refuse'", false, 0),
+        ("settings.anonymous = 'allow'", false, 2),
+        ("settings.anonymous = 'allow'", true, 0),
+        ("settings.client_certificate = 'optional'", false, 2),
+        ("settings.message_access = 'allow'", false, 1),
+        ("settings.will_on_cut = false", true, 1),
+    ] {
+        assert_eq!(order(setting, remove), position, "{setting}, removed: {remove}");
     }
 }
 

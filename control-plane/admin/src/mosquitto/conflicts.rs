@@ -35,7 +35,8 @@ pub(crate) fn find(source: &Installation, cluster: &ClusterState) -> Vec<String>
 
 /// Finds something that would change the rights of imported clients, or whose rights the import would change.
 fn other_use(source: &Installation, cluster: &ClusterState) -> Option<String> {
-    for (name, (_, clients)) in &cluster.policies {
+    let replaced = cluster.built_in_policies();
+    for (name, (_, clients)) in cluster.policies.iter().filter(|(name, _)| !replaced.contains(name)) {
         let own = attachment_of(name).as_ref().map(v1::PolicyClients::from);
         if clients.iter().any(|clients| Some(clients) != own.as_ref()) {
             return Some(format!("an attachment of policy {name}"));

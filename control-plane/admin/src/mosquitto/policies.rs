@@ -6,13 +6,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use revoq_credentials::limits::{POLICIES_PER_ATTACHMENT_MAX, STATEMENTS_PER_POLICY_MAX};
+pub(super) use revoq_credentials::policy::AttachedPolicy;
 use revoq_credentials::{Attachment, DeviceName, Policy};
 
 use super::acl::{Access, Acl, Rule, is_reserved};
 use super::findings::{Finding, Findings};
 use super::users::{ACL_LABEL, PLAIN, USER_LABEL, User, digest};
 
-/// The policy that keeps authorization on while the others change. It sorts after [`ANONYMOUS`].
+/// The policy that marks a tenant as imported, and refuses every other client. It sorts after [`ANONYMOUS`].
 pub(super) const DEFAULT: &str = "mosquitto-default";
 /// The name prefixes of the other policies.
 pub(super) const ANONYMOUS: &str = "mosquitto-anonymous-";
@@ -26,13 +27,6 @@ const DEVICE: &str = "${device}";
 const WILDCARD_GUARD: &str = "$mosquitto/${device}";
 /// The same for a wildcard in the client identifier.
 const CLIENT_ID_GUARD: &str = "$mosquitto/${client_id.escaped}";
-
-/// A policy with its only attachment.
-#[derive(Clone, Debug)]
-pub(super) struct AttachedPolicy {
-    pub(super) policy: Policy,
-    pub(super) clients: Attachment,
-}
 
 /// The policies of an installation.
 pub(super) struct Policies {

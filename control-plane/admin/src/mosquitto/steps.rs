@@ -8,6 +8,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use revoq_credentials::TenantName;
+use revoq_credentials::policy::built_in;
 use revoq_proto::v1;
 use serde::Serialize;
 
@@ -61,7 +62,22 @@ impl ClusterState {
 
     /// Whether the text of this policy must be known, because an import manages it.
     pub(crate) fn needs_text(policy: &str) -> bool {
-        attachment_of(policy).is_some()
+        attachment_of(policy).is_some() || built_in::NAMES.contains(&policy)
+    }
+
+    /// The names of the built-in policies that the tenant has, or gets when it is created. The import replaces them.
+    pub(super) fn built_in_policies(&self) -> Vec<String> {
+        if !self.has_tenant {
+            return built_in::initial().iter().map(|it| it.policy.name.to_string()).collect();
+        }
+        let is_unchanged = |name: &&str| {
+            let (Some(usual), Some((text, clients))) = (built_in::find(name), self.policies.get(*name))
+            else {
+                return false;
+            };
+            *text == usual.policy.to_string() && clients.iter().all(|it| *it == (&usual.clients).into())
+        };
+        built_in::NAMES.into_iter().filter(is_unchanged).map(String::from).collect()
     }
 
     fn is_revoked(&self, device: &str) -> bool {
@@ -164,6 +180,7 @@ pub(crate) fn plan(source: &Installation, cluster: &ClusterState) -> Vec<Vec<Ste
 
     let mut batches = one_by_one((!cluster.has_tenant).then_some(Step::CreateTenant));
     batches.extend(one_by_one(missing(&policies.default)));
+    batches.extend(one_by_one(cluster.built_in_policies().iter().map(|name| delete(name))));
     batches.extend(removed_passwords(source, cluster));
     batches.extend(one_by_one(authorities(source, cluster)));
     batches.extend(one_by_one(old_shared.into_iter().filter(|_| replaces_shared).map(|name| delete(name))));

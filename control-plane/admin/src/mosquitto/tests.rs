@@ -2,6 +2,7 @@ use std::collections::BTreeSet;
 
 use proptest::prelude::*;
 use proptest::sample::select;
+use revoq_credentials::policy::built_in;
 use revoq_credentials::policy::{QoS, Value};
 use revoq_credentials::{Labels, Policy, Subject, TenantPolicies};
 use revoq_proto::v1;
@@ -66,7 +67,10 @@ fn changes(source: &Installation, cluster: &ClusterState) -> Vec<Step> {
 fn apply(cluster: &mut ClusterState, step: Step) {
     let wire = |(key, value)| v1::Label { key, value };
     match step {
-        Step::CreateTenant => cluster.has_tenant = true,
+        Step::CreateTenant => {
+            cluster.has_tenant = true;
+            built_in::initial().iter().for_each(|policy| apply(cluster, steps::apply(policy)));
+        }
         Step::ApplyPolicy { name, text, clients } => {
             drop(cluster.policies.insert(name, (text, vec![clients])));
         }

@@ -284,6 +284,8 @@ async fn retained_messages_are_listed_and_deleted_by_filter() {
             message("b", true, &binary),
         ])
         .await;
+    cluster.env.prints("retained list", &["a/1", "(withheld)"]).await;
+    cluster.env.ok("setting set message_access allow").await;
     let table =
         cluster.env.prints("retained list", &["a/1", "21.5", "\\u{1b}[2J\\nrm -rf", "256", "…"]).await;
     assert!(table.lines().count() == 4 && !table.contains('\x1b'), "{table}");

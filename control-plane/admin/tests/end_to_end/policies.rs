@@ -173,6 +173,7 @@ async fn output_of_policy_show_can_be_applied() {
 async fn first_attachment_prompts_for_confirmation() {
     let env = CliTestEnv::start([MockResponses::default()]).await;
     std::fs::write(env.path("file"), TEXT).expect("written");
+    env.ok("policy apply allow-all").await;
     env.ok("policy apply own {}/file").await;
     let policies = &env.servers[0].policies;
     let attach = async |answer| env.run_in_terminal("policy attach own --device pump", answer).await;
@@ -192,7 +193,10 @@ async fn own_topics_also_allows_services_and_is_idempotent() {
     let fence = env.ctl("policy apply own-topics --device pump").await;
     assert!(fence.code == 0 && fence.stdout.contains("is attached to device pump"), "{fence:?}");
     let (services, clients) = policies.of("services").expect("the policy exists");
-    assert!(services.contains("allow publish,subscribe #\n") && clients == ["label service"], "{services}");
+    assert!(
+        services.contains("allow publish,subscribe #\n") && clients == ["label service=yes"],
+        "{services}"
+    );
 
     // An administrator has since replaced the `services` policy.
     std::fs::write(env.path("file"), "allow connect").expect("written");
@@ -204,7 +208,7 @@ async fn own_topics_also_allows_services_and_is_idempotent() {
     );
     assert_eq!(
         policies.of("services"),
-        Some(("allow connect\n".to_owned(), vec!["label service".to_owned()]))
+        Some(("allow connect\n".to_owned(), vec!["label service=yes".to_owned()]))
     );
     let (own, clients) = policies.of("own-topics").expect("the policy exists");
     assert_eq!(own, "allow connect\nallow publish,subscribe devices/${device}/#\n");
@@ -220,8 +224,7 @@ async fn policy_test_and_explain_report_client_permissions() {
     assert!(env.ok("policy test pump connect").await.contains("Connect"));
     let done = env.ctl("policy explain pump").await;
     assert!(
-        done.code == 0
-            && done.stderr.contains("policies are attached only to other clients, so everything is denied"),
+        done.code == 0 && done.stderr.contains("no statement applies to it, so everything is denied"),
         "{done:?}"
     );
 }
@@ -232,7 +235,7 @@ async fn invalid_arguments_are_rejected() {
     for (line, expected) in [
         (
             "policy apply pumps",
-            "name a built-in policy: own-topics or services. For your own policy, give its file",
+            "name a built-in policy: own-topics, services, allow-all. For your own policy, give its file",
         ),
         ("policy apply Own {}/file", "starting with a letter or digit"),
         ("policy apply own-topics --all --device pump", "cannot be used with"),

@@ -21,6 +21,15 @@ pub struct CertificatesImported {
     pub fence: Option<Fence>,
 }
 
+/// Why an import refuses a certificate to which a template gives the name of a device with another key.
+#[must_use]
+pub fn shared_name(device: &str) -> String {
+    format!(
+        "device {device} has another key, and both would share its topics; if they are different devices, use a template \
+         such as --device-name '${{fingerprint}}', and otherwise add --several-keys"
+    )
+}
+
 impl CertificatesImported {
     /// Adds a response.
     pub fn add(&mut self, wire: &v1::ImportCertificatesResponse) {

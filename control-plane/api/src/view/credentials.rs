@@ -148,6 +148,9 @@ pub struct Authority {
     /// Present if only certificates that the authority signed itself are registered.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub direct_only: Option<bool>,
+    /// Present if certificates with different keys can join one device.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub several_keys: Option<bool>,
     /// For an issuing authority below an external CA: that CA's subject.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub issuer: Option<String>,
@@ -166,6 +169,7 @@ impl From<v1::Authority> for Authority {
         };
         let existing_devices = wire.first_use.iter().any(|rule| rule.existing_devices).then_some(true);
         let direct_only = wire.first_use.iter().any(|rule| rule.direct_only).then_some(true);
+        let several_keys = wire.first_use.iter().any(v1::FirstUse::several_keys).then_some(true);
         let (device_name, labels) = wire.first_use.map(|rule| (rule.device, rule.labels)).unzip();
         let labels = labels.unwrap_or_default().into_iter();
         Authority {
@@ -187,6 +191,7 @@ impl From<v1::Authority> for Authority {
             device_name,
             existing_devices,
             direct_only,
+            several_keys,
             device_labels: labels.map(|label| (label.key, label.value)).collect(),
             pem: pem::encode(pem::CERTIFICATE, &wire.certificate),
         }
@@ -201,6 +206,7 @@ impl Tabular for Authority {
         let labels = self.device_labels.iter().map(|(key, value)| format!("{key}={value}"));
         fields! { self:
             tenant, name, state, kind, [issuer], [registration], [device_name], [existing_devices], [direct_only],
+            [several_keys],
             "device_labels" => labels.collect::<Vec<_>>().join(","),
             fingerprint, not_before, not_after, created,
         }

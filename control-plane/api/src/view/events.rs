@@ -35,7 +35,7 @@ pub struct EventChange {
     /// `peer_gone`, `policy`, `policy_gone`, `policy_attached`, `policy_detached`, `topic_map`,
     /// `topic_map_gone`, `drained`, `undrained`, `rebalance`, `serial_revoked`, `issuer_hold`,
     /// `horizon`, `ticket_keys`,
-    /// `labels`, `device`, `lineage`.
+    /// `labels`, `device`, `lineage`, `denial_by_default`.
     #[schema(value_type = String)]
     pub kind: ChangeKind,
     /// A fingerprint or a name.
@@ -113,6 +113,7 @@ impl From<WireChange> for EventChange {
             WireChange::IssuerHold(of) => {
                 (ChangeKind::IssuerHold, format!("{}/{}", of.tenant, of.source), held(&of))
             }
+            WireChange::DenialByDefault(_) => (ChangeKind::DenialByDefault, nothing(), nothing()),
             WireChange::HorizonMs(time) => {
                 (ChangeKind::Horizon, nothing(), Timestamp::from(time).to_string())
             }

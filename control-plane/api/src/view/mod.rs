@@ -44,7 +44,7 @@ mod webhooks;
 
 pub use archive::{ArchiveStatus, ArchivedRevision};
 pub use bridges::{Bridge, BridgeRule, PossibleLoss};
-pub use bulk::{BulkRevocationResult, CertificatesImported};
+pub use bulk::{BulkRevocationResult, CertificatesImported, shared_name};
 pub use changes::{CommittedChange, IssuedCertificateView, TransitionResult, plural};
 pub use cluster::{
     Administrator, ApiTokenCreated, ClusterNodeView, ClusterStatusView, MeshPeerView, RaftGroup, RaftMember,

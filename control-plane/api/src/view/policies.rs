@@ -1,4 +1,5 @@
 //! Policies and policy test results.
+use revoq_credentials::policy::built_in;
 use std::fmt;
 
 use revoq_proto::v1;
@@ -137,7 +138,16 @@ impl Policy {
         self.text.is_empty() || !self.text.lines().all(is_limit)
     }
 
-    /// Whether the policy turns on authorization in its tenant.
+    /// Whether the policy is the built-in `allow-all`, and is attached.
+    #[must_use]
+    pub fn opens_tenant(&self) -> bool {
+        let open = built_in::allow_all();
+        self.is_in_force()
+            && self.name.parse().is_ok_and(|name| built_in::is_named_allow_all(&name))
+            && self.text == open.to_string()
+    }
+
+    /// Whether the policy has a statement, and is attached.
     #[must_use]
     pub fn is_in_force(&self) -> bool {
         self.clients_count > 0 && self.has_statements()
@@ -238,7 +248,7 @@ pub struct PolicyTestResult {
     pub allowed: bool,
     /// The deciding statement, or null if none matches.
     pub by: Option<PolicyStatement>,
-    /// The tenant has no policy in force, so the client is unrestricted.
+    /// The request is allowed, and `allow-all` is the client's only policy with a statement.
     pub is_open: bool,
     /// The subscription is accepted, but only some of its messages, or none, are delivered. `by` is then the
     /// denying statement. Omitted if false.
@@ -266,7 +276,6 @@ impl PolicyTestResult {
     pub fn summary(&self) -> String {
         let why = match &self.by {
             Some(by) => format!("policy {}, attached to {}: {}", by.policy, by.clients, by.text),
-            None if self.is_open => "the tenant has no policy in force, so everything is allowed".to_owned(),
             None if self.is_filtered => "no statement allows all of these topics".to_owned(),
             None => "no statement in the device's policies matches".to_owned(),
         };

@@ -86,7 +86,7 @@ named_enums! {
     enum ChangeKind {
         Denied, Allowed, Tenant, Authority, Setting, Registered, NodeRemoved, Peer, PeerGone, Policy,
         PolicyGone, PolicyAttached, PolicyDetached, TopicMap, TopicMapGone, Drained, Undrained, Rebalance,
-        SerialRevoked, IssuerHold, Horizon, TicketKeys, Labels, Device, Lineage, Intermediate,
+        SerialRevoked, IssuerHold, Horizon, TicketKeys, Labels, Device, Lineage, Intermediate, DenialByDefault,
     }
 }
 

@@ -5,6 +5,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use revoq_archive::{Archive, Location};
+use revoq_proto::key_file::SecretSource;
 use revoq_replica::Error;
 use revoq_replica::archiver::ArchiveSettings;
 use revoq_replica::cluster::backup::RestoreSource;
@@ -33,6 +34,8 @@ pub struct ExtendedConfig {
     pub quorum_wait: Option<Duration>,
     /// The signer that holds the external keys of authorities.
     pub signer: SignerConfig,
+    /// The file that gives `secret`, if one does.
+    pub secret_source: Option<SecretSource>,
 }
 
 impl ExtendedConfig {
@@ -126,6 +129,7 @@ impl From<Config> for ExtendedConfig {
             drop_later_denials: false,
             quorum_wait: None,
             signer: SignerConfig::default(),
+            secret_source: None,
         }
     }
 }

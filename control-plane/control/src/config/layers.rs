@@ -1,9 +1,10 @@
 //! The configuration keys of a replica, and the order in which their sources are applied.
 
 use std::ffi::OsString;
-use std::path::{Path, PathBuf};
+use std::path::{Path, PathBuf, absolute};
 
 use revoq_process::config::{self, Key, Loader, Setter};
+use revoq_proto::key_file::SecretSource;
 use revoq_proto::secret::Secret;
 use revoq_replica::signer::{parse_address, parse_path};
 
@@ -32,7 +33,7 @@ const KEYS: &[Key<ExtendedConfig>] = &[
     key("replicas", |c, text| Roster::parse(text).map(|replicas| c.replicas = Some(replicas))),
     without_flag(
         secret("secret", |c, text| Secret::parse(text).map(|secret| c.secret = Some(secret))),
-        "At least 32 random characters, the same on all replicas. Required with `replicas`. Each key that \
+        "At least 32 random characters, the same on all replicas. Required for a new replica. It encrypts the keys in `data`. Each key that \
          holds a secret has a variant that names a file with it, such as `secret_file`",
     ),
     without_flag(
@@ -267,14 +268,19 @@ pub(super) fn merge(
     if let Some(path) = &args.base.config {
         read_file(&mut config, path)?;
     }
-    LOADER.apply_overrides(&mut config, |key| args.flag(key), environment).map_err(convert)?;
+    LOADER.apply_overrides(&mut config, |key| args.flag(key), &environment).map_err(convert)?;
+    if let Some(file) = environment(&format!("{ENVIRONMENT_PREFIX}SECRET_FILE")) {
+        config.secret_source = absolute(file).ok().map(SecretSource::File);
+    }
     config.drill |= args.drill;
     config.drop_later_denials |= args.drop_later_denials;
     Ok(config)
 }
 
 pub(super) fn read_file(config: &mut ExtendedConfig, path: &Path) -> Result<(), Error> {
-    config::read(path).and_then(|table| LOADER.apply_file(config, path, &table)).map_err(convert)
+    config::read(path).and_then(|table| LOADER.apply_file(config, path, &table)).map_err(convert)?;
+    config.secret_source = absolute(path).ok().filter(|_| config.secret.is_some()).map(SecretSource::Config);
+    Ok(())
 }
 
 fn convert(error: config::Error) -> Error {

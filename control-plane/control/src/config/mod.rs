@@ -89,7 +89,9 @@ pub struct ServerFiles {
 /// The settings whose values in a new cluster differ from their values in a cluster that was created before
 /// these settings existed.
 fn new_settings() -> Vec<(String, String)> {
-    [("anonymous", "allow"), ("sessions", "replicated")].map(|(key, value)| (key.into(), value.into())).into()
+    [("anonymous", "refuse"), ("sessions", "replicated")]
+        .map(|(key, value)| (key.into(), value.into()))
+        .into()
 }
 
 /// Intervals and timeouts of a replica.

@@ -4,6 +4,7 @@ use revoq_pki::AcceptedSecrets;
 use revoq_proto::secret::{Secret, Sharers};
 use revoq_proto::v1;
 use revoq_replica::Error;
+use revoq_replica::state::data::DataDirectory;
 
 use super::{Config, wrong};
 
@@ -24,6 +25,34 @@ impl Config {
     pub(crate) fn secret_digests(&self) -> v1::SecretDigests {
         let digests = |sharers| self.secrets(sharers).map_or_default(|secrets| secrets.digests());
         v1::SecretDigests { replicas: digests(Sharers::Replicas), brokers: digests(Sharers::Brokers) }
+    }
+
+    /// Refuses to create a data directory whose keys could not be encrypted. An existing replica keeps starting.
+    pub fn require_secret(&self) -> Result<(), Error> {
+        if self.secret.is_some() {
+            return Ok(());
+        }
+        if DataDirectory::inspect(&self.data)?.member()?.is_some() {
+            tracing::warn!("`secret` is not set, so this replica cannot encrypt its keys or take a backup");
+            return Ok(());
+        }
+        let remedy = "required, because it encrypts the replica's keys; generate one with `openssl rand -hex 32`, and \
+                      give it to every replica as REVOQ_CONTROL_SECRET";
+        wrong("secret", "", remedy)
+    }
+
+    /// Refuses a join secret that would also admit replicas. A cluster that has one must be able to rotate it.
+    pub(crate) fn check_new_cluster(&self) -> Result<(), Error> {
+        let v1::SecretDigests { replicas, brokers } = self.secret_digests();
+        if self.restore.is_none()
+            && self.join.is_none()
+            && brokers.iter().any(|digest| replicas.contains(digest))
+        {
+            let remedy = "must differ from `secret`, or every broker node could administer the cluster; generate \
+                          another with `openssl rand -hex 32`";
+            return wrong("broker_secret", "…", remedy);
+        }
+        Ok(())
     }
 
     pub(super) fn check_secrets(&self) -> Result<(), Error> {

@@ -276,6 +276,7 @@ async fn a_second_process_does_not_touch_the_data_of_the_first() -> Result<()> {
     let second = Command::new(env!("CARGO_BIN_EXE_revoq-control"))
         .args(["--name", "replica-0", "--listen", "127.0.0.2:0", "--advertise", &address, "--data"])
         .arg(&data)
+        .env("REVOQ_CONTROL_SECRET", crate::support::process::SECRET)
         .output()?;
     let stderr = String::from_utf8_lossy(&second.stderr).into_owned();
     ensure!(

@@ -115,9 +115,13 @@ async fn policies_are_evaluated_against_client_attributes() -> Result<()> {
     let mut replicas = TestCluster::start(1).await?;
     let channel = replicas.channel(0)?;
     pump(&channel).await?;
+    replicas.open_tenant().await?;
     let mut policies = PoliciesClient::new(channel);
     let open = policies.test(test_request("pump", PolicyAction::Publish, "any")).await?.into_inner();
-    ensure!(open.allowed && open.is_open && open.by.is_none(), "{open:?}");
+    ensure!(
+        open.allowed && open.is_open && open.by.as_ref().is_some_and(|by| by.policy == "allow-all"),
+        "{open:?}"
+    );
 
     let text = "allow connect\nallow publish ${device}/${username}/${cert.cn}/${label.site}/+ qos 1\n";
     policies.apply(policy(TENANT, "own", text, all())).await?;
@@ -160,6 +164,9 @@ async fn policies_are_evaluated_against_client_attributes() -> Result<()> {
 async fn policies_are_listed_attached_and_deleted() -> Result<()> {
     let mut replicas = TestCluster::start(1).await?;
     let mut policies = PoliciesClient::new(replicas.channel(0)?);
+    for name in ["own-topics", "services"] {
+        policies.delete(v1::PolicyName { tenant: TENANT.into(), name: name.into() }).await?;
+    }
     let text = "allow connect\nallow publish \"a b/#\"\n";
     policies.apply(policy(TENANT, "own", text, None)).await?;
     let name = v1::PolicyName { tenant: TENANT.into(), name: "own".into() };
@@ -197,6 +204,11 @@ async fn invalid_input_is_reported_with_field_value_and_remedy() -> Result<()> {
             policy(TENANT, "own", "allow connect\nalow publish #", None),
             Code::InvalidArgument,
             &["policy.text", "line 2", "alow", "allow or deny"],
+        ),
+        (
+            policy(TENANT, "own", "deny publish a/*", None),
+            Code::InvalidArgument,
+            &["policy.text", "line 1", "# literal"],
         ),
         (policy(TENANT, "own", "allow connect", device), Code::NotFound, &["device", "nobody"]),
         (
@@ -284,36 +296,6 @@ async fn administrators_change_policies_in_their_scope_and_auditors_only_read() 
     for answer in changes(bound, "acme").await {
         answer?;
     }
-    replicas.stop().await;
-    Ok(())
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn status_warns_about_tenants_without_policies() -> Result<()> {
-    let mut replicas = TestCluster::start(1).await?;
-    let channel = replicas.channel(0)?;
-    let warnings = async || anyhow::Ok(replicas.status(0).await?.warnings.join("\n"));
-    ensure!(warnings().await?.contains("in tenant default, "), "{}", warnings().await?);
-    for name in ["b", "c", "d", "e"] {
-        TenantsClient::new(channel.clone()).create(v1::CreateTenantRequest { name: name.into() }).await?;
-    }
-    let mut policies = PoliciesClient::new(channel);
-    for (closed, expected) in [
-        (None, "in tenants b, c, d and 2 more, "),
-        (Some("c"), "in tenants b, d, default and 1 more, "),
-        (Some("default"), "in tenants b, d, e, "),
-        (Some("d"), "in tenants b, e, "),
-        (Some("e"), "in tenant b, "),
-        (Some("b"), ""),
-    ] {
-        if let Some(tenant) = closed {
-            policies.apply(policy(tenant, "own", "allow connect", labelled("site", None))).await?;
-        }
-        let found = warnings().await?;
-        ensure!(found.contains(expected) && found.is_empty() == expected.is_empty(), "{closed:?}: {found}");
-    }
-    let stranger = policies.test(test_request("", PolicyAction::Connect, "")).await?.into_inner();
-    ensure!(!stranger.allowed && !stranger.is_open, "only other clients have a policy: {stranger:?}");
     replicas.stop().await;
     Ok(())
 }

@@ -87,6 +87,7 @@ pub struct View {
     drained: OrdMap<NodeName, Drained>,
     /// Has entries only for tenants that have policies or topic maps.
     policies: OrdMap<TenantName, Arc<TenantPolicies>>,
+    denies_by_default: bool,
 }
 
 impl View {
@@ -160,6 +161,9 @@ impl View {
             Change::IssuerHold(hold) => self.change_hierarchy(&hold.tenant, |paths| paths.set_hold(hold)),
             Change::Intermediate(ca) => {
                 self.change_hierarchy(&ca.tenant, |all| all.add_intermediate(&ca.der))
+            }
+            Change::DenialByDefault => {
+                affects_no_principal(std::mem::replace(&mut self.denies_by_default, true))
             }
             Change::Horizon(time) => affects_no_principal(std::mem::replace(&mut self.horizon, *time)),
             Change::Setting { key, value } if released::field(key).is_none() => self.change_value(key, value),
@@ -337,6 +341,11 @@ impl View {
     /// The authorities that are not deleted, by tenant and name.
     pub fn authorities(&self) -> impl Iterator<Item = &AuthorityView> {
         self.hierarchies.values().flat_map(|hierarchy| hierarchy.authorities())
+    }
+
+    /// Whether [`Change::DenialByDefault`] has taken effect.
+    pub fn denies_by_default(&self) -> bool {
+        self.denies_by_default
     }
 
     /// The policies of a tenant; `None` if it has none.

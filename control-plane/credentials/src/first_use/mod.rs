@@ -44,6 +44,14 @@ pub struct FirstUseOptions {
     /// Registers only certificates that the authority signed itself, without an intermediate.
     #[n(1)]
     pub direct_only: bool,
+    /// Lets certificates with different keys join one device. It needs [`Feature::Format8`](crate::Feature).
+    #[cbor(n(2), skip_if = "is_false")]
+    pub several_keys: bool,
+}
+
+#[expect(clippy::trivially_copy_pass_by_ref, reason = "minicbor passes a reference")]
+fn is_false(value: &bool) -> bool {
+    !*value
 }
 
 impl FirstUse {
@@ -92,6 +100,18 @@ impl FirstUse {
         self.options().existing_devices && self.labels.keys().all(matches)
     }
 
+    /// Replaces [`FirstUseOptions::several_keys`].
+    #[must_use]
+    pub fn with_several_keys(self, several_keys: bool) -> FirstUse {
+        let options = FirstUseOptions { several_keys, ..self.options() };
+        self.with_options(options)
+    }
+
+    /// Whether a certificate may join a device that has other keys.
+    pub fn accepts_further_keys(&self) -> bool {
+        self.options().several_keys || self.options().existing_devices
+    }
+
     /// The registration mode: `required` without a rule, otherwise `on-first-use` or `on-approval`.
     pub fn kind(rule: Option<&FirstUse>) -> &'static str {
         match rule {
@@ -112,6 +132,7 @@ impl FirstUse {
         let options = rule.map_or_default(FirstUse::options);
         text.extend(options.existing_devices.then_some(", existing devices"));
         text.extend(options.direct_only.then_some(", direct only"));
+        text.extend(options.several_keys.then_some(", several keys"));
         text
     }
 

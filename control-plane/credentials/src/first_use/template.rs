@@ -34,6 +34,11 @@ impl Template {
         self.fill_by(|field| fields.value(field).ok_or_else(|| field.clone()))
     }
 
+    /// Whether no two certificates of one issuer give the same result.
+    pub fn is_unique(&self) -> bool {
+        self.0.iter().any(|part| matches!(part, TemplatePart::Field(Field::Serial | Field::Fingerprint)))
+    }
+
     /// Substitutes the shortest possible value for every field.
     pub(super) fn sample(&self) -> String {
         const FINGERPRINT: &str = "0000000000000000000000000000000000000000000000000000000000000000";

@@ -4,6 +4,7 @@ use std::fmt;
 
 use minicbor::{Decode, Encode};
 
+use super::Policy;
 use crate::names::{DeviceName, LabelKey, LabelValue};
 
 /// The clients of a tenant to which a policy applies.
@@ -18,6 +19,17 @@ pub enum Attachment {
     /// Every client.
     #[n(2)]
     Tenant,
+}
+
+/// A policy with one attachment.
+#[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
+pub struct AttachedPolicy {
+    /// The policy.
+    #[n(0)]
+    pub policy: Policy,
+    /// The clients to which it applies.
+    #[n(1)]
+    pub clients: Attachment,
 }
 
 /// This text is frozen because `apply` writes it to the audit log.

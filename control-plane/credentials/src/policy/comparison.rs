@@ -3,7 +3,7 @@
 use std::collections::HashSet;
 
 use super::filter::SplitTopicFilter;
-use super::{Action, ClientLimits, Effect, Pattern, Policy, Statement};
+use super::{Action, ClientLimits, Effect, Pattern, Policy, Statement, names_events};
 
 /// The length of a filter that counts as one more comparison.
 const BYTES_PER_COMPARISON: usize = 128;
@@ -13,8 +13,8 @@ const RANGES_PER_COMPARISON: usize = 16;
 /// A client's policies in three configurations, each in evaluation order.
 #[derive(Debug)]
 pub struct PolicyMixture<'a> {
-    /// `None` if no policy was in force.
-    pub old: Option<Vec<&'a Policy>>,
+    /// The stored policies.
+    pub old: Vec<&'a Policy>,
     /// The policies that replace them.
     pub new: Vec<&'a Policy>,
     /// The new policies, among some that the client still has.
@@ -35,7 +35,7 @@ struct Rule<'a> {
 impl<'a> PolicyMixture<'a> {
     /// An upper bound on the comparisons that [`Self::find_departure`] makes, apart from a constant factor.
     pub fn cost(&self) -> usize {
-        let old = self.old.as_deref().unwrap_or_default();
+        let old = &self.old[..];
         let policies = old.len() + self.new.len() + self.mixed.len();
         if self.is_pure() {
             return policies;
@@ -52,15 +52,11 @@ impl<'a> PolicyMixture<'a> {
         if self.is_pure() {
             return None;
         }
-        let old = self.old.as_deref().map(rules);
+        let old = rules(&self.old);
         let new = rules(&self.new);
         let mut earlier = HashSet::new();
         for rule in rules(&self.mixed) {
-            let is_old = match &old {
-                Some(old) => rule.agrees_with(old, &earlier),
-                None => rule.statement.effect == Effect::Allow,
-            };
-            if !is_old && !rule.agrees_with(&new, &earlier) {
+            if !rule.agrees_with(&old, &earlier) && !rule.agrees_with(&new, &earlier) {
                 return Some((rule.policy, rule.statement.to_string()));
             }
             earlier.insert((rule.statement, rule.action));
@@ -69,13 +65,13 @@ impl<'a> PolicyMixture<'a> {
     }
 
     fn is_pure(&self) -> bool {
-        self.mixed == self.new || self.old.as_ref() == Some(&self.mixed)
+        self.mixed == self.new || self.mixed == self.old
     }
 
     fn find_wider_addresses(&self) -> Option<(&'a Policy, String)> {
         let limits = |policies: &[&Policy]| ClientLimits::of(policies.iter().copied());
         let mixed = limits(&self.mixed);
-        let old = self.old.as_deref()?;
+        let old = &self.old[..];
         let is_new = !self.new.is_empty() && mixed.has_addresses_within(&limits(&self.new));
         if is_new || mixed.has_addresses_within(&limits(old)) {
             return None;
@@ -86,6 +82,29 @@ impl<'a> PolicyMixture<'a> {
 }
 
 /// The number of statements, in which a long filter counts several times.
+/// Finds a `deny` of the `later` policy for requests that an `allow` of the `earlier` one decides first.
+///
+/// It ignores one that closes a list of allows by denying all the rest.
+pub fn find_shadowed_denial<'a>(earlier: &Policy, later: &'a Policy) -> Option<&'a Statement> {
+    let first = rules(&[earlier]);
+    let mut allowed = HashSet::new();
+    for rule in rules(&[later]) {
+        if rule.statement.effect == Effect::Allow {
+            allowed.insert(rule.action);
+            continue;
+        }
+        let closes_list =
+            allowed.contains(&rule.action) && rule.exact.as_deref().is_none_or(|filter| filter == "#");
+        let shadows = |other: &Rule<'_>| {
+            other.action == rule.action && other.statement.effect == Effect::Allow && other.may_overlap(&rule)
+        };
+        if !closes_list && first.iter().any(shadows) {
+            return Some(rule.statement);
+        }
+    }
+    None
+}
+
 fn weight(policies: &[&Policy]) -> usize {
     let statements = policies.iter().flat_map(|policy| policy.statements());
     statements
@@ -93,6 +112,7 @@ fn weight(policies: &[&Policy]) -> usize {
         .sum()
 }
 
+/// Returns the rules in evaluation order.
 fn rules<'a>(policies: &[&'a Policy]) -> Vec<Rule<'a>> {
     let mut rules = Vec::new();
     for &policy in policies {
@@ -110,15 +130,27 @@ fn rules<'a>(policies: &[&'a Policy]) -> Vec<Rule<'a>> {
             }
         }
     }
+    rules.sort_by_key(Rule::is_fallback);
     rules
 }
 
 impl Rule<'_> {
+    fn is_fallback(&self) -> bool {
+        self.action == Action::EverythingElse
+    }
+
+    /// Whether this rule can decide requests for the action of another.
+    fn applies_to(&self, other: &Rule<'_>) -> bool {
+        let is_exempt =
+            other.action == Action::FilteredSubscriptions || other.exact.as_ref().is_some_and(names_events);
+        self.action == other.action || (self.is_fallback() && !is_exempt)
+    }
+
     /// Whether `others` give this rule's effect to every request that reaches it behind the `earlier` ones.
     fn agrees_with(&self, others: &[Rule<'_>], earlier: &HashSet<(&Statement, Action)>) -> bool {
-        for other in others.iter().filter(|other| other.action == self.action) {
+        for other in others.iter().filter(|other| other.applies_to(self) || self.applies_to(other)) {
             if other.statement.effect == self.statement.effect {
-                if other.covers(self) {
+                if other.applies_to(self) && other.covers(self) {
                     return true;
                 }
             } else if other.may_overlap(self) && !earlier.contains(&(other.statement, other.action)) {
@@ -128,7 +160,7 @@ impl Rule<'_> {
         self.statement.effect == Effect::Deny
     }
 
-    /// Whether this rule matches every request that a rule with the same action and effect matches.
+    /// Whether this rule matches every request that a rule with the same effect matches, apart from the action.
     fn covers(&self, inner: &Rule<'_>) -> bool {
         let has_qos = match (self.statement.qos, inner.statement.qos, self.statement.effect) {
             (None, ..) => true,
@@ -164,7 +196,7 @@ mod tests {
         let [old, new, mixed] = [old, new, mixed]
             .map(|text| Policy::parse("p".parse().expect("a name"), &text.replace(';', "\n")).ok());
         let mixture = PolicyMixture {
-            old: old.as_ref().map(|old| vec![old]),
+            old: Vec::from_iter(&old),
             new: Vec::from_iter(&new),
             mixed: Vec::from_iter(&mixed),
         };
@@ -181,7 +213,8 @@ mod tests {
                 "allow publish b",
                 "deny publish a/x;allow publish a/#;allow publish b",
             ),
-            ("", "allow publish a", "allow publish #"),
+            ("allow everything-else", "allow publish a", "allow publish #"),
+            ("allow everything-else", "deny publish a", "allow everything-else;deny publish a"),
             ("allow connect;limit addresses 10.0.0.0/8", "", "allow connect;limit addresses 10.1.0.0/16"),
         ] {
             assert_eq!(departure(old, new, mixed), None, "{mixed}");
@@ -189,9 +222,38 @@ mod tests {
     }
 
     #[test]
+    fn a_denial_behind_an_allow_is_found_unless_it_closes_a_list() {
+        let own = crate::policy::built_in::initial().remove(0).policy;
+        for (text, is_shadowed) in [
+            ("deny publish devices/${device}/config", true),
+            ("deny subscribe +/+/config", true),
+            ("deny connect anonymous yes", true),
+            ("deny publish #", true),
+            ("allow publish a;deny publish #", false),
+            ("deny subscribe secret/#;deny everything-else", false),
+        ] {
+            let later =
+                Policy::parse("p".parse().expect("a name"), &text.replace(';', "\n")).expect("a policy");
+            assert_eq!(find_shadowed_denial(&own, &later).is_some(), is_shadowed, "{text}");
+        }
+    }
+
+    #[test]
     fn the_line_that_neither_configuration_has_the_effect_of_is_found() {
         for (old, new, mixed, line) in [
             ("allow publish d/${device}/#", "", "allow publish d/+/#", "allow publish d/+/#"),
+            (
+                "deny publish a;allow everything-else",
+                "allow connect",
+                "allow everything-else",
+                "allow everything-else",
+            ),
+            (
+                "allow everything-else",
+                "allow publish #",
+                "allow everything-else;deny publish a",
+                "deny publish a",
+            ),
             ("allow publish +/+", "", "allow publish ${label.x/y}", "allow publish ${label.x/y}"),
             ("allow publish a qos 0", "", "allow publish a qos 1", "allow publish a qos 1"),
             ("deny publish ${device};allow publish a", "allow connect", "allow publish a", "allow publish a"),

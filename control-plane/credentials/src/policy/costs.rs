@@ -187,7 +187,7 @@ fn the_cost_of_a_comparison_counts_long_filters_and_address_ranges() {
     let cost = |line: &dyn Fn(usize) -> String, statements| {
         let old = policy(0, statements, line);
         let new = policy(1, statements, line);
-        PolicyMixture { old: Some(vec![&old]), new: vec![&new], mixed: vec![&old, &new] }.cost()
+        PolicyMixture { old: vec![&old], new: vec![&new], mixed: vec![&old, &new] }.cost()
     };
     let [short, long] =
         [100, 1_000].map(|bytes| cost(&|_| format!("allow publish {}", "x".repeat(bytes)), 100));

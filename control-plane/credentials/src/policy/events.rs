@@ -1,5 +1,5 @@
-//! Access to events. Only an allow statement that spells out `$revoq/events` grants it, so neither a tenant
-//! without policies nor a statement written for other topics exposes them.
+//! Access to events. Only an allow statement that spells out `$revoq/events` grants it, so neither
+//! `everything-else` nor a statement written for other topics exposes them.
 
 use super::filter::SplitTopicFilter;
 
@@ -31,6 +31,7 @@ mod tests {
         };
         for (text, expected) in [
             ("allow subscribe #", false),
+            ("allow everything-else", false),
             ("allow subscribe $revoq/#", false),
             ("allow subscribe $revoq/+/#", false),
             ("allow subscribe $revoq/${client_id}/#", false),

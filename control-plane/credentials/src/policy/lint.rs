@@ -1,11 +1,13 @@
 //! Topic filters that are valid but almost certainly not what their author meant.
 //!
-//! MQTT allows quotation marks and `%` in topics, so these filters are accepted. A `deny` with such a filter
-//! protects nothing.
+//! MQTT allows quotation marks and `%` in topics, so these filters parse, and stored policies may have them. A `deny`
+//! with such a filter protects nothing.
 
-use std::fmt;
+use super::{Pattern, PolicyError, Statement, text};
+use crate::names::shorten;
 
-use super::{Pattern, text};
+/// A line that ends with this comment means its filter as it is written.
+pub(super) const LITERAL: &str = "literal";
 
 /// Quotation marks of shells, Markdown and word processors. Only `"` quotes a topic filter.
 pub(super) const QUOTES: [char; 13] = ['\'', '"', '`', '´', '‘', '’', '‚', '“', '”', '„', '«', '»', '＂'];
@@ -28,38 +30,35 @@ const PLACEHOLDERS: [(&str, &str); 14] = [
     ("$tenant", "${tenant}"),
 ];
 
-/// A statement whose topic filter probably matches nothing.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct PolicyWarning {
-    /// The line of the statement, from 1.
-    pub line: usize,
-    /// The parts of the filter that are matched literally.
-    literal: Vec<String>,
-    /// The statement that was probably meant, if it is valid.
-    correction: Option<String>,
-}
-
-impl fmt::Display for PolicyWarning {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let line = self.line;
-        let literal = self.literal.join(" and ");
-        write!(f, "line {line}: this topic filter matches only topics that literally contain {literal}")?;
-        match &self.correction {
-            Some(correction) => write!(f, "; write `{correction}`"),
-            None => Ok(()),
+/// Checks the text of a policy that is about to be stored.
+///
+/// # Errors
+/// The first line that is invalid, or whose topic filter is a known mistake and has no comment `# literal`.
+pub fn lint(text: &str) -> Result<(), PolicyError> {
+    let lines: Vec<_> = text.lines().collect();
+    for (line, mut statement) in text::parse(text)?.statements {
+        let Some(filter) = statement.filter.take() else { continue };
+        let (meant, literal) = intended(filter.as_str());
+        let comment = lines[line - 1].rsplit_once('#').map(|(_, comment)| comment.trim());
+        if literal.is_empty() || comment.is_some_and(|comment| comment.eq_ignore_ascii_case(LITERAL)) {
+            continue;
         }
+        statement.filter = meant.parse::<Pattern>().ok();
+        let correction =
+            if statement.filter.is_some() { format!("write `{statement}`") } else { "correct it".to_owned() };
+        let remedy = format!(
+            "this topic filter matches only topics that literally contain {}; {correction}, or end the line with \
+             `# {LITERAL}` if you mean that",
+            literal.join(" and ")
+        );
+        return Err(PolicyError { line, found: format!("`{}`", shorten(filter.as_str())), remedy });
     }
+    Ok(())
 }
 
-/// The warnings for the text of a policy, at most one per statement. An invalid policy yields none.
-pub fn lint(text: &str) -> Vec<PolicyWarning> {
-    let warning = |(line, mut statement): (usize, super::Statement)| {
-        let (meant, literal) = intended(&statement.filter.as_ref()?.to_string());
-        statement.filter = meant.parse::<Pattern>().ok();
-        let correction = statement.filter.is_some().then(|| statement.to_string());
-        (!literal.is_empty()).then_some(PolicyWarning { line, literal, correction })
-    };
-    text::parse(text).unwrap_or_default().statements.into_iter().filter_map(warning).collect()
+/// Whether a statement needs the comment [`LITERAL`].
+pub(super) fn is_suspicious(statement: &Statement) -> bool {
+    statement.filter.as_ref().is_some_and(|filter| !intended(filter.as_str()).1.is_empty())
 }
 
 /// The filter that was probably meant, and the parts that had to change.
@@ -74,7 +73,9 @@ fn intended(filter: &str) -> (String, Vec<String>) {
         literal.push(format!("the final `{}`", &filter[unterminated.len()..]));
     }
     let mut meant = unquoted.to_owned();
-    for (placeholder, variable) in PLACEHOLDERS {
+    for (placeholder, variable) in
+        PLACEHOLDERS.into_iter().filter(|(placeholder, _)| filter.contains(placeholder))
+    {
         let replaced = replace(&meant, placeholder, variable);
         if replaced != meant {
             literal.push(format!("`{placeholder}`"));
@@ -115,7 +116,7 @@ mod tests {
     use crate::Policy;
 
     #[test]
-    fn a_warning_names_the_line_and_the_correct_form() {
+    fn a_refusal_names_the_line_the_correct_form_and_the_literal_one() {
         for (statement, literal, correction) in [
             ("deny publish 'secret/a'", "the quotation marks", "deny publish secret/a"),
             ("deny publish ‘secret/a’ qos 1", "the quotation marks", "deny publish secret/a qos 1"),
@@ -129,23 +130,28 @@ mod tests {
             ("allow publish {device}/${device}", "`{device}`", "allow publish ${device}/${device}"),
             ("allow publish d/$device/#", "`$device`", "allow publish d/${device}/#"),
         ] {
-            let warnings = lint(&format!("# A comment\n\nallow connect\n{statement}\n"));
+            let text = format!("# A comment\n\nallow connect\n{statement}");
+            let error = lint(&text).expect_err(statement);
             let expected = format!(
-                "line 4: this topic filter matches only topics that literally contain {literal}; write `{correction}`"
+                "this topic filter matches only topics that literally contain {literal}; write `{correction}`, or end \
+                 the line with `# literal` if you mean that"
             );
-            assert_eq!(warnings.iter().map(ToString::to_string).collect::<Vec<_>>(), [expected]);
-            assert_eq!(lint(correction), []);
+            assert_eq!((error.line, error.remedy), (4, expected));
+            let stored = Policy::parse("p".parse().expect("a name"), &text).expect("a policy");
+            for accepted in [correction, &format!("{text}  #Literal \r\n"), &stored.to_string()] {
+                assert_eq!(lint(accepted), Ok(()), "{accepted}");
+            }
         }
     }
 
     #[test]
-    fn ordinary_filters_get_no_warning() {
+    fn ordinary_filters_are_accepted() {
         for filter in
             ["#", "\"a b/#\"", "o'brien/+", "load/100%", "k%c3%b6ln", "%used", "$SYS/#", "$devices/a"]
         {
             let text = format!("allow publish {filter} # 'quoted' %u");
             Policy::parse("p".parse().expect("a name"), &text).expect("a policy");
-            assert_eq!(lint(&text), [], "{filter}");
+            assert_eq!(lint(&text), Ok(()), "{filter}");
         }
     }
 

@@ -17,7 +17,8 @@
 //! ```
 //!
 //! - First `allow` or `deny`, then a comma-separated list of `connect`, `publish` and `subscribe` (any case).
-//!   The action [`filtered-subscriptions`](Action::FilteredSubscriptions) stands alone or with `connect`.
+//!   The actions [`filtered-subscriptions`](Action::FilteredSubscriptions) and [`everything-else`](Action::EverythingElse)
+//!   stand alone or with `connect`.
 //! - Then a [topic filter](Pattern), if an action is `publish` or `subscribe`. Enclose the filter in `"` if it
 //!   contains white space or begins with `"`, and double any `"` inside it.
 //! - Then the conditions `qos 0`, `1` or `2` and `retain yes` or `no`, in any order; see [`Statement`].
@@ -36,12 +37,12 @@
 //!
 //! # Evaluation
 //!
-//! The first matching statement decides. If none matches, the request is denied, even for a client without a
-//! policy. Clients are unrestricted only in a tenant with no policies [in
-//! force](TenantPolicies::are_in_force).
+//! The first matching statement decides. If none matches, the first `everything-else` statement does. Without one, the
+//! request is denied, so a client without a policy has no rights.
 
 mod address_range;
 mod attachment;
+pub mod built_in;
 mod comparison;
 mod compiled;
 #[cfg(test)]
@@ -65,11 +66,11 @@ use std::hash::{Hash, Hasher};
 use minicbor::{Decode, Decoder, Encode, Encoder, decode, encode};
 
 pub use address_range::AddressRange;
-pub use attachment::Attachment;
-pub use comparison::PolicyMixture;
+pub use attachment::{AttachedPolicy, Attachment};
+pub use comparison::{PolicyMixture, find_shadowed_denial};
 pub use events::names_events;
 pub use limit::ClientLimits;
-pub use lint::{PolicyWarning, lint};
+pub use lint::lint;
 pub use pattern::Pattern;
 pub use policies::TenantPolicies;
 pub use rules::{AuthorizationDecision, CompiledPolicyRules};
@@ -132,7 +133,7 @@ impl Policy {
         &self.statements
     }
 
-    /// Whether the policy has a statement, so that attaching it turns on authorization.
+    /// Whether the policy has a statement, and not only limits.
     pub fn has_statements(&self) -> bool {
         !self.statements.is_empty()
     }
@@ -171,16 +172,22 @@ impl Policy {
         self.statements.iter().any(needs_it).then_some(Feature::FilteredSubscriptions)
     }
 
+    /// Whether a statement has [`Action::EverythingElse`], which needs [`Feature::Format8`].
+    pub fn has_fallback(&self) -> bool {
+        self.statements.iter().any(|statement| statement.actions.contains(&Action::EverythingElse))
+    }
+
     /// Whether a statement needs [`Feature::AnonymousCondition`].
     pub fn has_anonymous_condition(&self) -> bool {
         self.statements.iter().any(|statement| statement.anonymous.is_some())
     }
 
-    /// Whether the policy's first `connect` statement for devices, or for anonymous clients, is an allow.
+    /// Whether the policy lets devices or anonymous clients connect.
     pub fn allows_connect(&self) -> bool {
         [false, true].into_iter().any(|is_anonymous| {
-            let mut own = self.statements.iter().filter(|statement| statement.is_for(is_anonymous));
-            let first = own.find(|statement| statement.actions.contains(&Action::Connect));
+            let own = self.statements.iter().filter(|statement| statement.is_for(is_anonymous));
+            let first_of = |action| own.clone().find(|statement| statement.actions.contains(&action));
+            let first = first_of(Action::Connect).or_else(|| first_of(Action::EverythingElse));
             first.is_some_and(|statement| statement.effect == Effect::Allow)
         })
     }
@@ -241,7 +248,7 @@ impl Statement {
         let has_topics = actions.iter().any(|action| action.has_topics());
         let legal = !actions.is_empty()
             && filter.is_some() == has_topics
-            && !(has_topics && actions.contains(&Action::FilteredSubscriptions))
+            && !(has_topics && actions.iter().any(|action| action.stands_alone()))
             && (has_topics || qos.is_none())
             && (actions.contains(&Action::Publish) || retain.is_none());
         legal.then_some(Statement { effect, actions, filter, qos, retain, anonymous: None })
@@ -309,6 +316,8 @@ pub enum Action {
     /// Holding a subscription that the `subscribe` statements reject. It grants no messages: those statements
     /// then decide each delivery by its topic.
     FilteredSubscriptions,
+    /// Any CONNECT, PUBLISH or SUBSCRIBE that no other statement of the client matches, except for reading events.
+    EverythingElse,
 }
 
 numbered!(Action, "action" {
@@ -316,12 +325,18 @@ numbered!(Action, "action" {
     Publish = 2: "publish",
     Subscribe = 3: "subscribe",
     FilteredSubscriptions = 245: "filtered-subscriptions",
+    EverythingElse = 246: "everything-else",
 });
 
 impl Action {
     /// Whether the action involves a topic.
     pub fn has_topics(self) -> bool {
         matches!(self, Action::Publish | Action::Subscribe)
+    }
+
+    /// Whether the action cannot share a statement with a topic filter.
+    fn stands_alone(self) -> bool {
+        matches!(self, Action::FilteredSubscriptions | Action::EverythingElse)
     }
 }
 

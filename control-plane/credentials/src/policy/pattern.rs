@@ -61,6 +61,18 @@ impl Pattern {
         Some(filter)
     }
 
+    /// The labels whose values the pattern contains.
+    pub(super) fn label_keys(&self) -> impl Iterator<Item = LabelKey> {
+        self.parts().filter_map(|part| match part {
+            PatternPart::Variable(name)
+                if let PolicyVariable::Label(key) = PolicyVariable::of_valid(name) =>
+            {
+                Some(key)
+            }
+            _ => None,
+        })
+    }
+
     pub(super) fn as_str(&self) -> &str {
         &self.0
     }

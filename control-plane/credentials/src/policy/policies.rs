@@ -6,10 +6,11 @@ use std::sync::Arc;
 use imbl::{OrdMap, OrdSet};
 use revoq_mqtt::TopicMaps;
 
+use super::built_in::is_allow_all;
 use super::compiled::SharedPolicy;
 use super::subject::VariableValues;
-use super::{Attachment, CompiledPolicyRules, Policy, Subject, TopicMap};
-use crate::names::{DeviceName, Labels, PolicyName};
+use super::{Attachment, CompiledPolicyRules, Effect, Pattern, Policy, Subject, TopicMap};
+use crate::names::{DeviceName, LabelKey, Labels, PolicyName};
 
 /// A tenant's policies, attachments and topic maps, which determine the topics that a client can use. Clones
 /// share structure.
@@ -128,10 +129,30 @@ impl TenantPolicies {
         self.policies.is_empty() && self.attached.is_empty() && self.maps.is_empty()
     }
 
-    /// Whether any attached policy has a statement. If so, all clients, even those without a policy, may do
-    /// only what a statement allows. Otherwise only limits restrict them.
+    /// Whether any attached policy has a statement.
     pub fn are_in_force(&self) -> bool {
         !self.in_force.is_empty()
+    }
+
+    /// Whether the only statements in force are those of [`allow-all`](super::built_in::ALLOW_ALL).
+    pub fn are_only_allow_all(&self) -> bool {
+        self.in_force.len() == 1 && self.in_force.iter().filter_map(|name| self.get(name)).any(is_allow_all)
+    }
+
+    /// The keys of a device's labels that select an `allow`, or whose values it or a topic map contains.
+    pub fn granting_labels(&self, device: &DeviceName, labels: &Labels) -> BTreeSet<LabelKey> {
+        let mut keys: BTreeSet<_> =
+            labels.keys().filter(|key| self.maps().any(|map| map.uses_label(key))).cloned().collect();
+        for (attachment, policy) in self.of(Some(device), labels) {
+            for statement in policy.statements().iter().filter(|statement| statement.effect == Effect::Allow)
+            {
+                keys.extend(statement.filter.iter().flat_map(Pattern::label_keys));
+                if let Attachment::Label(key, _) = &attachment {
+                    keys.insert(key.clone());
+                }
+            }
+        }
+        keys
     }
 
     /// The policies of a device with these labels, in evaluation order: first those attached to the device,

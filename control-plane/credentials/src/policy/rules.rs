@@ -12,7 +12,8 @@ use super::{Action, Policy, QoS, Statement, Subject, Value};
 /// A client's policies, which it shares with other clients, and its own values of their variables. See
 /// [`TenantPolicies::rules`](super::TenantPolicies::rules).
 ///
-/// The first matching statement decides. If none matches, the request is denied.
+/// The first matching statement decides. If none matches, the first `everything-else` statement does, or else the
+/// request is denied.
 ///
 /// A variable may be unset, secret or empty, or contain `/`, `+`, `#` or a zero byte. The statement's topics
 /// are then unknown: an allow matches nothing, and a deny matches every request for its actions, regardless
@@ -29,6 +30,8 @@ pub struct CompiledPolicyRules {
     values: VariableValues,
     is_anonymous: bool,
     filters_deliveries: bool,
+    /// The decision on a request that no other statement matches.
+    fallback: AuthorizationDecision,
 }
 
 /// An authorization decision.
@@ -40,15 +43,24 @@ pub struct AuthorizationDecision {
     pub by: Option<usize>,
 }
 
+const DENIED: AuthorizationDecision = AuthorizationDecision { allowed: false, by: None };
+
 impl CompiledPolicyRules {
     pub(super) fn new(policies: Box<[Arc<SharedPolicy>]>, subject: &Subject<'_>) -> CompiledPolicyRules {
         let values =
             VariableValues::of(subject, |variable| policies.iter().any(|it| it.compiled().uses(variable)));
         let unresolved = policies.iter().map(|policy| policy.compiled().unresolved(&values)).collect();
         let is_anonymous = subject.device == Value::Unset;
-        let mut rules =
-            CompiledPolicyRules { policies, unresolved, values, is_anonymous, filters_deliveries: false };
+        let mut rules = CompiledPolicyRules {
+            policies,
+            unresolved,
+            values,
+            is_anonymous,
+            filters_deliveries: false,
+            fallback: DENIED,
+        };
         rules.filters_deliveries = rules.decide(Action::FilteredSubscriptions, None).allowed;
+        rules.fallback = rules.decide(Action::EverythingElse, None);
         rules
     }
 
@@ -68,6 +80,11 @@ impl CompiledPolicyRules {
             }
         }
         None
+    }
+
+    /// Whether the client may do whatever no statement denies.
+    pub fn is_open(&self) -> bool {
+        self.fallback.allowed
     }
 
     /// Whether the client may connect.
@@ -134,6 +151,6 @@ impl CompiledPolicyRules {
             }
             earlier += shared.policy.statements().len();
         }
-        AuthorizationDecision { allowed: false, by: None }
+        if request.topics.is_some_and(|topics| topics.reads_events) { DENIED } else { self.fallback }
     }
 }

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::fmt;
 
 use super::limit::Limit;
-use super::lint::QUOTES;
+use super::lint::{LITERAL, QUOTES, is_suspicious};
 use super::{Action, Effect, Pattern, Policy, QoS, Statement};
 use crate::limits::STATEMENTS_PER_POLICY_MAX;
 use crate::names::shorten;
@@ -61,9 +61,11 @@ fn statement(effect: &str, line: &mut PolicyLineParser<'_>) -> Result<Statement,
     let actions = actions(line)?;
     let has_topics = actions.iter().any(|action| action.has_topics());
     let anonymous = if has_topics { None } else { anonymous(line)? };
-    if actions.contains(&Action::FilteredSubscriptions) && (has_topics || line.word().is_some()) {
+    if let Some(alone) = actions.iter().find(|action| action.stands_alone())
+        && (has_topics || line.word().is_some())
+    {
         let remedy = "this action has no topic filter; put it on a line of its own";
-        return Err(line.error(&Action::FilteredSubscriptions.to_string(), remedy));
+        return Err(line.error(&alone.to_string(), remedy));
     }
     if !has_topics {
         let remedy =
@@ -98,8 +100,8 @@ fn anonymous(line: &mut PolicyLineParser<'_>) -> Result<Option<bool>, PolicyErro
 
 /// Parses a comma-separated list of actions. White space may follow a comma.
 fn actions(line: &mut PolicyLineParser<'_>) -> Result<BTreeSet<Action>, PolicyError> {
-    let remedy =
-        "give connect, publish or subscribe, or a comma-separated list of them, or filtered-subscriptions";
+    let remedy = "give connect, publish or subscribe, or a comma-separated list of them, or filtered-subscriptions \
+         or everything-else";
     let mut actions = BTreeSet::new();
     loop {
         let word = line.word().ok_or_else(|| line.ended(remedy))?;
@@ -217,10 +219,16 @@ impl<'a> PolicyLineParser<'a> {
     }
 }
 
-/// Prints the format that [`Policy::parse`] accepts, without comments.
+/// Prints the format that [`Policy::parse`] and [`lint`](super::lint()) accept.
 impl fmt::Display for Policy {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.lines().try_for_each(|line| writeln!(f, "{line}"))
+        for statement in &self.statements {
+            match is_suspicious(statement) {
+                true => writeln!(f, "{statement} # {LITERAL}")?,
+                false => writeln!(f, "{statement}")?,
+            }
+        }
+        self.limit_lines().try_for_each(|line| writeln!(f, "{line}"))
     }
 }
 

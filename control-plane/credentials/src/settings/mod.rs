@@ -98,9 +98,9 @@ keywords!(SessionStorageMode { Node: "node", Replicated: "replicated" });
 /// Administrators' access to client messages. The strictest value sorts first.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum MessageAccess {
-    /// As [`MessageAccess::Refuse`], and retained messages are listed without their payloads.
+    /// The same as [`MessageAccess::Refuse`].
     Withhold,
-    /// Administrators can neither follow nor publish messages, but can read retained payloads.
+    /// Administrators can neither read nor publish messages.
     Refuse,
     /// Messengers and operators can follow and publish messages.
     Allow,
@@ -201,14 +201,14 @@ impl Settings {
             && self.anonymous != AnonymousClientPolicy::Refuse
     }
 
-    /// Parses and sets a value. `None` restores the default. An error leaves the settings unchanged.
+    /// Parses and sets a value. `None` stands for [`Field::reset`](released::Field::reset). An error leaves the settings unchanged.
     pub fn set(&mut self, key: &str, value: Option<&str>) -> Result<(), SettingError> {
         let error =
             |value: &str, remedy| SettingError { key: key.to_owned(), value: value.to_owned(), remedy };
         let Some(field) = released::field(key) else {
             return Err(SettingError::unknown(key, value));
         };
-        let text = value.unwrap_or(field.setting.default);
+        let text = value.unwrap_or(field.reset());
         (field.set)(self, text).map_err(|remedy| error(text, remedy))
     }
 

@@ -74,6 +74,14 @@ pub struct Field {
     pub(super) show: fn(&Settings) -> String,
 }
 
+impl Field {
+    /// The value that a command without one stores: the default of release 0.7.0. Later releases propose their default
+    /// as a value if it differs.
+    pub fn reset(&self) -> &'static str {
+        if *self.setting == table::ANONYMOUS { "allow" } else { self.setting.default }
+    }
+}
+
 /// Returns the field of [`Settings`] with this key.
 pub fn field(key: &str) -> Option<&'static Field> {
     FIELDS.iter().find(|field| field.setting.key == key)

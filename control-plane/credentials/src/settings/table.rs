@@ -1,6 +1,7 @@
 //! The table of all settings. Storage, access checks, `revoqctl`, REST, the console, `apply` and the reference follow from it.
 //!
-//! `apply` reads the rows, so only the description of a released row may change.
+//! `apply` reads the rows, so only the description of a released row may change, and a default that
+//! [`Field::reset`](super::released::Field::reset) replaces.
 
 #![allow(rustdoc::bare_urls, reason = "the comments are also plain text for users")]
 
@@ -40,8 +41,8 @@ macro_rules! settings {
 // The comment is the description that users see. NAME = key: type, default, scope, who enforces it, feature.
 settings! {
     /// How to handle clients without a credential: refuse, allow, or unchecked, which also ignores the username and password in
-    /// CONNECT. Changing to refuse cuts anonymous sessions.
-    ANONYMOUS = "anonymous": Keywords(&["refuse", "allow", "unchecked"]), "allow", Cluster, Nodes, Login;
+    /// CONNECT. Unless it is refuse, a revoked device can return without its credential. Changing to refuse cuts anonymous sessions.
+    ANONYMOUS = "anonymous": Keywords(&["refuse", "allow", "unchecked"]), "refuse", Cluster, Nodes, Login;
 
     /// Whether clients present a certificate: off, optional or required. Changing to required cuts sessions without one. With
     /// off or optional, `anonymous` decides whether clients without a credential are accepted.
@@ -66,9 +67,8 @@ settings! {
     /// every fence.
     LEASE = "lease": Duration(&[]), "5s", Cluster, Nodes,;
 
-    /// Administrators' access to messages. allow: messengers may follow and publish them. refuse: nobody may, but retained
-    /// payloads can be read. withhold: no payload can be read. The audit log never contains a payload. refuse and withhold also
-    /// pause bridges and webhooks.
+    /// Administrators' access to messages. allow: messengers may follow and publish them, and every role can read retained
+    /// payloads. refuse, or its synonym withhold: no role can read a payload, and bridges and webhooks are paused.
     MESSAGE_ACCESS = "message_access":
         Keywords(&["refuse", "allow", "withhold"]), "refuse", PerTenant(ClusterAdministrator), Nodes, Access;
 

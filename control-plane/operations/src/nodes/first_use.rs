@@ -14,13 +14,12 @@ use revoq_state::apply::BatchDryRun;
 use revoq_state::authorities::UnrecordedCertificate;
 use revoq_state::plan::{self, FirstUsePlanner};
 use revoq_state::{Command, NewCertificate, Operation, query};
-use tracing::{info, warn};
+use tracing::info;
 
 use super::NodeOperations;
 use super::registrations::{FailedRegistrations, PlannedRegistration};
 use super::workers::{LookupSnapshot, check_count};
 use crate::admin::certificates::first_use::plan_registration;
-use crate::admin::certificates::shared_devices::{self, SharedDevice};
 
 /// The progress of one call.
 struct FirstUseBatch {
@@ -139,15 +138,8 @@ impl FirstUseBatch {
         };
         leaf.set_device(&matched.tenant, &matched.device);
         let tenant = matched.tenant.clone();
-        let device = matched.device.clone();
         let operation = plan_registration(snapshot.reader, &mut self.planner, matched, parsed?, chain.leaf)?;
         dry_run.add(std::slice::from_ref(&operation))?;
-        if let Some(device) = query::device(dry_run, &tenant, &device)?
-            && let Some(SharedDevice { cause, remedy }) =
-                shared_devices::check(dry_run, &device, snapshot.now)?
-        {
-            warn!(remedy, "{cause}");
-        }
         self.planned.push(PlannedRegistration { index, tenant, operation });
         Ok(())
     }

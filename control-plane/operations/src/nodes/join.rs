@@ -183,6 +183,7 @@ impl NodeOperations {
         response.cluster = query::cluster(reader)?.map_or_default(|cluster| cluster.name);
         if kind == NodeKind::Replica {
             let keyring = self.operations.key_encryption_key.export(query::sealing_keys(reader)?)?;
+            response.encrypts_keys = query::is_in_use(reader, revoq_credentials::Feature::Format8)?;
             response.key_encryption_key = keyring.to_vec().into();
             let nodes = query::nodes(reader)?;
             let replicas = nodes.iter().filter(|node| node.kind == NodeKind::Replica);

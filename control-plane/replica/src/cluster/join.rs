@@ -79,6 +79,9 @@ impl JoiningReplica {
         };
         let keyring = Keyring::decode(&response.key_encryption_key)
             .map_err(|_| Error::Join("the response has no key-encryption key".to_owned()))?;
+        if !response.encrypts_keys {
+            data.postpone_encryption();
+        }
         data.write_keyring(&keyring.encode())?;
         data.write_identity(&identity)?;
         let member = member(response.node, response.cluster);

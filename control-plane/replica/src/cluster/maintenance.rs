@@ -65,6 +65,9 @@ async fn step(cluster: &Cluster) -> Result<bool, Error> {
         cluster.propose(ACTOR, Operation::Repair {}).await??;
         return Ok(true);
     }
+    if cluster.adopt_defaults().await? {
+        return Ok(true);
+    }
     let Some(authority) = query::next_to_link(&cluster.state.stale_read()?, None)? else {
         return Ok(cluster.index_expiry().await? || cluster.finalize_if_due().await?);
     };

@@ -9,6 +9,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use async_recursion::async_recursion as boxed;
 use parking_lot::Mutex;
 use revoq_credentials::Feature;
+use revoq_credentials::policy::built_in;
 use revoq_state::{Operation, query};
 
 use super::Cluster;
@@ -119,6 +120,22 @@ impl Cluster {
         }
         self.require_support(Feature::LATEST, &self.node_features().await).await?;
         self.change_format(Operation::UseFeature { name: Feature::LATEST.name().to_owned() }).await?;
+        while self.adopt_defaults().await? {}
+        Ok(true)
+    }
+
+    /// Takes the next step towards the defaults of release 0.8.0. Returns `false` if none is due.
+    ///
+    /// A restored cluster waits until it is open, because a replay can change what it relies on.
+    pub(super) async fn adopt_defaults(&self) -> Result<bool, Error> {
+        if !self.is_final() || !self.state.is_open() || query::has_safe_defaults(&self.state.stale_read()?)? {
+            return Ok(false);
+        }
+        self.change_format(Operation::AdoptDefaults {
+            initial: built_in::initial(),
+            open: built_in::allow_all(),
+        })
+        .await?;
         Ok(true)
     }
 }

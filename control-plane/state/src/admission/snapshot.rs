@@ -149,5 +149,13 @@ fn unpaged(reader: &dyn Reader) -> Result<Vec<Change>, ReadError> {
     let horizon = Some(horizon(reader)?).filter(|time| *time > Millis(0)).map(Change::Horizon);
     let labels = read::row(reader, &tenants::keys::labels_changed())?;
     let labels = labels.map(|revision| Change::Labels(LabelChange { revision, device: None }));
-    Ok(settings.chain(labels).chain(horizon).chain(ticket_keys).chain(peers).chain(drained).collect())
+    let denial = crate::format::has_safe_defaults(reader)?.then_some(Change::DenialByDefault);
+    Ok(settings
+        .chain(denial)
+        .chain(labels)
+        .chain(horizon)
+        .chain(ticket_keys)
+        .chain(peers)
+        .chain(drained)
+        .collect())
 }

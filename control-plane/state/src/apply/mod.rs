@@ -76,6 +76,7 @@ fn attempt(reader: &dyn Reader, revision: Revision, command: &Command) -> Result
     let mut transaction = CommandTransaction::new(reader, revision, command.time);
     transaction.effective_time = command.original_time.unwrap_or(command.time);
     let run = command.run.map(|run| (run, command.operation.target().tenant.unwrap_or_default()));
+    transaction.is_declared = run.is_some();
     if let Some((run, tenant)) = &run {
         run.refusal(&transaction, tenant)?.map_or(Ok(()), Err)?;
     }
@@ -131,6 +132,10 @@ fn dispatch(txn: &mut CommandTransaction<'_>, operation: &Operation) -> Result<O
     use Operation::*;
     match operation {
         CreateTenant { name } => tenants::apply::create_tenant(txn, name),
+        CreateTenantWithPolicies { name, policies } => {
+            lifecycle::defaults::create_tenant(txn, name, policies)
+        }
+        AdoptDefaults { initial, open } => lifecycle::defaults::adopt(txn, initial, open),
         CreateAuthority { authority } => lifecycle::authorities::create_authority(txn, authority),
         CreateDevice { tenant, name, labels } => tenants::apply::create_device(txn, tenant, name, labels),
         SetLabels { tenant, name, set, remove } => labels::set(txn, tenant, name, set, remove),
@@ -247,7 +252,14 @@ fn dispatch_policy(
     operation: &Operation,
 ) -> Result<OperationResult, Error> {
     use Operation::*;
-    let done = match operation {
+    let attached = match operation {
+        ApplyPolicy { tenant, policy, attachment: Some(_), .. } => Some((tenant, &policy.name)),
+        SetAttachment { tenant, policy, attached: true, .. } => Some((tenant, policy)),
+        _ => None,
+    };
+    let yielding =
+        attached.map(|(tenant, name)| policies::allow_all::yielding_to(txn, tenant, name)).transpose()?;
+    let mut done = match operation {
         ApplyPolicy { tenant, policy, attachment, beside } => {
             policies::apply::apply(txn, tenant, policy, attachment.as_ref(), beside.as_ref())
         }
@@ -258,6 +270,11 @@ fn dispatch_policy(
         DeletePolicy { tenant, policy } => policies::apply::delete(txn, tenant, policy),
         _ => unreachable!("`dispatch` passes only the operations above"),
     }?;
+    if let Some(((tenant, name), yielding)) = attached.zip(yielding)
+        && policies::allow_all::detach(txn, tenant, &yielding, name)?
+    {
+        done = OperationResult::one();
+    }
     if let Some(tenant) = operation.target().tenant.filter(|_| done.changed > 0) {
         policies::runs::note_change(txn, &tenant)?;
     }

@@ -71,6 +71,7 @@ macro_rules! declare {
 declare! {
     // Tenants
     Self::CreateTenant { name } => "tenant.create", format!("tenant {name}"), [], Itself;
+    Self::CreateTenantWithPolicies { name, .. } => "tenant.create", format!("tenant {name}"), [Format8], Itself;
     Self::CreateDevice { tenant, name, labels } =>
         "device.create", format!("device {tenant}/{name}"),
         [labels.values().find_map(for_label), name.feature()], Itself;
@@ -185,7 +186,7 @@ declare! {
         [
             Policies, attachment.iter().chain(beside.iter().map(|it| &it.attachment)).find_map(for_attached_label),
             policy.feature(), policy.has_anonymous_condition().then_some(AnonymousCondition),
-            policy.has_limits().then_some(Format5)
+            policy.has_limits().then_some(Format5), policy.has_fallback().then_some(Format8)
         ],
         Never;
     Self::SetAttachment { tenant, policy, attachment: to, attached } =>
@@ -320,6 +321,7 @@ declare! {
     Self::PruneAudit { .. } => audit::PRUNE_ACTION, "audit log", [AuditRetention], Never;
 
     // Older formats
+    Self::AdoptDefaults { .. } => "cluster.defaults", "cluster", [Format8], Never;
     Self::Repair {} => "repair", "cluster", [DurableRevocation], Never;
     Self::MigrateToFormat4 { .. } => "repair", "cluster", [DerivedDenials], Never;
 }
@@ -357,7 +359,11 @@ fn for_rule_labels(rule: &Option<FirstUse>) -> Option<Feature> {
 }
 
 fn for_rule_fields(rule: &Option<FirstUse>) -> Option<Feature> {
-    rule.as_ref()?.needs_format_6().then_some(Feature::Format6)
+    let rule = rule.as_ref()?;
+    rule.options()
+        .several_keys
+        .then_some(Feature::Format8)
+        .or(rule.needs_format_6().then_some(Feature::Format6))
 }
 
 fn for_options(rule: &Option<FirstUse>) -> Option<Feature> {

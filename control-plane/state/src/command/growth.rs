@@ -35,7 +35,8 @@ impl Operation {
     pub fn growth(&self) -> Growth {
         use Operation::*;
         match self {
-            CreateTenant { .. } | CreateDevice { .. } | SetLabels { .. } | AddCertificate { .. } => Addition,
+            CreateTenant { .. } | CreateTenantWithPolicies { .. } => Addition,
+            CreateDevice { .. } | SetLabels { .. } | AddCertificate { .. } => Addition,
             CreateAuthority { .. } | ConfirmIssuers { .. } | SetPassword { .. } | AddToken { .. } => Addition,
             SetFirstUse { first_use, .. } => addition_if(first_use.is_some()),
             Subordinate(SubordinateOperation::Request(_) | SubordinateOperation::Complete(..)) => Addition,
@@ -91,6 +92,7 @@ impl Operation {
             SetSwitch(change) => in_tenant(change.tenant.as_ref(), Addition),
             SetTenantMessageAccess(_) => Addition,
             SetControlSetting(_) | UseFeature { .. } | RotateTicketKeys { .. } | RotateKey { .. } => Upkeep,
+            AdoptDefaults { .. } => Upkeep,
             ClusterAuthority(_) | PruneAudit { .. } | Repair {} | MigrateToFormat4 { .. } => Upkeep,
             Restore { .. } | NoteReplay { .. } | Recall { .. } | RestoreCertificate { .. } => Upkeep,
             Recovery(_) => Upkeep,

@@ -10,6 +10,7 @@ mod steps;
 mod targets;
 
 use minicbor::{Decode, Encode};
+use revoq_credentials::policy::AttachedPolicy;
 use revoq_credentials::records::{AuditHead, AuditTarget};
 use revoq_credentials::{
     Administrator, AdministratorName, Attachment, Authority, AuthorityName, CertificateId, CrlSourceName,
@@ -130,6 +131,16 @@ pub enum Operation {
         /// The tenant name.
         #[n(0)]
         name: TenantName,
+    },
+    /// Creates a tenant with its initial policies.
+    #[n(800)]
+    CreateTenantWithPolicies {
+        /// The tenant name.
+        #[n(0)]
+        name: TenantName,
+        /// The policies, with distinct names.
+        #[n(1)]
+        policies: Vec<AttachedPolicy>,
     },
     /// Creates a device.
     #[n(3)]
@@ -813,6 +824,16 @@ pub enum Operation {
         /// Whether release 0.4.0 found that an earlier release may have lost track of a broker node.
         #[cbor(n(0), skip_if = "is_false")]
         has_unknown_brokers: bool,
+    },
+    /// Runs the next step towards [`query::has_safe_defaults`](crate::query::has_safe_defaults).
+    #[n(801)]
+    AdoptDefaults {
+        /// The policies for a tenant that is not in use.
+        #[n(0)]
+        initial: Vec<AttachedPolicy>,
+        /// The policy for a tenant that relies on having none.
+        #[n(1)]
+        open: Policy,
     },
 }
 

@@ -64,6 +64,7 @@ impl Operation {
         use Operation::*;
         match self {
             CreateTenant { name: tenant }
+            | CreateTenantWithPolicies { name: tenant, .. }
             | SetFirstUse { tenant, .. }
             | ConfirmIssuers { tenant, .. }
             | LinkCertificates { tenant, .. }

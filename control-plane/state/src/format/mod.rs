@@ -1,5 +1,6 @@
 //! The features in use, and the progress of the migrations.
 
+mod defaults;
 pub(crate) mod format_3;
 
 use std::collections::BTreeSet;
@@ -11,6 +12,8 @@ use revoq_rows::{ReadError, Reader};
 use crate::keys;
 use crate::keys::table;
 use crate::read::row;
+pub(crate) use defaults::{AdoptionProgress, adoption_progress};
+pub use defaults::{KeptDefault, has_safe_defaults, is_kept, kept_defaults};
 
 /// Whether a feature is in use.
 pub fn is_in_use(reader: &dyn Reader, feature: Feature) -> Result<bool, ReadError> {

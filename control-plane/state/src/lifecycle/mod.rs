@@ -6,5 +6,6 @@ pub(crate) mod administrators;
 pub(crate) mod authorities;
 pub(crate) mod bridges;
 pub(crate) mod certificates;
+pub(crate) mod defaults;
 pub(crate) mod logins;
 pub(crate) mod revocation;

@@ -8,6 +8,7 @@ use revoq_rows::ReadError;
 use super::command::PolicyAttachment;
 use super::{keys, query};
 use crate::error::Error;
+use crate::format::KeptDefault;
 use crate::limits::{
     ATTACHMENTS_PER_TENANT_MAX, POLICIES_PER_ATTACHMENT_MAX, POLICIES_PER_TENANT_INITIAL,
     POLICIES_PER_TENANT_MAX, POLICY_BYTES_PER_TENANT_MAX, TOPIC_MAPS_PER_TENANT_MAX,
@@ -24,6 +25,7 @@ pub(crate) fn apply(
     beside: Option<&PolicyAttachment>,
 ) -> Result<OperationResult, Error> {
     tenants::apply::expect_usable(transaction, tenant)?;
+    transaction.choose(&KeptDefault::OpenTenant(tenant.clone(), policy.name.clone()))?;
     let before = query::policy(transaction, tenant, &policy.name)?;
     update_totals(transaction, tenant, before.as_ref(), Some(policy))?;
     let mut changed = before.as_ref() != Some(policy);
@@ -45,6 +47,22 @@ pub(crate) fn apply(
     let before = before.as_ref().map_or_default(on_one_line);
     transaction.audit(subject(tenant, &policy.name)).before(before).after(on_one_line(policy)).detail(detail);
     Ok(OperationResult::one_if(changed))
+}
+
+/// Stores a new policy with one attachment, without an audit entry. No limit applies, because an upgrade must not fail.
+pub(crate) fn insert(
+    transaction: &mut CommandTransaction<'_>,
+    tenant: &TenantName,
+    policy: &Policy,
+    attachment: &Attachment,
+) -> Result<(), ReadError> {
+    if transaction.uses(Feature::FilteredSubscriptions)? {
+        let (count, bytes) = query::policy_totals(transaction, tenant)?;
+        transaction.put(keys::policy_totals(tenant), &(count + 1, bytes + policy.size()));
+    }
+    transaction.put(keys::policy(tenant, &policy.name), policy);
+    transaction.changes.push(Change::Policy(tenant.clone(), policy.clone()));
+    insert_attachment(transaction, tenant, &policy.name, attachment)
 }
 
 /// Accounts for a policy that is about to be added, replaced or deleted, and enforces the tenant's limits.
@@ -84,6 +102,7 @@ pub(crate) fn set_attachment(
     attached: bool,
 ) -> Result<OperationResult, Error> {
     expect_policy(transaction, tenant, policy)?;
+    transaction.choose(&KeptDefault::OpenTenant(tenant.clone(), policy.clone()))?;
     let changed = if attached {
         attach(transaction, tenant, policy, attachment)?
     } else {
@@ -99,6 +118,7 @@ pub(crate) fn delete(
     name: &PolicyName,
 ) -> Result<OperationResult, Error> {
     let policy = expect_policy(transaction, tenant, name)?;
+    transaction.choose(&KeptDefault::OpenTenant(tenant.clone(), name.clone()))?;
     for (attachment, _) in query::attachments(transaction, tenant, Some(name))? {
         detach(transaction, tenant, name, &attachment)?;
     }
@@ -204,10 +224,21 @@ fn attach(
     let others = query::attached(transaction, tenant, attachment)?.len() as u64;
     let remedy = "merge some of the policies that are attached there";
     check_limit("policies_per_attachment_max", others, POLICIES_PER_ATTACHMENT_MAX as u64, remedy)?;
-    transaction.put(key, &(attachment, policy));
+    insert_attachment(transaction, tenant, policy, attachment)?;
+    Ok(true)
+}
+
+fn insert_attachment(
+    transaction: &mut CommandTransaction<'_>,
+    tenant: &TenantName,
+    policy: &PolicyName,
+    attachment: &Attachment,
+) -> Result<(), ReadError> {
+    let existing = query::attachment_count(transaction, tenant)?;
+    transaction.put(keys::attachment(tenant, attachment, policy), &(attachment, policy));
     transaction.put(keys::attachment_count(tenant), &(existing + 1));
     transaction.changes.push(Change::Attached(tenant.clone(), policy.clone(), attachment.clone()));
-    Ok(true)
+    Ok(())
 }
 
 /// Returns `false` if the policy was not attached.

@@ -1,5 +1,6 @@
 //! Policies, their attachments, and topic maps.
 
+pub(crate) mod allow_all;
 pub(crate) mod apply;
 pub(crate) mod command;
 pub(crate) mod keys;

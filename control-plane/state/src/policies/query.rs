@@ -2,12 +2,14 @@
 
 use std::collections::BTreeSet;
 
+use revoq_credentials::policy::built_in;
 use revoq_credentials::{
     Attachment, DeviceName, Labels, Policy, PolicyName, TenantName, TenantPolicies, TopicMap,
 };
 use revoq_rows::{ReadError, Reader};
 
 use super::keys;
+use crate::format;
 use crate::limits::{POLICIES_PER_TENANT_MAX, TOPIC_MAPS_PER_TENANT_MAX};
 use crate::read::{row, rows};
 
@@ -25,7 +27,7 @@ pub fn policy(
 
 /// The policies of a tenant, ordered by name. The number of policies per tenant is limited.
 pub fn policies(reader: &dyn Reader, tenant: &TenantName) -> Result<Vec<Policy>, ReadError> {
-    rows(reader, keys::policies(tenant), POLICIES_PER_TENANT_MAX)
+    rows(reader, keys::policies(tenant), usize::MAX)
 }
 
 /// The number of a tenant's policies, and their total [size](Policy::size).
@@ -37,9 +39,36 @@ pub fn policy_totals(reader: &dyn Reader, tenant: &TenantName) -> Result<(u64, u
     Ok((all.len() as u64, all.iter().map(Policy::size).sum()))
 }
 
-/// Whether any attached policy allows `connect`.
+/// Whether any client of a tenant may connect.
 pub fn is_connect_allowed(reader: &dyn Reader, tenant: &TenantName) -> Result<bool, ReadError> {
-    Ok(find_attached(reader, tenant, Policy::allows_connect)?.is_some())
+    Ok(find_attached(reader, tenant, Policy::allows_connect)?.is_some() || awaits_allow_all(reader, tenant)?)
+}
+
+/// Whether a policy other than `allow-all` is in force.
+pub fn is_restricted(reader: &dyn Reader, tenant: &TenantName) -> Result<bool, ReadError> {
+    Ok(find_attached(reader, tenant, restricts)?.is_some())
+}
+
+pub(super) fn restricts(policy: &Policy) -> bool {
+    policy.has_statements() && !built_in::is_allow_all(policy)
+}
+
+/// Whether a tenant is open because the upgrade to 0.8.0 is unfinished. Queries give it the `allow-all` that it will get.
+fn awaits_allow_all(reader: &dyn Reader, tenant: &TenantName) -> Result<bool, ReadError> {
+    Ok(!format::has_safe_defaults(reader)? && !are_policies_in_force(reader, tenant)?)
+}
+
+fn add_awaited(
+    policies: &mut TenantPolicies,
+    reader: &dyn Reader,
+    tenant: &TenantName,
+) -> Result<(), ReadError> {
+    if !policies.are_in_force() && awaits_allow_all(reader, tenant)? {
+        let policy = built_in::allow_all();
+        policies.attach(policy.name.clone(), Attachment::Tenant);
+        policies.set(policy);
+    }
+    Ok(())
 }
 
 /// See [`TenantPolicies::are_in_force`].
@@ -123,11 +152,11 @@ pub fn policies_in_force(reader: &dyn Reader, tenant: &TenantName) -> Result<Ten
     for map in topic_maps(reader, tenant)? {
         all.set_map(map);
     }
+    add_awaited(&mut all, reader, tenant)?;
     Ok(all)
 }
 
-/// The part of [`policies_in_force`] that decides for one client. It reads the policies of other clients
-/// only if no statement applies to this one.
+/// The part of [`policies_in_force`] that decides for one client.
 pub fn policies_of_client(
     reader: &dyn Reader,
     tenant: &TenantName,
@@ -151,9 +180,6 @@ pub fn add_policies_of_client(
     for map in topic_maps(reader, tenant)? {
         part.set_map(map);
     }
-    if attachment_count(reader, tenant)? == 0 {
-        return Ok(());
-    }
     for attachment in TenantPolicies::attachments_of(device, labels) {
         for name in attached(reader, tenant, &attachment)? {
             if part.get(&name).is_none()
@@ -164,12 +190,5 @@ pub fn add_policies_of_client(
             part.attach(name, attachment.clone());
         }
     }
-    // Any attached statement restricts every client of the tenant.
-    if !part.are_in_force()
-        && let Some((attachment, other)) = find_attached(reader, tenant, Policy::has_statements)?
-    {
-        part.attach(other.name.clone(), attachment);
-        part.set(other);
-    }
-    Ok(())
+    add_awaited(part, reader, tenant)
 }

@@ -9,6 +9,7 @@ mod cluster_authority;
 mod cluster_time;
 mod console;
 mod costs;
+mod defaults;
 mod dependents;
 mod drain;
 mod encoding;

@@ -67,12 +67,12 @@ fn the_policies_of_one_client_are_read_without_those_of_others() {
     let read = |plane: &TestControlPlane, labels: &Labels| {
         query::policies_of_client(&plane.store, &TenantName::default(), None, labels).expect("reads")
     };
-    assert!(!read(&plane, &site("b")).are_in_force());
+    assert!(read(&plane, &site("b")).are_only_allow_all(), "the upgrade is unfinished");
     for value in ["a", "b"] {
         let clients = Attachment::Label(name("site"), Some(name(value)));
         plane.run(apply(value, "allow connect", Some(clients))).expect("applies");
     }
-    assert!(read(&plane, &site("c")).are_in_force());
+    assert!(read(&plane, &site("c")).is_empty());
     plane.run(apply("all", "deny connect", Some(Attachment::Tenant))).expect("applies");
     let part = read(&plane, &site("b"));
     let whole = plane.view.policies(&TenantName::default()).expect("exist");
@@ -95,7 +95,7 @@ fn limits_need_format_5_and_do_not_put_policies_in_force() {
         plane.run(apply("zone", text, Some(Attachment::Label(name("zone1"), None)))).expect("applies");
         assert_eq!(plane.last_entry().after, text.replace('\n', "; "));
         let part = query::policies_of_client(&plane.store, &tenant, None, &Labels::new()).expect("reads");
-        assert_eq!(part.are_in_force(), expected);
+        assert_eq!(part.are_only_allow_all(), !expected);
         assert_eq!(plane.view.policies(&tenant).expect("exist").are_in_force(), expected);
         assert_eq!(query::are_policies_in_force(&plane.store, &tenant).expect("reads"), expected);
     }

@@ -5,7 +5,7 @@ use std::time::Duration;
 use axum::response::Response;
 use maud::{Html, html};
 use revoq_api::AdminAction;
-use revoq_api::view::{ArchiveStatus, AuditEntry, NodeState, Policy, UsageReport, plural, size, time_span};
+use revoq_api::view::{ArchiveStatus, AuditEntry, NodeState, UsageReport, plural, size, time_span};
 use revoq_credentials::{Event, NodeKind};
 use revoq_proto::current as v1;
 
@@ -89,30 +89,11 @@ async fn one_tenant(browser: &ConsoleSession, timeout: Duration) -> Result<Html,
     let report = UsageReport::from(usage.tenants.into_iter().next().unwrap_or_default());
     let page = |path| link::in_tenant(path, browser.selection());
     Ok(html! {
-        (open_policy_warning(browser).await?)
         ul .figures {
             (figure(&page("/clients"), report.connections, "connected client"))
             (figure(&page("/devices"), report.devices, "device"))
             (tile)
             li { a href=(page("/tenants")) { strong { (report.queued_bytes.map_or("Unknown".to_owned(), size)) } " of queued messages" } }
-        }
-    })
-}
-
-/// Warns if the tenant has no policy in force, as the cluster's status does for all tenants.
-async fn open_policy_warning(browser: &ConsoleSession) -> Result<Html, Problem> {
-    if !browser.may(AdminAction::ListPolicies) {
-        return Ok(html! {});
-    }
-    let tenant = browser.tenant(browser.selection());
-    let request = v1::ListPoliciesRequest { tenant: tenant.clone() };
-    let policies = browser.api().list_policies(browser.caller(), request).await?.policies;
-    Ok(html! {
-        @if !policies.into_iter().map(Policy::from).any(|policy| policy.is_in_force()) {
-            p .warning {
-                "In tenant " (tenant) ", every client may publish and subscribe to every topic: to restrict them, open the "
-                a href=(link::in_tenant("/policies", &tenant)) { "policy page" } "."
-            }
         }
     })
 }

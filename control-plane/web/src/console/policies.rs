@@ -3,6 +3,7 @@
 use maud::{Html, html};
 use revoq_api::AdminAction;
 use revoq_api::view::Policy;
+use revoq_credentials::policy::built_in;
 use revoq_proto::v1;
 use serde::Deserialize;
 
@@ -44,12 +45,21 @@ pub(super) async fn page(
         }
     }
     let may_edit = browser.may(AdminAction::ApplyPolicy);
+    let text = built_in::allow_all().to_string();
+    let opening = link::with(
+        "/policy",
+        &[("tenant", &tenant), ("name", built_in::ALLOW_ALL), ("text", &text), ("clients", "all")],
+    );
     let content = html! {
         @if !policies.iter().any(Policy::is_in_force) {
-            (parts::empty("This tenant has no policy in force, so its clients can publish and subscribe to any topic.", ""))
+            (parts::empty("This tenant has no policy in force, so none of its clients can connect.", ""))
         }
         @if may_edit {
-            p .actions { a .button .primary href=(link::with("/policy", &[("tenant", &tenant)])) { "New policy" } }
+            p .actions { a .button .primary href=(link::with("/policy", &[("tenant", &tenant)])) { "New policy" }
+                @if !policies.iter().any(|policy| policy.name == built_in::ALLOW_ALL && policy.is_in_force()) {
+                    a .button href=(opening) { "Open every topic" }
+                }
+            }
         }
         @if policies.len() > POLICIES_SHOWN {
             form .filter {

@@ -79,7 +79,6 @@ pub(super) fn render_verdict(result: Result<v1::TestPolicyResponse, ApiError>) -
             strong { @if !result.allowed { "Denied" } @else if result.is_filtered { "Allowed, but filtered" } @else { "Allowed" } }
             @match &result.by {
                 Some(by) => { " by " code { (by.text) } " in policy " (by.policy) ", attached to " (by.clients) "." },
-                None if result.is_open => ": the tenant has no policy in force.",
                 None if result.is_filtered => ": no statement allows all of these topics.",
                 None => ": no statement matches.",
             }

@@ -42,8 +42,8 @@ pub(super) async fn for_tokens(browser: &ConsoleSession, back: &str) -> Result<H
         div .prerequisite .warning {
             p { strong { "This cluster requires a client certificate, so a token or password alone is rejected." } }
             p {
-                "They need the settings " code { "anonymous = refuse" } " and " code { "client_certificate = optional" }
-                ", which apply to " strong { "all tenants" } ". Devices of every tenant can then connect with only "
+                "They need " @if !is(&settings, "anonymous", "refuse") { code { "anonymous = refuse" } " and " }
+                code { "client_certificate = optional" } ", for " strong { "all tenants" } ". Devices of every tenant can then connect with only "
                 "a token or password. Clients without a credential are still rejected."
             }
             @if browser.may_set("client_certificate") {
@@ -52,7 +52,7 @@ pub(super) async fn for_tokens(browser: &ConsoleSession, back: &str) -> Result<H
                     span .hint { "You preview each change before it is applied." }
                 }
             } @else {
-                p { "Ask a cluster administrator to change them, in this order." }
+                p { "Ask a cluster administrator to make that change." }
             }
         }
     })

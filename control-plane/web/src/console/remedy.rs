@@ -139,7 +139,9 @@ fn tenant_page(tenant: &str, words: &[&str]) -> Option<Page> {
         ["session", "queues", ..] => {
             page("largest queues", link::in_tenant("/clients", tenant) + "#queues", ListDevices)
         }
-        ["policy", "list" | "explain" | "apply" | "detach", ..] => list("policy page", "/policies"),
+        ["policy", "list" | "explain" | "apply" | "attach" | "detach", ..] => {
+            list("policy page", "/policies")
+        }
         ["bridge", "show", name] => page("bridge's page", link::named("/bridge", tenant, name), ListDevices),
         ["bridge", "show" | "delete", ..] => list("list of bridges", "/bridges"),
         ["webhook", "show" | "delete", ..] => list("list of webhooks", "/webhooks"),

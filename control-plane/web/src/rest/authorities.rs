@@ -86,6 +86,7 @@ pub(super) async fn trust_authority(
         device_labels,
         existing_devices: false,
         direct_only: false,
+        several_keys: None,
     }
     .wire()?;
     let message = v1::TrustAuthorityRequest { tenant, name, certificate: certificate.0.into(), first_use };
@@ -126,6 +127,8 @@ pub(super) struct UnregisteredCertificateRule {
     /// Registers only certificates that the authority signed itself, without an intermediate.
     #[serde(default)]
     direct_only: bool,
+    /// Lets certificates with different keys join one device if they yield its name. If it is omitted, the rule keeps its value.
+    several_keys: Option<bool>,
 }
 
 impl UnregisteredCertificateRule {
@@ -136,9 +139,11 @@ impl UnregisteredCertificateRule {
             device_labels,
             existing_devices,
             direct_only,
+            several_keys,
         } = self;
         if registration == CertificateRegistrationSettings::Required {
-            if device.is_empty() && device_labels.0.is_empty() && !existing_devices && !direct_only {
+            let has_option = existing_devices || direct_only || several_keys == Some(true);
+            if device.is_empty() && device_labels.0.is_empty() && !has_option {
                 return Ok(None);
             }
             let remedy = "`device_name`, `device_labels` and the other options require `on-first-use` or `on-approval`";
@@ -151,6 +156,7 @@ impl UnregisteredCertificateRule {
             labels: device_labels.into_labels(),
             existing_devices,
             direct_only,
+            several_keys,
         }))
     }
 }

@@ -18,9 +18,8 @@ use super::response::RestQueryExtractor;
 #[derive(Deserialize, IntoParams)]
 #[into_params(parameter_in = Query)]
 pub(super) struct BackupQuery {
-    /// Include the message log.
-    #[serde(default)]
-    messages: bool,
+    /// `false` leaves out the message log: persistent sessions, their queues, and retained messages.
+    messages: Option<bool>,
 }
 
 /// Download a backup, encrypted with the replicas' secret.
@@ -31,7 +30,7 @@ pub(super) async fn backup(
     ApiClient { api, caller, .. }: ApiClient,
     RestQueryExtractor(BackupQuery { messages }): RestQueryExtractor<BackupQuery>,
 ) -> Result<impl IntoResponse, Problem> {
-    let message = v1::TakeBackupRequest { includes_messages: messages, ..Default::default() };
+    let message = v1::TakeBackupRequest { omits_messages: messages == Some(false), ..Default::default() };
     let parts = api.take_backup(caller, message).await?;
     let bytes = parts.map_ok(|part| part.data).map_err(|error| io::Error::other(error.message()));
     Ok(([(header::CONTENT_TYPE, "application/octet-stream")], Body::from_stream(bytes)))

@@ -53,6 +53,9 @@ pub(super) struct CertificateImport {
     #[serde(default)]
     #[schema(value_type = BTreeMap<String, String>)]
     device_labels: MapEntries,
+    /// Lets certificates with different keys join one device if the template gives them its name.
+    #[serde(default)]
+    several_keys: bool,
 }
 
 #[derive(Deserialize, ToSchema)]
@@ -100,6 +103,7 @@ pub(super) async fn import_certificates(
     let naming = v1::FirstUse {
         device: body.device_name,
         labels: body.device_labels.into_labels(),
+        several_keys: body.several_keys.then_some(true),
         ..Default::default()
     };
     let naming = (naming != v1::FirstUse::default()).then_some(naming);

@@ -3,10 +3,10 @@
 use axum::Json;
 use axum::extract::State;
 use axum::http::StatusCode;
-use revoq_api::built_in_policies::{OWN_TOPICS, OWN_TOPICS_TEXT, SERVICE_LABEL, SERVICES, SERVICES_TEXT};
 use revoq_api::view::{CommittedChange, List, Policy, PolicyClientSelector};
 use revoq_api::{AdminAction, Api, ApiError, AuthenticatedCaller, ErrorCode};
-use revoq_credentials::Attachment;
+use revoq_credentials::policy::AttachedPolicy;
+use revoq_credentials::policy::built_in::{self, OWN_TOPICS, SERVICES};
 use revoq_proto::v1;
 use revoq_proto::v1::apply_policy_request::Beside;
 use serde::Deserialize;
@@ -39,8 +39,9 @@ pub(super) async fn policy(
 #[serde(deny_unknown_fields)]
 pub(super) struct NewPolicy {
     name: NameText,
-    /// The statements, one per line, such as `allow publish site/#`. Omit them for a built-in policy: `services`, or
-    /// `own-topics`, which applies to all clients by default and also attaches `services` to the label `service`.
+    /// The statements, one per line, such as `allow publish site/#`. Omit them for a built-in policy: `services`,
+    /// `allow-all` or `own-topics`. The last two apply to all clients by default, and `own-topics` also attaches
+    /// `services` to the label `service=yes`.
     text: Option<String>,
     /// Clients to attach the policy to, in addition to its current ones.
     #[serde(default)]
@@ -72,20 +73,21 @@ pub(super) async fn apply_policy(
         Ok::<_, Problem>(Beside { policy, clients: Some(wire(clients)?) })
     });
     let mut beside = beside.transpose()?;
-    let text = match (text, name.as_str()) {
+    let text = match (text, built_in::find(&name)) {
         (Some(text), _) => text,
-        (None, SERVICES) => SERVICES_TEXT.to_owned(),
-        (None, OWN_TOPICS) => {
-            clients.get_or_insert_with(|| (&Attachment::Tenant).into());
-            if beside.is_none() {
+        (None, Some(AttachedPolicy { policy, clients: usual })) => {
+            if name != SERVICES {
+                clients.get_or_insert_with(|| (&usual).into());
+            }
+            if name == OWN_TOPICS && beside.is_none() {
                 // The idempotency key belongs to the main change.
                 beside = Some(services(&rest.api, caller.clone(), tenant.clone()).await?);
             }
-            OWN_TOPICS_TEXT.to_owned()
+            policy.to_string()
         }
-        (None, _) => {
+        (None, None) => {
             let remedy =
-                format!("give the statements, or name a built-in policy: {OWN_TOPICS} or {SERVICES}");
+                format!("give the statements, or name a built-in policy: {}", built_in::NAMES.join(", "));
             return Err(Problem::invalid_field("text", remedy).with_status(StatusCode::UNPROCESSABLE_ENTITY));
         }
     };
@@ -96,16 +98,16 @@ pub(super) async fn apply_policy(
 /// Creates the policy for services unless it exists, and returns its attachment.
 async fn services(api: &Api, caller: AuthenticatedCaller, tenant: String) -> Result<Beside, ApiError> {
     let name = SERVICES.to_owned();
+    let AttachedPolicy { policy, clients } = built_in::services();
     match api.show_policy(caller.clone(), v1::PolicyName { tenant: tenant.clone(), name: name.clone() }).await
     {
         Err(error) if error.code() == ErrorCode::NotFound => {
-            let policy = Some(v1::Policy { tenant, name: name.clone(), text: SERVICES_TEXT.to_owned() });
+            let policy = Some(v1::Policy { tenant, name: name.clone(), text: policy.to_string() });
             api.apply_policy(caller, v1::ApplyPolicyRequest { policy, clients: None, beside: None }).await?;
         }
         found => drop(found?),
     }
-    let service = Attachment::Label(SERVICE_LABEL.parse()?, None);
-    Ok(Beside { policy: name, clients: Some((&service).into()) })
+    Ok(Beside { policy: name, clients: Some((&clients).into()) })
 }
 
 fn wire(clients: PolicyClientSelector) -> Result<v1::PolicyClients, Problem> {
@@ -123,7 +125,7 @@ pub(super) async fn attach_policy(
     Ok(Json(api.attach_policy(caller, message).await?.into()))
 }
 
-/// Detach a policy from clients. If no policy remains attached in the tenant, its clients are unrestricted.
+/// Detach a policy from clients. A client without a policy has no rights.
 #[utoipa::path(post, path = "/api/v1/policies/{name}/detach", params(("name" = inline(NameText), Path), TenantParameter), request_body = PolicyClientSelector, responses((status = 200, body = CommittedChange)))]
 pub(super) async fn detach_policy(
     RestPathExtractor(policy): RestPathExtractor<String>,
@@ -134,7 +136,7 @@ pub(super) async fn detach_policy(
     Ok(Json(api.attach_policy(caller, message).await?.into()))
 }
 
-/// Delete a policy. If no policy remains attached in the tenant, its clients are unrestricted.
+/// Delete a policy. A client without a policy has no rights.
 #[utoipa::path(delete, path = AdminAction::DeletePolicy.path(), params(("name" = inline(NameText), Path), TenantParameter), responses((status = 200, body = CommittedChange)))]
 pub(super) async fn delete_policy(
     ApiClient { api, caller, tenant }: ApiClient,

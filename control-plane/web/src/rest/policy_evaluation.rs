@@ -75,7 +75,7 @@ pub(super) async fn test_policies(
 pub(super) struct ClientStatements {
     #[serde(flatten)]
     list: List<PolicyStatement>,
-    /// The tenant has no policy in force, so the client is unrestricted.
+    /// `allow-all` is the client's only policy with a statement.
     is_open: bool,
 }
 

@@ -48,6 +48,7 @@ volumes:
 {{- end }}
 - name: REVOQ_BROKER_JOIN_SECRET
   valueFrom: {secretKeyRef: {name: {{ include "revoq.secret" . | quote }}, key: brokers}}
+- {name: REVOQ_BROKER_HTTP_LISTEN, value: "[::]:7480"}
 - {name: REVOQ_BROKER_MESH_LISTEN, value: "[::]:7490"}
 - {name: REVOQ_BROKER_ADVERTISE, valueFrom: {fieldRef: {fieldPath: status.podIP}}}
 {{- range $kind := list "tls" "tcp" "wss" "ws" "quic" }}

@@ -13,8 +13,8 @@ containers:
       - backup
       - --keep={{ $backup.keep }}
       - --every={{ $backup.every }}
-      {{- if $backup.messages }}
-      - --messages
+      {{- if eq (toString $backup.messages) "false" }}
+      - --no-messages
       {{- end }}
       - /backup/{{ $backup.folder }}
     env:

@@ -12,6 +12,8 @@ containers:
     command: [revoqctl, cluster, nodes]
     env:
       - {name: REVOQ_CONTEXT, value: /var/lib/revoq}
+      - name: REVOQ_CONTROL_SECRET
+        valueFrom: {secretKeyRef: {name: {{ include "revoq.secret" . | quote }}, key: replicas}}
     volumeMounts:
       - {name: data, mountPath: /var/lib/revoq, readOnly: true}
 volumes:

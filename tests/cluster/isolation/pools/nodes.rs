@@ -117,7 +117,7 @@ impl Node {
         let broker_environment = vec![case.size, ("REVOQ_BROKER_CONNECT_TIMEOUT", "10m")];
         let fleet = ProcessFleet::start(FleetConfig { broker_environment, ..config }).await?;
         for tenant in [GREEDY, MODEST] {
-            fleet.revoqctl_ok(&["tenant", "create", tenant]).await?;
+            fleet.create_open_tenant(tenant).await?;
             let request = v1::CreateTokenRequest {
                 tenant: tenant.into(),
                 device: "device".into(),

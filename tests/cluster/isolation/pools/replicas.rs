@@ -85,7 +85,7 @@ impl Party {
         let mut channels = vec![lab.channel(0)?, lab.channel(1)?, lab.channel(2)?];
         let mut identity = None;
         if !tenant.is_empty() {
-            call::<()>(lab, "Tenants.Create", message!(CreateTenantRequest, name: tenant)).await?;
+            lab.create_open_tenant(tenant).await?;
             let within = message!(RoleWithin, tenant: tenant, role: v1::Role::Administrator);
             let request = message!(IssueAdministratorRequest, name: "olga", within: within);
             let issued: v1::IssueAdministratorResponse = call(lab, "Administrators.Issue", request).await?;
@@ -208,7 +208,7 @@ async fn the_stalled_uploads_of_a_tenant_do_not_block_another() -> Result<()> {
     let lab = start_lab().await?;
     let mut channels = Vec::new();
     for tenant in [RIVAL, ACME] {
-        call::<()>(&lab, "Tenants.Create", message!(CreateTenantRequest, name: tenant)).await?;
+        lab.create_open_tenant(tenant).await?;
         channels.push(administrator(&lab, tenant, "olga").await?);
     }
     let uploads = [(); 2].map(|()| tokio::spawn(stalled_upload(channels[0].clone(), "CrlFiles/Import")));

@@ -11,7 +11,7 @@ const GUIDE: &str = include_str!("../../../../docs/guides/jwt.md");
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn after_the_quick_start_a_revoked_device_cannot_connect() -> Result<()> {
-    let lab = InProcessTestCluster::start(1, 1).await?;
+    let lab = InProcessTestCluster::start_unchanged().await?;
     let provider = Provider::start("ES256-a").await?;
     let jwt = provider.token("pump", "ES256-a&audience=urn:mqtt").await?;
     write(&lab, "root.pem", &lab.bundle().authority)?;

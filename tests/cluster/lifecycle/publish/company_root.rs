@@ -1,7 +1,7 @@
 //! An issuing authority below a root and a policy CA that OpenSSL runs.
 
 use revoq_tests::process::binary;
-use revoq_tests::{DeviceWithCertificate, FleetConfig, ProcessFleet, fleet};
+use revoq_tests::{DeviceWithCertificate, FleetConfig, ProcessFleet};
 
 use super::*;
 use crate::revocation::restore::restore;
@@ -155,8 +155,7 @@ async fn an_unusable_chain_is_rejected_with_its_cause() -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_replay_restores_the_chain_and_the_crl_continues() -> Result<()> {
-    let replica_environment = vec![("REVOQ_CONTROL_SECRET", fleet::SECRET)];
-    let fleet = ProcessFleet::start(FleetConfig { replica_environment, ..FleetConfig::sized(1, 1) }).await?;
+    let fleet = ProcessFleet::start(FleetConfig::sized(1, 1)).await?;
     succeed(&fleet, &format!("openssl req -x509 {NEW_KEY} -keyout root.key -out root.pem -subj /CN=Root"))
         .await?;
     succeed(&fleet, "revoqctl authority request plant --out plant.csr").await?;

@@ -36,7 +36,7 @@ async fn the_paho_example_renews_and_loses_no_message() -> Result<()> {
     lab.wait_linked().await?;
     ctl(&lab, "renewal enable").await?;
     let old = lab.issue_for("pump-7", 86_400_000).await?;
-    connect_persistent(&lab, &old.leaf).await?.subscribe("commands/pump-7").await?;
+    connect_persistent(&lab, &old.leaf).await?.subscribe("devices/pump-7/commands").await?;
     let mut publisher = lab.connect(1, &lab.issue("backend").await?, "backend").await?;
     let directory = lab.write_pem(&old)?;
     let read = |name| std::fs::read_to_string(directory.join(name));
@@ -49,15 +49,15 @@ async fn the_paho_example_renews_and_loses_no_message() -> Result<()> {
     {
         let mut superseded = pin!(wait_until_superseded(&lab, &old.leaf));
         while (&mut superseded).now_or_never().transpose()?.is_none() {
-            publisher.publish_acknowledged("commands/pump-7", &missing.len().to_string()).await?;
-            missing.insert(format!("commands/pump-7 {}", missing.len()));
+            publisher.publish_acknowledged("devices/pump-7/commands", &missing.len().to_string()).await?;
+            missing.insert(format!("devices/pump-7/commands {}", missing.len()));
             tokio::time::sleep(Duration::from_millis(2)).await;
         }
     }
     // Deleting a certificate discards its sessions, but this one now belongs to the successor.
     lab.change(0, Transition::Delete, old.selector()).await?;
-    publisher.publish_acknowledged("commands/pump-7", "last").await?;
-    device.wait_for_line("commands/pump-7 last", TIMEOUT).await?;
+    publisher.publish_acknowledged("devices/pump-7/commands", "last").await?;
+    device.wait_for_line("devices/pump-7/commands last", TIMEOUT).await?;
     missing.retain(|line| !device.lines_read().contains(line));
     ensure!(missing.is_empty(), "lost {missing:?}");
     drop(device);

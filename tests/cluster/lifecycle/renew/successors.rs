@@ -2,7 +2,6 @@
 
 use rcgen::RevocationReason::{CaCompromise, CertificateHold, KeyCompromise, Superseded};
 use revoq_tests::external::ExternalAuthority;
-use revoq_tests::fleet::SECRET;
 use revoq_tests::released::{THIRD, UnpackedRelease};
 use revoq_tests::{FleetConfig, InProcessTestCluster, ProcessFleet};
 
@@ -158,8 +157,7 @@ async fn no_denial_of_a_held_certificate_frees_its_successor() -> Result<()> {
 }
 
 fn single_node() -> FleetConfig {
-    let replica_environment = vec![("REVOQ_CONTROL_SECRET", SECRET)];
-    FleetConfig { replica_environment, settings: Vec::new(), ..FleetConfig::sized(1, 1) }
+    FleetConfig { settings: Vec::new(), ..FleetConfig::sized(1, 1) }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -31,6 +31,9 @@ pub struct DeviceTemplateArgs {
     /// A label for the device, such as 'site=${dn.L}'; repeatable
     #[arg(long, value_name = "KEY=TEMPLATE", value_parser = parse::label_template)]
     pub label: Vec<(LabelKey, Template)>,
+    /// Let certificates with different keys join one device if they get the same name, as after a renewal with a new key
+    #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+    pub several_keys: Option<bool>,
 }
 
 impl RegistrationMode {
@@ -43,16 +46,17 @@ impl RegistrationMode {
         naming: DeviceTemplateArgs,
         before: Option<v1::FirstUse>,
     ) -> Result<Option<v1::FirstUse>, Error> {
-        let DeviceTemplateArgs { device_name, label } = naming;
+        let DeviceTemplateArgs { device_name, label, several_keys } = naming;
         if self == RegistrationMode::Required {
-            if device_name.is_some() || !label.is_empty() {
-                let text = "--device-name and --label require registration on-first-use or on-approval";
+            if device_name.is_some() || !label.is_empty() || several_keys.is_some() {
+                let text = "--device-name, --label and --several-keys require registration on-first-use or on-approval";
                 return Err(Error::Usage(text.to_owned()));
             }
             return Ok(None);
         }
         let mut rule = before.unwrap_or_default();
         rule.needs_approval = self == RegistrationMode::OnApproval;
+        rule.several_keys = several_keys;
         if let Some(name) = device_name {
             rule.device = name.to_string();
         }

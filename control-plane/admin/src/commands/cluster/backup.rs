@@ -36,8 +36,6 @@ pub(crate) const AUDIT_PREFIX: &str = "audit-";
 /// Starts the names of the files of `audit export`, which are never deleted.
 pub(crate) const ARCHIVE_PREFIX: &str = "archive-";
 const PAGE_SIZE: u32 = 1_000;
-const REPLICA_TOO_OLD: &str =
-    "this replica is too old to back up messages: upgrade all replicas, or leave out --messages";
 
 /// The arguments of `cluster backup`.
 #[derive(Debug, Args)]
@@ -45,8 +43,11 @@ pub struct BackupArgs {
     /// A new file, or - for standard output; with --keep, a directory; with --reclaim, the replicas' archive
     #[arg(value_name = "FILE|DIRECTORY")]
     target: PathBuf,
-    /// Include persistent sessions, their subscriptions and queued messages, and retained messages
+    /// Leave out persistent sessions, their subscriptions and queued messages, and retained messages
     #[arg(long)]
+    no_messages: bool,
+    /// Include them, which is the default
+    #[arg(long, conflicts_with = "no_messages")]
     messages: bool,
     /// Write a backup, later changes and audit entries to a directory, and keep this many scheduled backups
     #[arg(long, value_name = "COUNT", value_parser = parse::number(1_u64, None))]
@@ -55,7 +56,7 @@ pub struct BackupArgs {
     #[arg(long, value_name = "DURATION", requires = "keep", value_parser = parse::duration)]
     every: Option<Duration>,
     /// Write no backup, but move the files of a restored copy of this cluster into a subdirectory of the archive
-    #[arg(long, conflicts_with_all = ["messages", "keep", "every"])]
+    #[arg(long, conflicts_with_all = ["messages", "no_messages", "keep", "every"])]
     reclaim: bool,
     /// Authenticate with the replicas' secret instead of an administrator's certificate; needs --endpoint.
     /// `REVOQ_CONTROL_SECRET_FILE` can name a file with it
@@ -68,8 +69,8 @@ pub struct BackupArgs {
 /// # Errors
 /// [`Error::Status`], [`Error::File`].
 pub(crate) async fn run(app: &mut CommandContext<'_>, arguments: BackupArgs) -> Result<(), Error> {
-    let BackupArgs { target, messages, keep, every, reclaim, secret } = arguments;
-    let secret = crate::app::secret_or_file(secret)?;
+    let BackupArgs { target, no_messages, messages: _, keep, every, reclaim, secret } = arguments;
+    let secret = crate::replica_secret::or_file(secret)?;
     if !reclaim && target.to_string_lossy().to_lowercase().starts_with("s3://") {
         let text = "this command writes only to files and directories: for S3, set `archive` on the replicas";
         return Err(Error::Usage(text.to_owned()));
@@ -83,7 +84,7 @@ pub(crate) async fn run(app: &mut CommandContext<'_>, arguments: BackupArgs) -> 
             "the replicas' secret is not used without --endpoint; using the administrator's certificate",
         );
     }
-    let source = BackupSource::new(app, secret, messages)?;
+    let source = BackupSource::new(app, secret, !no_messages)?;
     if reclaim {
         let note = super::reclaim::run(&source, &target).await?;
         app.note(&note);
@@ -159,6 +160,7 @@ impl BackupSource {
         let request = v1::TakeBackupRequest {
             proof: self.proof.clone().unwrap_or_default().into(),
             includes_messages: self.includes_messages,
+            omits_messages: !self.includes_messages,
         };
         let call = |channel| {
             let request = request.clone();
@@ -191,20 +193,11 @@ impl BackupSource {
     /// keep-alive pings and be closed.
     async fn write(&self, out: &mut tokio::fs::File) -> Result<(), BackupTransferError> {
         let mut parts = self.parts().await?;
-        let mut next = parts.message().await?;
-        let lacks_messages = |first: &v1::BackupPart| {
-            Summary::parse(&first.data).is_none_or(|summary| summary.messages.is_none())
-        };
-        // Releases before 0.3.0 ignore the request for messages.
-        if self.includes_messages && next.as_ref().is_some_and(lacks_messages) {
-            return Err(Status::failed_precondition(REPLICA_TOO_OLD).into());
-        }
-        while let Some(part) = next {
+        while let Some(part) = parts.message().await? {
             out.write_all(&part.data).await?;
             if part.is_last {
                 return Ok(out.flush().await?);
             }
-            next = parts.message().await?;
         }
         Err(Status::unavailable("the replica stopped in the middle of the backup; try again").into())
     }
@@ -285,8 +278,7 @@ impl BackupDirectory<'_> {
         // Segments follow the exports, so that the audit log of a restored cluster continues the exports.
         let pruned_after = self.update_exports(app, summary).await?;
         let is_outdated = |newest: &Summary| {
-            (self.source.includes_messages && newest.messages.is_none())
-                || every.is_none_or(|every| parse::clock().0 >= newest.header.time.0 + millis(every))
+            every.is_none_or(|every| parse::clock().0 >= newest.header.time.0 + millis(every))
         };
         let is_due = pruned_after.is_some() || summary.is_none_or(is_outdated);
         let mut continued = newest.map(|(_, path)| path);

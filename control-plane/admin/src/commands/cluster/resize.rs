@@ -49,7 +49,7 @@ pub(crate) async fn run(app: &mut CommandContext<'_>, resize: ResizeClusterArgs)
     let count = replicas.len();
     let is_unchanged = from == replicas;
     let patience = if is_unchanged { app.global().timeout } else { RETRY_TIMEOUT };
-    let response = match crate::app::secret_or_file(secret)? {
+    let response = match crate::replica_secret::or_file(secret)? {
         Some(secret) => resize_by_secret(replicas, &secret, patience).await,
         None => app.api()?.change(v1::ResizeRequest { replicas }, rpc!(ClusterClient::resize)).await,
     };

@@ -120,8 +120,9 @@ async fn plan_and_apply(
     };
     let run = Some(v1::ConfigurationRun { id: random_id()?, planned_revision: existing.revision });
     let options = v1::ApplyConfigurationRequest { prune, run, ..Default::default() };
-    let mut omitted = plan::removals(file, existing.declarations);
+    let mut omitted = plan::removals(file, &existing.declarations);
     let mut entries = file.entries.clone();
+    configuration::built_in::resolve(file, &existing.declarations, &mut entries, &mut omitted);
     if prune {
         entries.append(&mut omitted);
     }

@@ -1,6 +1,6 @@
 //! Warns of a change by hand to a login that `revoqctl apply` may manage.
 
-use revoq_api::built_in_policies::{DECLARED_LABEL, SERVICE_LABEL};
+use revoq_credentials::policy::built_in::{DECLARED_LABEL, SERVICE_LABEL};
 use revoq_proto::v1;
 use revoq_proto::v1::devices_client::DevicesClient;
 use revoq_proto::v1::passwords_client::PasswordsClient;

@@ -81,7 +81,11 @@ async fn send(
             api.change(request, rpc!(PoliciesClient::apply)).await?.revision
         }
         Step::DeletePolicy { name } => {
-            api.change(v1::PolicyName { tenant, name }, rpc!(PoliciesClient::delete)).await?.revision
+            match api.change(v1::PolicyName { tenant, name }, rpc!(PoliciesClient::delete)).await {
+                // A tenant gets no policies while an upgrade is unfinished.
+                Err(Error::Status(status)) if status.code() == Code::NotFound => return Ok(None),
+                deleted => deleted?.revision,
+            }
         }
         Step::CreateDevice { name, labels } => {
             let request = v1::CreateDeviceRequest { tenant, name, labels: wire(labels) };

@@ -1,8 +1,9 @@
 //! `revoqctl policy apply`: applies a policy file or a built-in policy.
 use std::path::Path;
 
-use revoq_api::built_in_policies::{OWN_TOPICS, OWN_TOPICS_TEXT, SERVICE_LABEL, SERVICES, SERVICES_TEXT};
-use revoq_credentials::{Attachment, Policy, PolicyName, TenantName};
+use revoq_credentials::policy::built_in::{self, OWN_TOPICS, SERVICE_LABEL, SERVICES};
+use revoq_credentials::policy::{AttachedPolicy, lint};
+use revoq_credentials::{Policy, PolicyName, TenantName};
 use revoq_proto::v1;
 use revoq_proto::v1::apply_policy_request::Beside;
 use revoq_proto::v1::policies_client::PoliciesClient;
@@ -24,23 +25,28 @@ use crate::view::{CommittedChange, PolicyClientSelector};
 pub(super) async fn run(app: &mut CommandContext<'_>, arguments: &ApplyPolicyArgs) -> Result<(), Error> {
     let name = &arguments.name;
     let wait = arguments.wait;
-    let clients = arguments.clients.wire();
-    let (source, has_statements) = match (&arguments.file, name.name.as_str()) {
+    let mut clients = arguments.clients.wire();
+    let (source, restricts) = match (&arguments.file, built_in::find(name.name.as_str())) {
         (Some(file), _) => read(name.name.clone(), file)?,
-        (None, OWN_TOPICS) => {
-            return own_topics(app, arguments, clients.unwrap_or_else(|| (&Attachment::Tenant).into())).await;
+        (None, Some(AttachedPolicy { policy, clients: usual })) => {
+            if name.name.as_str() == OWN_TOPICS {
+                return own_topics(app, arguments, &policy, clients.unwrap_or_else(|| (&usual).into())).await;
+            }
+            if built_in::is_allow_all(&policy) {
+                clients.get_or_insert_with(|| (&usual).into());
+            }
+            (policy.to_string(), !built_in::is_allow_all(&policy))
         }
-        (None, SERVICES) => (SERVICES_TEXT.to_owned(), true),
-        (None, other) => {
+        (None, None) => {
             let remedy = format!(
-                "without a file, name a built-in policy: {OWN_TOPICS} or {SERVICES}. For your own policy, \
-                 give its file, or - for standard input"
+                "without a file, name a built-in policy: {}. For your own policy, give its file, or - for standard input",
+                built_in::NAMES.join(", ")
             );
-            return Err(Error::value("NAME", other, remedy));
+            return Err(Error::value("NAME", name.name.as_str(), remedy));
         }
     };
     let api = app.api()?;
-    if has_statements {
+    if restricts {
         let affected = match clients.clone() {
             None if is_interactive() => widest_attachment(&api, name.wire(&app.tenant().await?)).await?,
             given => given,
@@ -56,7 +62,7 @@ pub(super) async fn run(app: &mut CommandContext<'_>, arguments: &ApplyPolicyArg
 }
 
 /// An existing attachment of a policy, preferably that to all clients. An attached policy with only limits
-/// turns on authorization when it gains a statement.
+/// replaces `allow-all` when it gains a statement.
 async fn widest_attachment(
     api: &ControlPlaneClient,
     name: v1::PolicyName,
@@ -70,12 +76,13 @@ async fn widest_attachment(
     }
 }
 
-/// Reads and validates a policy file. The text is sent unchanged, so that warnings cite the file's own line
+/// Reads and validates a policy file. The text is sent unchanged, so that errors cite the file's own line
 /// numbers. Also returns whether the policy has a statement.
 fn read(name: PolicyName, file: &Path) -> Result<(String, bool), Error> {
     let source = files::read_text(file)?;
-    let policy =
-        Policy::parse(name, &source).map_err(|problem| Error::Policy { path: file.to_owned(), problem })?;
+    let policy = lint(&source)
+        .and_then(|()| Policy::parse(name, &source))
+        .map_err(|problem| Error::Policy { path: file.to_owned(), problem })?;
     Ok((source, policy.has_statements()))
 }
 
@@ -98,16 +105,17 @@ async fn apply(
 async fn own_topics(
     app: &mut CommandContext<'_>,
     arguments: &ApplyPolicyArgs,
+    policy: &Policy,
     clients: v1::PolicyClients,
 ) -> Result<(), Error> {
     let api = app.api()?;
     confirm_first_attachment(app, &api, Some(&clients)).await?;
     let tenant = &app.tenant().await?;
     create_services_policy(app, &api, tenant).await?;
-    let service = Attachment::Label(SERVICE_LABEL.parse().expect("a label"), None);
-    let services = Beside { policy: SERVICES.to_owned(), clients: Some((&service).into()) };
+    let services =
+        Beside { policy: SERVICES.to_owned(), clients: Some((&built_in::services().clients).into()) };
     let change =
-        apply(&api, tenant, OWN_TOPICS, OWN_TOPICS_TEXT, Some(clients.clone()), Some(services)).await?;
+        apply(&api, tenant, OWN_TOPICS, &policy.to_string(), Some(clients.clone()), Some(services)).await?;
     let option = if *tenant == TenantName::default() { String::new() } else { format!(" --tenant {tenant}") };
     let text = format!(
         "policy {OWN_TOPICS} is attached to {}; revision {}\n\
@@ -126,29 +134,18 @@ async fn create_services_policy(
     api: &ControlPlaneClient,
     tenant: &TenantName,
 ) -> Result<(), Error> {
-    let name = PolicyNameArgs { name: SERVICES.parse().expect("a name") };
+    let policy = built_in::services().policy;
+    let text = policy.to_string();
+    let name = PolicyNameArgs { name: policy.name };
     match show(api, name.wire(tenant)).await {
         Err(Error::Status(status)) if status.code() == Code::NotFound => {
-            apply(api, tenant, SERVICES, SERVICES_TEXT, None, None).await?;
+            apply(api, tenant, SERVICES, &text, None, None).await?;
         }
         there => {
-            if there?.text != SERVICES_TEXT {
+            if there?.text != text {
                 app.note(&format!("Policy {SERVICES} already exists, and is left unchanged."));
             }
         }
     }
     Ok(())
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn built_in_policies_parse() {
-        for (name, text) in [(OWN_TOPICS, OWN_TOPICS_TEXT), (SERVICES, SERVICES_TEXT)] {
-            let policy = Policy::parse(name.parse().expect("a name"), text).expect("statements");
-            assert_eq!(policy.to_string(), text);
-        }
-    }
 }

@@ -21,7 +21,7 @@ use crate::view::{CommittedChange, List, Policy, PolicyClientSelector, PolicySta
 /// Manage policies, which authorize clients to connect, publish and subscribe
 #[derive(Debug, Subcommand)]
 pub enum PolicyCommand {
-    /// Create or replace a policy; `policy apply own-topics` isolates a tenant's devices from each other
+    /// Create or replace a policy; `policy apply own-topics` isolates a tenant's devices, and `policy apply allow-all` opens it
     Apply(ApplyPolicyArgs),
     /// List policies and the clients they are attached to
     List,
@@ -29,9 +29,9 @@ pub enum PolicyCommand {
     Show(PolicyNameArgs),
     /// Attach a policy to clients
     Attach(AttachPolicyArgs),
-    /// Detach a policy from clients. If the tenant has no attached policy left, its clients may do everything
+    /// Detach a policy from clients. A client without a policy has no rights
     Detach(AttachPolicyArgs),
-    /// Delete a policy. If the tenant has no attached policy left, its clients may do everything
+    /// Delete a policy. A client without a policy has no rights
     Delete(DeletePolicyArgs),
     /// Test whether a device may perform an action, and show the deciding statement
     Test(TestPolicyArgs),
@@ -82,7 +82,7 @@ pub struct ApplyPolicyArgs {
     /// The target of the command.
     #[command(flatten)]
     pub name: PolicyNameArgs,
-    /// The policy file, or - for standard input. Omit it for a built-in policy: own-topics, services
+    /// The policy file, or - for standard input. Omit it for a built-in policy: own-topics, services, allow-all
     pub file: Option<PathBuf>,
     /// Additional clients to attach the policy to.
     #[command(flatten)]
@@ -215,8 +215,7 @@ async fn list(api: &ControlPlaneClient, tenant: &TenantName) -> Result<v1::ListP
     api.read(v1::ListPoliciesRequest { tenant: tenant.to_string() }, rpc!(PoliciesClient::list)).await
 }
 
-/// Asks an interactive user to confirm a tenant's first attachment, after which everything else is denied by
-/// default. Does not ask if the policy is attached to all clients.
+/// Asks an interactive user to confirm the attachment that replaces `allow-all`, unless it is to all clients.
 async fn confirm_first_attachment(
     app: &mut CommandContext<'_>,
     api: &ControlPlaneClient,
@@ -227,11 +226,14 @@ async fn confirm_first_attachment(
         return Ok(());
     }
     let tenant = app.tenant().await?;
-    if list(api, &tenant).await?.policies.into_iter().any(|listed| Policy::from(listed).is_in_force()) {
+    let policies: Vec<_> = list(api, &tenant).await?.policies.into_iter().map(Policy::from).collect();
+    if !policies.iter().any(Policy::opens_tenant)
+        || policies.iter().filter(|policy| policy.is_in_force()).count() > 1
+    {
         return Ok(());
     }
     let preview = format!(
-        "This is the first attached policy in tenant {tenant}: all other clients will be denied everything.\n\
+        "This policy replaces allow-all in tenant {tenant}: all other clients will be denied everything.\n\
          To keep them unrestricted for now, first run `revoqctl policy apply services --all`."
     );
     prompt_yes(app, &preview)
@@ -288,12 +290,8 @@ async fn explain(app: &mut CommandContext<'_>, arguments: &ExplainPolicyArgs) ->
     let request = v1::ExplainPolicyRequest { subject: Some(arguments.wire(&app.tenant().await?)) };
     let response = app.api()?.read(request, rpc!(PoliciesClient::explain)).await?;
     let list = List::<PolicyStatement>::new(response.revision, response.statements);
-    let may = match (response.is_open, list.items.iter().all(PolicyStatement::is_limit)) {
-        (true, _) if list.items.is_empty() => ": the tenant has no policy in force, so everything is allowed",
-        (true, _) => ": every topic is allowed, within these limits",
-        (false, true) => ": policies are attached only to other clients, so everything is denied",
-        (false, false) => "",
-    };
+    let has_none = !response.is_open && list.items.iter().all(PolicyStatement::is_limit);
+    let may = if has_none { ": no statement applies to it, so everything is denied" } else { "" };
     app.note(&format!("device {} at revision {}{may}", arguments.device, response.revision));
     app.output.list(&list)
 }

@@ -195,6 +195,7 @@ fn session(replicas: &TestCluster, id: &str) -> Result<Option<query::StoredSessi
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn wills_of_a_lost_broker_process_are_published() -> Result<()> {
     let mut replicas = TestCluster::start(1).await?;
+    replicas.open_tenant().await?;
     bootstrap_log(&replicas).await?;
     let tls = replicas.join_broker("b1").await?;
     let mut broker = FakeLogClient::new(channels(&replicas, 1, &tls)?, 1);

@@ -232,6 +232,7 @@ async fn policies_api_tokens_and_first_use_rules_can_be_changed_and_removed() ->
     let all = ask("GET", "policies", None).await?;
     ensure!(all["items"][0]["clients"] == json!([{"label": "site", "value": "berlin"}]), "{all}");
     ask("DELETE", "policies/readers", None).await?;
+    ask("DELETE", "policies/services", None).await?;
     ensure!(ask("GET", "policies", None).await?["items"] == json!([]));
     let (code, problem) = client
         .request(0, "POST", "/api/v1/policies/readers/attach", Some(json!({"all": true, "device": "x"})))

@@ -1,4 +1,4 @@
-//! Policies that are accepted but do not do what their author meant.
+//! Changes of policies after which no client can connect.
 
 use anyhow::{Result, ensure};
 use revoq_proto::v1;
@@ -15,16 +15,18 @@ async fn every_change_of_policies_reports_its_warnings() -> Result<()> {
     let all = json!({"all": true});
     let locked_out = "so every client is refused";
     for (method, path, body, expected) in [
-        ("POST", "", policy("topics", "allow publish a"), &["attaching one will refuse"][..]),
+        ("POST", "", policy("topics", "allow publish a"), &[][..]),
         ("POST", "", policy("door", "allow connect"), &[]),
+        ("DELETE", "/services", Value::Null, &[]),
+        ("DELETE", "/own-topics", Value::Null, &[locked_out]),
         ("POST", "/topics/attach", all.clone(), &[locked_out]),
         ("POST", "/door/attach", all.clone(), &[]),
-        ("POST", "", policy("topics", "#\ndeny publish 'a'\nallow publish %u"), &["line 2: ", "${username}"]),
         ("POST", "/door/detach", all.clone(), &[locked_out]),
         ("POST", "/door/attach", all, &[]),
         ("POST", "", policy("door", "deny connect\nallow connect"), &[locked_out]),
         ("DELETE", "/door", Value::Null, &[locked_out]),
-        ("DELETE", "/topics", Value::Null, &[]),
+        ("DELETE", "/topics", Value::Null, &[locked_out]),
+        ("POST", "", json!({"name": "allow-all"}), &[]),
     ] {
         let body = Some(body).filter(|body| !body.is_null());
         let (code, done) = client.request(0, method, &format!("/api/v1/policies{path}"), body).await?;

@@ -125,7 +125,7 @@ async fn what_the_guides_describe_is_possible() -> Result<()> {
     assert_eq!(client.succeed("GET policies/own-topics").await?["clients"], json!([{"all": true}]));
     let services = client.succeed("GET policies/services").await?;
     let attached = services["clients"].as_array().context("no clients")?;
-    ensure!(attached.contains(&json!({"label": "service"})), "{services}");
+    ensure!(attached.contains(&json!({"label": "service", "value": "yes"})), "{services}");
     ensure!(attached.contains(&json!({"label": "kind", "value": "pump"})), "{services}");
 
     let issued = client.succeed(r#"POST administrators {"name":"olga","role":"auditor"}"#).await?;

@@ -118,7 +118,25 @@ impl TestCluster {
 
     pub(crate) fn bundle(&self) -> Result<Bundle> {
         let path = self.data(0).join("administrator.toml");
-        Ok(Bundle::parse(&std::fs::read_to_string(path)?)?)
+        let text = std::fs::read_to_string(path)?;
+        // Building the configuration can write files.
+        Ok(Bundle::parse(&text).or_else(|_| Bundle::open(&text, self.config(0).secret.as_slice()))?)
+    }
+
+    /// Replaces the initial policies of the tenant `default` by `allow-all`.
+    pub(crate) async fn open_tenant(&self) -> Result<()> {
+        let mut client = v1::policies_client::PoliciesClient::new(self.channel(0)?);
+        for name in ["own-topics", "services"] {
+            client.delete(v1::PolicyName { tenant: TENANT.into(), name: name.into() }).await?;
+        }
+        let policy = v1::Policy {
+            tenant: TENANT.into(),
+            name: "allow-all".into(),
+            text: "allow everything-else".into(),
+        };
+        let clients = Some((&revoq_credentials::Attachment::Tenant).into());
+        client.apply(v1::ApplyPolicyRequest { policy: Some(policy), clients, beside: None }).await?;
+        Ok(())
     }
 
     /// Returns a channel to replica `n`, authenticated as the first administrator.

@@ -9,6 +9,7 @@ use anyhow::{Context, Result};
 use revoq_control::Join;
 use revoq_proto::client::{Options, Tls, endpoint};
 use revoq_proto::context::Bundle;
+use revoq_proto::secret::Secret;
 use revoq_proto::v1;
 use revoq_proto::v1::cluster_client::ClusterClient;
 use revoq_proto::v1::settings_client::SettingsClient;
@@ -17,6 +18,8 @@ use tokio::time::timeout;
 use tonic::transport::Channel;
 
 use super::until;
+
+pub(crate) const SECRET: &str = "of replica processes, which need not be random";
 
 /// A replica process, killed on drop.
 pub(crate) struct ReplicaProcess {
@@ -47,7 +50,8 @@ impl ReplicaProcess {
         let log = data.with_extension("log");
         command
             .args(["--name", name, "--listen", "127.0.0.1:0", "--http-listen", "127.0.0.1:0", "--data"])
-            .arg(data);
+            .arg(data)
+            .env("REVOQ_CONTROL_SECRET", SECRET);
         if let Some(Join { token, endpoints }) = join {
             command.args(["--join-token", token, "--join-endpoints", &endpoints.join(",")]);
         }
@@ -171,7 +175,10 @@ pub(crate) fn address(data: &Path) -> Result<String> {
 
 /// Returns a lazy channel for the first administrator. `data` is the bootstrap replica's data directory.
 pub(crate) fn administrator(data: &Path, address: &str) -> Result<Channel> {
-    let bundle = Bundle::parse(&std::fs::read_to_string(data.join("administrator.toml"))?)?;
+    let bundle = Bundle::open(
+        &std::fs::read_to_string(data.join("administrator.toml"))?,
+        Secret::parse(SECRET).ok().as_slice(),
+    )?;
     Ok(endpoint(address, &Tls::Mutual(bundle.identity()), Options::default())?.connect_lazy())
 }
 

@@ -27,7 +27,7 @@ fn accepted_syntax_is_normalized() {
         ("allow publish qos qos 1", "allow publish qos qos 1"),
         ("allow publish \"a\"", "allow publish a"),
         ("allow publish \"a topic/#\" # with a space", "allow publish \"a topic/#\""),
-        ("allow publish \"\"\"a\"\" b\"", "allow publish \"\"\"a\"\" b\""),
+        ("allow publish \"\"\"a\"\" b\"", "allow publish \"\"\"a\"\" b\" # literal"),
         ("allow publish a\"b\\c", "allow publish a\"b\\c"),
         ("allow publish \"#\"", "allow publish #"),
         ("allow publish x-${label.example.com/site}-${cert.cn}/+/${cert.san.uri}/$/${username}${tenant}", ""),

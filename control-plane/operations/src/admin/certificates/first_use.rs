@@ -2,14 +2,15 @@
 
 use revoq_api::{AdminAction, AuthenticatedCaller};
 use revoq_credentials::x509::ParsedCertificate;
-use revoq_credentials::{FirstUse, Template};
+use revoq_credentials::{Authority, FirstUse, Template};
 use revoq_pki::signer::device;
-use revoq_proto::convert::parse;
+use revoq_proto::convert::{ConvertError, parse};
 use revoq_proto::v1;
 use revoq_replica::Error;
 use revoq_rows::Reader;
 use revoq_state::compat::format_4;
 use revoq_state::plan::{FirstUseMatch, FirstUsePlanner};
+use revoq_state::query::KeptDefault;
 use revoq_state::recovery::epoch;
 use revoq_state::{NewCertificate, Operation, query};
 
@@ -25,18 +26,21 @@ impl AdminOperations {
     ) -> Result<v1::ChangeResponse, Error> {
         let tenant = parse("tenant", &request.tenant)?;
         let authority = parse("name", &request.name)?;
-        let first_use = request.first_use.map(TryInto::try_into).transpose()?;
+        let is_chosen = request.first_use.iter().any(|rule| rule.several_keys.is_some());
         let permit = self.access.permit_in(caller, AdminAction::SetFirstUse, &tenant)?;
         let reader = self.read(permit).await?;
         let before = query::authority(&reader, &tenant, &authority)?;
         let before = before
             .ok_or_else(|| Error::NotFound { what: "authority", value: format!("{tenant}/{authority}") })?;
+        let first_use = request.first_use.map(|rule| replacement(rule, Some(&before))).transpose()?;
+        let confirms = is_chosen
+            && query::is_kept(&reader, &KeptDefault::SeveralKeys(tenant.clone(), authority.clone()))?;
         drop(reader);
         let discarded = before
             .first_use
             .as_ref()
             .filter(|rule| has_templates(rule) && !first_use.iter().any(has_templates));
-        let mut response = if before.first_use == first_use {
+        let mut response = if before.first_use == first_use && !confirms {
             v1::ChangeResponse { revision: self.covering_revision(permit).await?.0, warnings: Vec::new() }
         } else {
             changed(
@@ -94,6 +98,12 @@ pub(crate) fn plan_registration(
     Ok(Operation::AddCertificate {
         certificate: Box::new(NewCertificate { registration, taken: Some(taken), ..new }),
     })
+}
+
+/// Parses the rule that replaces that of `stored`, and keeps `several_keys` if the request omits it.
+pub(crate) fn replacement(wire: v1::FirstUse, stored: Option<&Authority>) -> Result<FirstUse, ConvertError> {
+    let stored = stored.and_then(|stored| stored.first_use.as_ref()).map(|rule| rule.options().several_keys);
+    v1::FirstUse { several_keys: wire.several_keys.or(stored), ..wire }.try_into()
 }
 
 fn has_templates(rule: &FirstUse) -> bool {

@@ -5,14 +5,21 @@ use revoq_proto::secret::Secret;
 use revoq_proto::v1;
 use revoq_replica::Error;
 use revoq_replica::cluster::backup::{BackupContents, take, take_segments};
+use revoq_state::query;
 
 use crate::admin::AdminOperations;
 
-const NO_MESSAGE_LOG: &str = "this cluster has no message log, because its broker nodes keep sessions in memory \
-     (`sessions = node`): back it up without --messages";
+const NO_MESSAGE_LOG: &str = "the message log was removed during the backup; try again";
+
+/// Names the way to back up the credentials while the message log is unavailable.
+fn with_remedy(error: &Error) -> Error {
+    Error::Unavailable(format!(
+        "cannot read the message log ({error}); to back up everything else, add --no-messages"
+    ))
+}
 
 impl AdminOperations {
-    /// Streams an encrypted backup of the credential state, and optionally of the message log.
+    /// Streams an encrypted backup of the credential state, and of the message log unless the request omits it.
     pub(crate) async fn take_backup(
         &self,
         caller: &AuthenticatedCaller,
@@ -20,8 +27,17 @@ impl AdminOperations {
     ) -> Result<ResponseStream<v1::BackupPart>, Error> {
         let permit = self.access.permit(caller, AdminAction::TakeBackup)?;
         let secret = self.backup_secret()?;
-        let (messages, detail) = match request.includes_messages {
-            true => (Some(self.read_messages(permit, NO_MESSAGE_LOG).await?.messages), "with messages"),
+        let has_log = query::message_log_bootstrap_replica(&self.read(permit).await?)?.is_some();
+        let (messages, detail) = match has_log && !request.omits_messages {
+            true => (
+                Some(
+                    self.read_messages(permit, NO_MESSAGE_LOG)
+                        .await
+                        .map_err(|error| with_remedy(&error))?
+                        .messages,
+                ),
+                "with messages",
+            ),
             false => (None, ""),
         };
         self.audit(permit, "cluster.backup", "cluster".to_owned(), None, detail.to_owned()).await?;

@@ -5,6 +5,7 @@ mod authority;
 mod backup;
 mod clock;
 mod disks;
+mod kept_defaults;
 mod keys;
 mod nodes;
 pub(super) mod open;
@@ -21,7 +22,7 @@ pub(super) mod warnings;
 use async_recursion::async_recursion as boxed;
 use aws_lc_rs::rand;
 use revoq_api::{AdminAction, AuthenticatedCaller};
-use revoq_credentials::{Feature, Fingerprint, Millis, Node, NodeFenceStep, NodeId, NodeKind};
+use revoq_credentials::{Fingerprint, Millis, Node, NodeFenceStep, NodeId, NodeKind};
 use revoq_proto::convert::values;
 use revoq_proto::v1;
 use revoq_replica::Error;
@@ -61,9 +62,8 @@ impl AdminOperations {
         let group = self.state.group.status();
         let reader = self.state.stale_read()?;
         let settings = query::settings(&reader)?;
-        let has_policies = self.state.is_in_use(Feature::Policies);
         let mut warnings = warnings::of_stolen_keys(&reader, caller.scope())?;
-        warnings.extend(warnings::of_settings(&settings));
+        warnings.extend(kept_defaults::warnings(&reader, caller.scope())?);
         warnings.extend(query::restored(&reader)?.map(|_| AWAITS_REPLAY.to_owned()));
         warnings.extend(self.state.is_drill().then(|| DRILL.to_owned()));
         if permit.tenant().is_none() {
@@ -75,14 +75,12 @@ impl AdminOperations {
             warnings.extend(archive?);
             warnings.extend(signer?);
             warnings.extend(self.cluster.secrets_warning().map(str::to_owned));
-            warnings.extend(warnings::of_tenants(&reader, has_policies)?);
         }
         warnings.extend(super::policies::imported::warning(&reader, caller.scope())?);
         warnings.extend(warnings::of_full_mesh(&brokers));
         warnings.extend(overload::warnings(&brokers, &shed));
         warnings.extend(warnings::of_drained(&reader)?);
         warnings.extend(warnings::of_certificates(&reader, caller.scope())?);
-        warnings.extend(super::certificates::shared_devices::warnings(&reader, caller.scope(), self.now())?);
         warnings.extend(warnings::of_spared_successors(&reader, caller.scope())?);
         warnings.extend(self.state.clock_warnings());
         warnings.extend(summaries.iter().filter_map(|(kind, summary)| expiry::warning(*kind, summary)));

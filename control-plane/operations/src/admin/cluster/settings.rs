@@ -88,6 +88,9 @@ impl AdminOperations {
             Some(tenant) if setting.is_chosen_by_tenant() => AccessTarget::Tenant(tenant),
             Some(tenant) => AccessTarget::TenantItself(tenant),
         };
+        let has_new_default =
+            released::field(setting.key).is_some_and(|field| field.reset() != setting.default);
+        let value = value.or_else(|| has_new_default.then(|| setting.default.to_owned()));
         let change = SettingChange { tenant: tenant.cloned(), key: setting.key.to_owned(), value, before };
         match self.state.is_in_use(Feature::Format7) {
             true => (reach, Operation::ChangeSetting(change)),
@@ -167,7 +170,8 @@ impl AdminOperations {
             changed.map_err(|error| with_all_valid_values(error, &key, value.as_deref()))?.revision;
         let reader = self.read(permit).await?;
         let settings = query::settings(&reader)?;
-        let mut warnings = warnings::of_settings(&settings);
+        let decides_admission = [table::ANONYMOUS.key, table::CLIENT_CERTIFICATE.key].contains(&key.as_str());
+        let mut warnings = if decides_admission { warnings::of_settings(&settings) } else { Vec::new() };
         if let Some(before) = &allowed_before {
             warnings.extend(self.allow_list_warnings(permit, before).await?);
         }

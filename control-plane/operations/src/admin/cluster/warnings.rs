@@ -1,10 +1,10 @@
 //! Warnings for operators, each with its remedy.
 
-use revoq_credentials::limits::{MESH_NODES_MAX, PAGE_SIZE_MAX};
+use revoq_credentials::limits::MESH_NODES_MAX;
 use revoq_credentials::x509::CertificateSummary;
 use revoq_credentials::{
     AnonymousClientPolicy, Authority, AuthorityView, ClientCertificateMode, DeviceCredential, Drained,
-    Millis, Policy, RevocationReason, Selector, Settings, State, TenantName, Transition,
+    Millis, RevocationReason, Selector, Settings, State, TenantName, Transition,
 };
 use revoq_proto::v1;
 use revoq_replica::diagnostics::unrecorded;
@@ -214,24 +214,14 @@ pub(crate) fn of_hold(reader: &dyn Reader, operation: &Operation) -> Result<Opti
     Ok(None)
 }
 
-/// Warns if no policy allows `connect`. Once a policy is in force, clients may do only what a policy allows,
-/// and that includes connecting.
+/// Warns if no attached policy allows `connect`.
 pub(crate) fn of_policies(reader: &dyn Reader, tenant: &TenantName) -> Result<Option<String>, ReadError> {
-    let (locks_out, consequence) = if !query::are_policies_in_force(reader, tenant)? {
-        let policies = query::policies(reader, tenant)?;
-        (
-            policies.iter().any(Policy::has_statements) && !policies.iter().any(Policy::allows_connect),
-            format!(
-                "no policy of tenant {tenant} allows `connect`, so attaching one will refuse every client"
-            ),
+    Ok((!query::is_connect_allowed(reader, tenant)?).then(|| {
+        format!(
+            "no policy in force in tenant {tenant} allows `connect`, so every client is refused; attach one with the \
+             line `allow connect`"
         )
-    } else {
-        (
-            !query::is_connect_allowed(reader, tenant)?,
-            format!("no policy in force in tenant {tenant} allows `connect`, so every client is refused"),
-        )
-    };
-    Ok(locks_out.then(|| format!("{consequence}; add the line `allow connect`")))
+    }))
 }
 
 /// Warns about the first few drained broker nodes that are not running. When they return, it would not be
@@ -261,53 +251,6 @@ pub(super) fn of_full_mesh(brokers: &[v1::NodeStatus]) -> Option<String> {
             format_truncated_list(outside.iter().map(|node| &node.name))
         )
     })
-}
-
-/// Warns about tenants with no policy in force. If `has_policies` is `false`, that is every tenant, so only
-/// the first few are read.
-pub(super) fn of_tenants(reader: &dyn Reader, has_policies: bool) -> Result<Option<String>, ReadError> {
-    let size = if has_policies { PAGE_SIZE_MAX } else { NAMES_MAX };
-    let mut names = Vec::new();
-    let mut count = 0;
-    let mut next = None;
-    loop {
-        let page = query::list_tenants(reader, size, next.as_ref())?;
-        for tenant in page.items {
-            if !has_policies || !query::are_policies_in_force(reader, &tenant.name)? {
-                count += 1;
-                names.push(tenant.name);
-                names.truncate(NAMES_MAX);
-            }
-        }
-        next = page.next;
-        if next.is_none() {
-            return Ok(format_unrestricted_tenants(&names, count));
-        }
-        if !has_policies && names.len() == NAMES_MAX {
-            return Ok(format_unrestricted_tenants(&names, query::counts(reader)?.tenants));
-        }
-    }
-}
-
-/// Formats the warning for `count` tenants without policies, of which `names` are the first.
-fn format_unrestricted_tenants(names: &[TenantName], count: u64) -> Option<String> {
-    let (whose, option) = match names {
-        [] => return None,
-        [only] if *only == TenantName::default() => (format!("tenant {only}"), String::new()),
-        [only] => (format!("tenant {only}"), format!(" --tenant {only}")),
-        _ => {
-            let named = names.iter().map(TenantName::as_str).collect::<Vec<_>>().join(", ");
-            let more = match count - names.len() as u64 {
-                0 => String::new(),
-                more => format!(" and {more} more"),
-            };
-            (format!("tenants {named}{more}"), " --tenant NAME".to_owned())
-        }
-    };
-    Some(format!(
-        "in {whose}, every client may publish and subscribe to every topic: to restrict them, run \
-         `revoqctl policy apply own-topics{option}`"
-    ))
 }
 
 #[cfg(test)]
@@ -354,20 +297,5 @@ mod tests {
         assert!(
             of(ClientCertificateMode::Optional, AnonymousClientPolicy::Unchecked).contains("not checked")
         );
-    }
-
-    #[test]
-    fn tenants_without_policies_are_named_with_the_command_to_restrict_them() {
-        for (names, count, whose, command) in [
-            (&["default"][..], 1, "in tenant default, ", "own-topics`"),
-            (&["b"], 1, "in tenant b, ", "own-topics --tenant b`"),
-            (&["b", "default"], 2, "in tenants b, default, ", "own-topics --tenant NAME`"),
-            (&["b", "c", "d"], 5, "in tenants b, c, d and 2 more, ", "own-topics --tenant NAME`"),
-        ] {
-            let names: Vec<TenantName> = names.iter().map(|name| name.parse().expect("a name")).collect();
-            let text = format_unrestricted_tenants(&names, count).expect("a warning");
-            assert!(text.starts_with(whose) && text.ends_with(command), "{text}");
-        }
-        assert_eq!(format_unrestricted_tenants(&[], 0), None);
     }
 }

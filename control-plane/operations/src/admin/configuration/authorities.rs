@@ -1,9 +1,7 @@
 //! Trusted authorities, and the sources of their CRLs.
 
 use revoq_api::view::plural;
-use revoq_credentials::{
-    Authority, AuthorityName, CrlSourceName, FirstUse, Millis, Selector, State, TenantName, x509,
-};
+use revoq_credentials::{Authority, AuthorityName, CrlSourceName, Millis, Selector, State, TenantName, x509};
 use revoq_integrations::outbound::parse_url;
 use revoq_proto::convert::parse;
 use revoq_proto::v1;
@@ -20,6 +18,7 @@ use super::rehearsal::{Commit, Compared, Difference, Obstacle, Rehearsal, Target
 use crate::admin::AdminOperations;
 use crate::admin::authorities::crls::update_config;
 use crate::admin::authorities::{check_trustable, one_certificate, row};
+use crate::admin::certificates::first_use::replacement;
 
 pub(super) fn export(export: &mut TenantExport<'_>, now: Millis) -> Result<(), ReadError> {
     for authority in query::list_authorities(export.reader, export.tenant)? {
@@ -64,7 +63,8 @@ impl AdminOperations {
             let Some(stored) = stored else { return Ok(None) };
             return self.remove_authority(rehearsal, target, &stored).await;
         }
-        let first_use = declared.first_use.clone().map(FirstUse::try_from).transpose()?;
+        let first_use =
+            declared.first_use.clone().map(|rule| replacement(rule, stored.as_ref())).transpose()?;
         let der = one_certificate(&declared.certificate)?;
         let wanted = Authority { first_use, ..row(tenant.clone(), name.clone(), der, None, rehearsal.time)? };
         let Some(stored) = stored else { return self.add_trusted(rehearsal, target, wanted, declared).await };

@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use revoq_api::built_in_policies::DECLARED_LABEL;
+use revoq_credentials::policy::built_in::DECLARED_LABEL;
 use revoq_credentials::policy::{Effect, PolicyMixture};
 use revoq_credentials::{Attachment, DeviceName, Labels, Policy, PolicyName, TenantName, TenantPolicies};
 use revoq_proto::v1;
@@ -152,7 +152,7 @@ impl Configurations {
     fn compare(&mut self, client: &Client) -> Result<(), Error> {
         let device = client.device.as_ref();
         let mixture = PolicyMixture {
-            old: self.old.are_in_force().then(|| policies_of(&self.old, device, &client.old_labels)),
+            old: policies_of(&self.old, device, &client.old_labels),
             new: policies_of(&self.new, device, &client.new_labels),
             mixed: policies_of(&self.mixed, device, &client.mixed_labels),
         };

@@ -5,8 +5,8 @@
 
 use std::collections::BTreeSet;
 
-use revoq_api::built_in_policies::{DECLARED_LABEL, SERVICE_LABEL};
 use revoq_api::view::plural;
+use revoq_credentials::policy::built_in::{DECLARED_LABEL, SERVICE_LABEL};
 use revoq_credentials::settings::table::REVOCATION_THRESHOLD;
 use revoq_credentials::{
     DeviceName, LabelKey, Labels, Password, Selector, State, TenantName, Transition, Username, Verifier,
@@ -69,10 +69,17 @@ pub(super) fn compare_device<'a>(
     let stored = query::device(rehearsal, &tenant, &name)?.map(|device| device.labels);
     let mut labels = stored.clone().unwrap_or_default();
     if declared.is_backend {
-        labels.retain(|key, _| !rehearsal.prune || key.as_str() == DECLARED_LABEL);
+        labels.retain(|key, _| {
+            key.as_str() == DECLARED_LABEL || !(rehearsal.prune || key.as_str() == SERVICE_LABEL)
+        });
+        let mut omitted: BTreeSet<_> =
+            labels.keys().filter(|key| key.as_str() != DECLARED_LABEL).cloned().collect();
         for label in &declared.labels {
-            labels.insert(parse("labels", &label.key)?, parse("labels", &label.value)?);
+            let key: LabelKey = parse("labels", &label.key)?;
+            omitted.remove(&key);
+            labels.insert(key, parse("labels", &label.value)?);
         }
+        check_grant_nothing(rehearsal, &tenant, &name, &labels, &omitted)?;
         if !is_backend(&labels) {
             labels.insert(label_key(DECLARED_LABEL), "yes".parse().expect("a label value"));
         }
@@ -93,6 +100,25 @@ pub(super) fn compare_device<'a>(
         rehearsal.warnings.push(text.to_owned());
     }
     Ok(Some(Difference::new(before, after, Commit::Staged)))
+}
+
+/// Refuses to keep an undeclared label that gives the device a right. Removing it could lift a restriction instead.
+fn check_grant_nothing(
+    reader: &dyn Reader,
+    tenant: &TenantName,
+    device: &DeviceName,
+    labels: &Labels,
+    omitted: &BTreeSet<LabelKey>,
+) -> Result<(), Error> {
+    if omitted.is_empty() {
+        return Ok(());
+    }
+    let policies = query::policies_of_client(reader, tenant, Some(device), labels)?;
+    let granting = policies.granting_labels(device, labels);
+    let Some(key) = omitted.intersection(&granting).next() else { return Ok(()) };
+    Err(Error::Precondition(format!(
+        "without --prune, the label {key} would keep its rights, although the file omits it; add it to `labels`, or use --prune"
+    )))
 }
 
 impl AdminOperations {

@@ -82,7 +82,7 @@ impl AdminOperations {
             check_not_overtaken(&current, run, &declarations)?;
         }
         let within = AdminOperations { run, ..self.clone() };
-        let mut rehearsal = Rehearsal::new(current, caller, self.state.clock.stamp(), prune, dry_run);
+        let mut rehearsal = Rehearsal::new(current, caller, run, self.state.clock.stamp(), prune, dry_run);
         let Plan { mut results, commits } =
             within.rehearse_all(permit, &mut rehearsal, &declarations).await?;
         if dry_run {

@@ -2,7 +2,6 @@
 
 use std::collections::BTreeSet;
 
-use revoq_credentials::policy::lint;
 use revoq_credentials::{Attachment, Feature, Policy, PolicyName, TenantName};
 use revoq_proto::convert::parse;
 use revoq_proto::convert::policies::{policy, topic_map};
@@ -16,6 +15,7 @@ use revoq_state::{Operation, query};
 use super::export::TenantExport;
 use super::logins::was_deleted;
 use super::rehearsal::{Attachments, Commit, Compared, Difference, Rehearsal, Target};
+use crate::admin::policies::check_text;
 
 /// The number of a policy's undeclared attachments that are named.
 const KEPT_SHOWN_MAX: usize = 20;
@@ -62,7 +62,7 @@ pub(super) fn compare_policy<'a>(
         let source = v1::Policy { tenant: tenant.to_string(), name: name.to_string(), text: declared.text };
         wanted = Some(policy(&source)?.1);
         if wanted != stored {
-            rehearsal.warnings.extend(lint(&source.text).iter().map(ToString::to_string));
+            check_text(&source.text)?;
         }
     }
     if wanted == stored && old == new {

@@ -13,7 +13,7 @@ use revoq_proto::v1::declaration::Object;
 use revoq_replica::Error;
 use revoq_replica::brokers::sessions::SessionFilter;
 use revoq_rows::{ReadError, Reader, Rows, WriteBuffer};
-use revoq_state::{Command, Operation};
+use revoq_state::{Command, ConfigurationRun, Operation};
 use tokio::time::timeout;
 
 use crate::access::AuthorizationProof;
@@ -36,6 +36,7 @@ pub(super) struct Rehearsal {
     writes: Arc<WriteBuffer>,
     revision: Revision,
     actor: String,
+    run: Option<ConfigurationRun>,
     pub(super) time: Millis,
     pub(super) prune: bool,
     pub(super) dry_run: bool,
@@ -115,6 +116,7 @@ impl Rehearsal {
     pub(super) fn new(
         current: StateReader,
         caller: &AuthenticatedCaller,
+        run: Option<ConfigurationRun>,
         time: Millis,
         prune: bool,
         dry_run: bool,
@@ -124,6 +126,7 @@ impl Rehearsal {
             current: Arc::new(current),
             writes: Arc::default(),
             actor: caller.to_string(),
+            run,
             time,
             prune,
             dry_run,
@@ -140,7 +143,8 @@ impl Rehearsal {
     /// Applies an operation, and notes the sessions that it cuts.
     pub(super) fn perform(&mut self, operation: &Operation) -> Result<(), Error> {
         self.revision = Revision(self.revision.0 + 1);
-        let command = Command::new(self.actor.clone(), self.time, operation.clone());
+        let command =
+            Command { run: self.run, ..Command::new(self.actor.clone(), self.time, operation.clone()) };
         let applied = revoq_state::apply(&*self, self.revision, &command)?;
         applied.result?;
         let mut cuts = applied.event.as_ref().map_or_default(denied_session_filters);

@@ -40,14 +40,14 @@ impl AdminOperations {
         declarations: &[v1::Declaration],
     ) -> Result<Vec<Operation>, Error> {
         let mut staged = take(&mut rehearsal.staged);
-        let were_in_force = self.check_rights(rehearsal, tenant, declarations).await?;
+        let was_restricted = self.check_rights(rehearsal, tenant, declarations).await?;
         // Each deletion scans all attachments, so a batch of them would delay other commands.
         let deletions: Vec<_> =
             staged.extract_if(.., |one| matches!(one, Operation::DeletePolicy { .. })).collect();
         let staged = in_safe_order(staged);
         let units = if fits(&staged) {
             vec![staged]
-        } else if were_in_force {
+        } else if was_restricted {
             let old = attachments(&*rehearsal.current, tenant)?;
             if adds_up(&self.read_versions(rehearsal, tenant).await?.after, &old, &staged) {
                 one_by_one(staged)
@@ -64,7 +64,7 @@ impl AdminOperations {
         Ok(pack(units)?.into_iter().map(batch).chain(deletions).collect())
     }
 
-    /// Refuses the rehearsed rights, or warns about them. Returns whether policies were in force before.
+    /// Refuses the rehearsed rights, or warns about them. Returns whether a policy other than `allow-all` was in force.
     async fn check_rights(
         &self,
         rehearsal: &mut Rehearsal,
@@ -73,17 +73,18 @@ impl AdminOperations {
     ) -> Result<bool, Error> {
         let name = tenant.clone();
         let checked = rehearsal.read_in_turn(self.policy_turn(tenant).await, move |current, proposed| {
-            let were_in_force = query::are_policies_in_force(current, &name)?;
-            if were_in_force && !query::are_policies_in_force(proposed, &name)? {
+            if query::are_policies_in_force(current, &name)? && !query::are_policies_in_force(proposed, &name)? {
                 return Err(Error::Precondition(format!(
-                    "tenant {name} would have no policy in force, so every client could do everything; if you \
-                     intend that, run `revoqctl policy detach`"
+                    "tenant {name} would have no policy in force; declare the policies of its clients, or run \
+                     `revoqctl policy detach`"
                 )));
             }
+            crate::admin::policies::shadowing::check(current, proposed, &name)?;
+            let was_restricted = query::is_restricted(current, &name)?;
             let labels = LabelAttachments::read(current, &name)?.check_change(&LabelAttachments::read(proposed, &name)?);
-            Ok((were_in_force, labels, warnings::of_policies(proposed, &name)?))
+            Ok((was_restricted, labels, warnings::of_policies(proposed, &name)?))
         });
-        let (were_in_force, labels, warning) = checked.await?;
+        let (was_restricted, labels, warning) = checked.await?;
         labels.map_err(|refusal| self.count_limit(refusal))?;
         rehearsal.warnings.extend(warning);
         if rehearsal.dry_run {
@@ -94,7 +95,7 @@ impl AdminOperations {
             }
             self.find_locked_out(rehearsal, tenant, &versions).await?;
         }
-        Ok(were_in_force)
+        Ok(was_restricted)
     }
 
     async fn read_versions(

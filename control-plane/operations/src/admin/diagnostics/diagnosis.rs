@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use revoq_api::{AdminAction, AuthenticatedCaller};
 use revoq_consensus::StateReader;
 use revoq_credentials::policy::ClientLimits;
+use revoq_credentials::policy::built_in;
 use revoq_credentials::{Device, Millis, State, TenantName, TenantPolicies};
 use revoq_message_log::{Client, query as log};
 use revoq_proto::cause::CauseCode;
@@ -157,8 +158,11 @@ fn conclude(
         Some(text) => text.into(),
         None => status::explain(rules.client, device.map(|own| own.status.state), rules.verdicts, diagnosis),
     };
-    let mut found =
-        problems::list(rules.client, status.problem, diagnosis, &|event| rules.have_remedied(event));
+    let has_own_topics = built_in::find(built_in::OWN_TOPICS)
+        .is_some_and(|own| rules.policies.get(&own.policy.name) == Some(&own.policy));
+    let mut found = problems::list(rules.client, status.problem, diagnosis, has_own_topics, &|event| {
+        rules.have_remedied(event)
+    });
     // An earlier session is that of a deleted device with the same name.
     let expired = expired.filter(|expired| device.is_some_and(|own| own.created.0 <= expired.time));
     found.extend(expired.and_then(|expired| problems::expired_session(&expired, diagnosis)));

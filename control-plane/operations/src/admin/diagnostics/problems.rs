@@ -65,6 +65,7 @@ pub(super) fn list(
     client: &v1::ClientName,
     offline: Option<v1::ClientProblem>,
     facts: &v1::Diagnosis,
+    has_own_topics: bool,
     is_remedied: &dyn Fn(&v1::ClientEvent) -> bool,
 ) -> Vec<v1::ClientProblem> {
     let last =
@@ -85,7 +86,9 @@ pub(super) fn list(
     let latest = latest_starts(facts);
     let events = facts.history.iter().filter(|event| event.last_ms >= since && !is_solved(event, &latest));
     let events = events.filter(|event| !is_remedied(event));
-    for found in events.filter_map(|event| of_event(client, event, facts)).chain(backlogs(facts)) {
+    for found in
+        events.filter_map(|event| of_event(client, event, facts, has_own_topics)).chain(backlogs(facts))
+    {
         if all.iter().all(|earlier| earlier.next_step != found.next_step) {
             all.push(found);
         }
@@ -122,6 +125,7 @@ fn of_event(
     client: &v1::ClientName,
     event: &v1::ClientEvent,
     facts: &v1::Diagnosis,
+    has_own_topics: bool,
 ) -> Option<v1::ClientProblem> {
     let v1::ClientEvent { kind, reason, detail, topic, count, .. } = event;
     let ago = time_span(facts.time_ms.saturating_sub(event.last_ms));
@@ -152,10 +156,11 @@ fn of_event(
                 );
             }
             let text = format!("`{}` was denied {when} ({detail})", format!("{reason} {topic}").trim_end());
-            problem(
-                &text,
-                &format!("Correct the client, or let it {reason}. `{explain}` lists its policies."),
-            )
+            let remedy = match code {
+                CauseCode::NoStatement => for_missing_statement(client, reason, has_own_topics),
+                _ => format!("Correct the client, or let it {reason}."),
+            };
+            problem(&text, &format!("{remedy} `{explain}` lists its policies."))
         }
         // The status covers a credential that is still denied.
         ("refused", _) if is_suspension && !facts.is_connected => None,
@@ -185,6 +190,22 @@ fn of_event(
         }
         _ => None,
     }
+}
+
+fn for_missing_statement(client: &v1::ClientName, action: &str, has_own_topics: bool) -> String {
+    let v1::ClientName { tenant, device, .. } = client;
+    if !has_own_topics || device.is_empty() || action == "connect" {
+        return format!("Correct the client, or let it {action}.");
+    }
+    let own = match device.contains(['/', '+', '#']) {
+        true => format!(
+            "A name with `/`, `+` or `#` has no topics of its own, so let it {action} with another policy."
+        ),
+        false => format!("Use a topic in `devices/{device}/#`, or let it {action} with another policy."),
+    };
+    format!(
+        "{own} To open every topic to every client, run `revoqctl policy apply allow-all --tenant {tenant}`."
+    )
 }
 
 fn stall(event: &v1::ClientEvent, facts: &v1::Diagnosis) -> v1::ClientProblem {
@@ -355,7 +376,7 @@ mod tests {
             (event("disconnected", "connection_lost", CauseCode::RateQuota), PUBLISH_LESS),
             (event("denied", "subscribe", CauseCode::LimitSubscriptions), SUBSCRIBE_LESS),
         ] {
-            let found = of_event(&Default::default(), &event, &Default::default()).expect("a problem");
+            let found = of_event(&Default::default(), &event, &Default::default(), false).expect("a problem");
             assert_eq!((found.next_step.as_str(), found.typed_cause), (next_step, Some(cause_of(&event))));
         }
     }
@@ -374,7 +395,7 @@ mod tests {
             ];
             let facts = v1::Diagnosis { history, ..Default::default() };
             assert_eq!(
-                list(&Default::default(), None, &facts, &|_| false).len(),
+                list(&Default::default(), None, &facts, false, &|_| false).len(),
                 problems,
                 "{address} at {time}"
             );
@@ -395,7 +416,7 @@ mod tests {
                 let history = revoq_replica::diagnostics::reports::merge(report.clone(), report).history;
                 assert!(history.len() as u64 == count && history.iter().all(|event| event.count == 2));
                 let facts = v1::Diagnosis { history, ..Default::default() };
-                assert_eq!(list(&Default::default(), None, &facts, &|_| false).len(), 1);
+                assert_eq!(list(&Default::default(), None, &facts, false, &|_| false).len(), 1);
             });
             used.count_total
         };

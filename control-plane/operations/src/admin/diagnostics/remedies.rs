@@ -34,8 +34,7 @@ impl CurrentRules<'_> {
             }
             CauseCode::LimitConnections => self.limits.connections != limit.parse().ok(),
             CauseCode::NoStatement | CauseCode::Statement => self.stored.as_ref().is_some_and(|client| {
-                !self.policies.are_in_force()
-                    || is_allowed(event, cause, &client.rules_with_id(self.policies, &event.client_id))
+                is_allowed(event, cause, &client.rules_with_id(self.policies, &event.client_id))
             }),
             _ => false,
         }

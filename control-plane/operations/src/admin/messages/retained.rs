@@ -125,7 +125,7 @@ impl AdminOperations {
         let shows_topics = has_role(caller, Role::Operator);
         let after = mask.topic_of_cursor(&tenant, after);
         let page = RetainedPageRequest::new(&states.credentials, tenant, filter, after, publisher)?;
-        let is_readable = access != MessageAccess::Withhold;
+        let is_readable = access == MessageAccess::Allow;
         let shown_max = match (is_readable, payload_bytes_max) {
             (false, _) => 0,
             (true, 0) => usize::MAX,

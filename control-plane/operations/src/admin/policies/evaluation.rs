@@ -3,7 +3,7 @@
 use prost::Message as _;
 use revoq_api::{AdminAction, AuthenticatedCaller};
 use revoq_credentials::limits::CLIENT_ID_BYTES_MAX;
-use revoq_credentials::policy::{Statement, Value, names_events};
+use revoq_credentials::policy::{Statement, Value};
 use revoq_credentials::{
     Attachment, CompiledPolicyRules, DeviceName, Millis, Policy, Refusal, Subject, TenantName,
     TenantPolicies, Username,
@@ -78,7 +78,7 @@ impl AdminOperations {
         let explained = turn.run(move || {
             let client = StoredClient::read(&reader, &client, now)?;
             let policies = client.policies(&reader)?;
-            let is_open = !policies.are_in_force();
+            let is_open = policies.are_only_allow_all();
             let revision = reader.applied();
             Ok(client.explain(&policies).map(|statements| v1::ExplainPolicyResponse {
                 statements,
@@ -154,7 +154,6 @@ impl<'a> StoredClient<'a> {
         let rules = self.rules(policies);
         let maps = policies.maps_of(&self.subject());
         let mut accepts_filtered = false;
-        let mut reads_events = false;
         // `None` if the topic is unavailable to this client, because of a topic map or because it is an event.
         let decision = match request {
             PolicyTestRequest::Connect => Some(rules.connect()),
@@ -164,29 +163,26 @@ impl<'a> StoredClient<'a> {
             }
             PolicyTestRequest::Receive { topic, qos } => {
                 let topic = maps.meant_topic(topic).name(topic.clone());
-                reads_events = topic.as_ref().is_some_and(names_events);
                 topic.map(|topic| rules.receive(topic, *qos))
             }
             PolicyTestRequest::Subscribe { filter, qos } => {
                 let filter = maps.meant_filter(filter).name(filter.clone());
-                reads_events = filter.as_ref().is_some_and(names_events);
                 accepts_filtered = filter.as_ref().is_some_and(|filter| rules.accepts_filtered(filter));
                 filter.map(|filter| rules.subscribe(filter, *qos))
             }
         };
-        let is_open = !policies.are_in_force() && decision.is_some() && !reads_events;
         let by =
             decision.and_then(|decision| rules.statement(decision.by?)).and_then(|(policy, statement)| {
                 let own = policies.of(self.identity.device.as_ref(), &self.attributes.labels);
                 let (clients, _) = own.iter().find(|(_, other)| other.name == policy.name)?;
                 Some(self.describe(clients, policy, statement))
             });
-        let allowed = is_open || decision.is_some_and(|decision| decision.allowed);
+        let allowed = decision.is_some_and(|decision| decision.allowed);
         v1::TestPolicyResponse {
             allowed: allowed || accepts_filtered,
             is_filtered: !allowed && accepts_filtered,
             by,
-            is_open,
+            is_open: allowed && policies.are_only_allow_all(),
             revision: 0,
         }
     }

@@ -4,6 +4,7 @@ pub(super) mod client_request;
 pub(super) mod evaluation;
 pub(super) mod imported;
 pub(super) mod preview;
+pub(super) mod shadowing;
 mod topic_maps;
 pub(super) mod turn;
 pub(super) mod versions;
@@ -15,7 +16,7 @@ use revoq_api::{AdminAction, AuthenticatedCaller, PolicyChange};
 use revoq_credentials::limits::POLICIES_PER_TENANT_INITIAL;
 use revoq_credentials::policy::lint;
 use revoq_credentials::{Attachment, Feature, Policy, PolicyName, Refusal, TenantName};
-use revoq_proto::convert::policies::{policy, to_policy};
+use revoq_proto::convert::policies::{policy, policy_error, to_policy};
 use revoq_proto::convert::{ConvertError, parse};
 use revoq_proto::v1;
 use revoq_proto::v1::list_policies_response::Listed;
@@ -188,40 +189,26 @@ impl AdminOperations {
         caller: &AuthenticatedCaller,
         change: PolicyChange,
     ) -> Result<v1::ChangeResponse, Error> {
-        let PolicyOperation { action, tenant, operation, lints } = PolicyOperation::parse(change)?;
+        let PolicyOperation { action, tenant, operation } = PolicyOperation::parse(change)?;
         let permit = self.access.permit_in(caller, action, &tenant)?;
         self.check_label_policies(permit, &tenant, &operation).await?;
-        // Limits that replace the last statements in force turn off authorization.
-        let mut may_open = false;
         if let Operation::ApplyPolicy { policy, .. } = &operation {
             self.raise_policy_limit(permit, &tenant, &policy.name).await?;
-            if !policy.has_statements() {
-                let reader = self.read(permit).await?;
-                may_open = query::are_policies_in_force(&reader, &tenant)?;
-            }
         }
+        self.check_shadowing(permit, &tenant, &operation).await?;
         let revision = self.change_idempotently(permit, operation).await?.revision.0;
         let check = async {
             let turn = self.policy_turn(&tenant).await;
             let reader = self.read(permit).await?;
             let tenant = tenant.clone();
-            turn.run(move || {
-                if may_open && !query::are_policies_in_force(&reader, &tenant)? {
-                    return Ok(Some(format!(
-                        "the attached policies of tenant {tenant} have only limits left, so every client may \
-                         publish and subscribe to every topic; the audit log shows the replaced statements"
-                    )));
-                }
-                Ok(warnings::of_policies(&reader, &tenant)?)
-            })
-            .await
+            turn.run(move || Ok(warnings::of_policies(&reader, &tenant)?)).await
         };
         // The change is committed, so a failed check must not fail the request.
         let warning = check.await.unwrap_or_else(|error| {
             warn!(%error, "failed to check the policies after a change");
             Some("the change was applied without checking that a policy allows `connect`".to_owned())
         });
-        Ok(v1::ChangeResponse { revision, warnings: warning.into_iter().chain(lints).collect() })
+        Ok(v1::ChangeResponse { revision, warnings: warning.into_iter().collect() })
     }
 }
 
@@ -230,20 +217,17 @@ pub(super) struct PolicyOperation {
     pub(super) action: AdminAction,
     pub(super) tenant: TenantName,
     pub(super) operation: Operation,
-    /// The warnings about the source text, which alone has line numbers.
-    pub(super) lints: Vec<String>,
 }
 
 impl PolicyOperation {
     pub(super) fn parse(change: PolicyChange) -> Result<PolicyOperation, Error> {
-        let mut lints = Vec::new();
         let (action, tenant, operation) = match change {
             PolicyChange::Apply(request) => {
                 let source = request.policy.ok_or(ConvertError::missing("policy"))?;
                 let (tenant, policy) = policy(&source)?;
                 let attachment = request.clients.map(Attachment::try_from).transpose()?;
                 let beside = request.beside.map(beside).transpose()?;
-                lints.extend(lint(&source.text).iter().map(ToString::to_string));
+                check_text(&source.text)?;
                 (
                     AdminAction::ApplyPolicy,
                     tenant.clone(),
@@ -267,8 +251,13 @@ impl PolicyOperation {
                 (AdminAction::DeletePolicy, tenant.clone(), Operation::DeletePolicy { tenant, policy })
             }
         };
-        Ok(PolicyOperation { action, tenant, operation, lints })
+        Ok(PolicyOperation { action, tenant, operation })
     }
+}
+
+/// Refuses a text with a known mistake. Stored policies are not checked again.
+pub(super) fn check_text(text: &str) -> Result<(), ConvertError> {
+    lint(text).map_err(|error| policy_error(&error))
 }
 
 fn beside(wire: v1::apply_policy_request::Beside) -> Result<PolicyAttachment, ConvertError> {

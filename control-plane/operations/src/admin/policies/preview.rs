@@ -5,14 +5,15 @@ use std::collections::BTreeMap;
 use revoq_api::{AuthenticatedCaller, PolicyChange, PolicyEffect, PolicyPreview};
 use revoq_consensus::StateReader;
 use revoq_credentials::policy::ClientLimits;
-use revoq_credentials::{DeviceName, Labels, PolicyName, Revision, State, TenantName};
+use revoq_credentials::{Attachment, DeviceName, Labels, PolicyName, Revision, State, TenantName};
 use revoq_proto::v1;
 use revoq_replica::Error;
 use revoq_rows::{ReadError, Reader, Write};
-use revoq_state::{Command, query};
+use revoq_state::{Command, Operation, query};
 
 use super::PolicyOperation;
 use super::versions::{PolicyVersions, policies_of};
+use crate::access::AuthorizationProof;
 use crate::admin::AdminOperations;
 use crate::admin::cancellation::CancellableReader;
 use crate::admin::cluster::warnings;
@@ -31,7 +32,7 @@ impl AdminOperations {
         caller: &AuthenticatedCaller,
         change: PolicyChange,
     ) -> Result<PolicyPreview, Error> {
-        let PolicyOperation { action, tenant, operation, lints } = PolicyOperation::parse(change)?;
+        let PolicyOperation { action, tenant, operation } = PolicyOperation::parse(change)?;
         let permit = self.access.permit_in(caller, action, &tenant)?;
         self.check_label_policies(permit, &tenant, &operation).await?;
         let turn = self.policy_turn(&tenant).await;
@@ -40,8 +41,34 @@ impl AdminOperations {
         let (reader, _cancel_on_drop) = CancellableReader::new(reader);
         turn.run(move || {
             let proposed = ProposedState::new(&reader, writes_of(&reader.inner, &command)?);
-            let warnings = warnings::of_policies(&proposed, &tenant)?.into_iter().chain(lints).collect();
+            super::shadowing::check(&reader, &proposed, &tenant)?;
+            let warnings = warnings::of_policies(&proposed, &tenant)?.into_iter().collect();
             Ok(PolicyPreview { warnings, ..compare(&reader, &proposed, &tenant)? })
+        })
+        .await
+    }
+
+    /// Performs a dry run for [`shadowing::check`](super::shadowing::check). The commit reports other refusals.
+    pub(super) async fn check_shadowing(
+        &self,
+        permit: AuthorizationProof<'_>,
+        tenant: &TenantName,
+        operation: &Operation,
+    ) -> Result<(), Error> {
+        if !matches!(
+            operation,
+            Operation::ApplyPolicy { .. }
+                | Operation::SetAttachment { attachment: Attachment::Tenant, attached: true, .. }
+        ) {
+            return Ok(());
+        }
+        let turn = self.policy_turn(tenant).await;
+        let reader = self.read(permit).await?;
+        let command = Command::new(permit.caller().to_string(), self.state.clock.stamp(), operation.clone());
+        let tenant = tenant.clone();
+        turn.run(move || {
+            let Ok(writes) = writes_of(&reader, &command) else { return Ok(()) };
+            super::shadowing::check(&reader, &ProposedState::new(&reader, writes), &tenant)
         })
         .await
     }
@@ -52,7 +79,7 @@ impl AdminOperations {
         change: PolicyChange,
         test: v1::TestPolicyRequest,
     ) -> Result<v1::TestPolicyResponse, Error> {
-        let PolicyOperation { action, tenant, operation, .. } = PolicyOperation::parse(change)?;
+        let PolicyOperation { action, tenant, operation } = PolicyOperation::parse(change)?;
         let permit = self.access.permit_in(caller, action, &tenant)?;
         let turn = self.policy_turn(&tenant).await;
         let reader = self.read(permit).await?;

@@ -1,7 +1,9 @@
 //! Compares a tenant's policies before and after a change.
 
 use revoq_api::PolicyEffect;
-use revoq_credentials::{DeviceName, Labels, Policy, Subject, TenantName, TenantPolicies};
+use revoq_credentials::{
+    CompiledPolicyRules, DeviceName, Labels, Policy, Subject, TenantName, TenantPolicies,
+};
 use revoq_rows::{ReadError, Reader};
 use revoq_state::query;
 
@@ -31,13 +33,15 @@ impl PolicyVersions {
         old: &Labels,
         new: &Labels,
     ) -> Option<PolicyEffect> {
-        let before = self.before.are_in_force().then(|| policies_of(&self.before, device, old));
-        let after = self.after.are_in_force().then(|| policies_of(&self.after, device, new));
+        let before = policies_of(&self.before, device, old);
+        let after = policies_of(&self.after, device, new);
         if before == after {
             return None;
         }
-        Some(match (may_connect(&self.before, device, old), may_connect(&self.after, device, new)) {
-            _ if after.is_none() => PolicyEffect::Unrestricted,
+        let before = rules_of(&self.before, device, old);
+        let after = rules_of(&self.after, device, new);
+        Some(match (before.connect().allowed, after.connect().allowed) {
+            (_, true) if after.is_open() && !before.is_open() => PolicyEffect::Unrestricted,
             (true, false) => PolicyEffect::LockedOut,
             (false, true) => PolicyEffect::Admitted,
             _ => PolicyEffect::Changed,
@@ -54,8 +58,8 @@ pub(crate) fn policies_of<'a>(
     policies.of(device, labels).into_iter().map(|(_, policy)| policy).collect()
 }
 
-/// `connect` has no topic, so the decision depends only on whether the client has a device.
-fn may_connect(policies: &TenantPolicies, device: Option<&DeviceName>, labels: &Labels) -> bool {
+/// The rules for requests without a topic, which depend only on whether the client has a device.
+fn rules_of(policies: &TenantPolicies, device: Option<&DeviceName>, labels: &Labels) -> CompiledPolicyRules {
     let anyone = Subject { device: device.map(DeviceName::as_str).into(), ..Subject::default() };
-    !policies.are_in_force() || policies.rules(device, labels, &anyone).connect().allowed
+    policies.rules(device, labels, &anyone)
 }

@@ -5,8 +5,9 @@ mod devices;
 mod usage;
 
 use revoq_api::{AdminAction, AuthenticatedCaller};
-use revoq_credentials::Tenant;
 use revoq_credentials::limits::PAGE_SIZE_MAX;
+use revoq_credentials::policy::built_in;
+use revoq_credentials::{Feature, Tenant};
 use revoq_proto::v1;
 use revoq_replica::Error;
 use revoq_rows::{ReadError, Reader};
@@ -24,7 +25,11 @@ impl AdminOperations {
         let name = request.name.parse()?;
         let permit =
             self.access.permit_on(caller, AdminAction::CreateTenant, AccessTarget::TenantItself(&name))?;
-        self.change_idempotently(permit, Operation::CreateTenant { name }).await.map(changed)
+        let operation = match self.state.is_in_use(Feature::Format8) {
+            true => Operation::CreateTenantWithPolicies { name, policies: built_in::initial() },
+            false => Operation::CreateTenant { name },
+        };
+        self.change_idempotently(permit, operation).await.map(changed)
     }
 
     pub(super) async fn list_tenants(

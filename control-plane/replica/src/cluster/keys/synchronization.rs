@@ -1,4 +1,4 @@
-//! Driver: fetches missing keys, erases obsolete ones, and finishes an interrupted rotation.
+//! Driver: fetches missing keys, erases obsolete ones, encrypts those on the disk, and finishes an interrupted rotation.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -50,6 +50,10 @@ impl KeyringSynchronizer {
     /// Returns whether a rotation is unfinished.
     async fn step(&mut self) -> Result<bool, Error> {
         let cluster = &self.cluster;
+        if cluster.is_final() && cluster.state.data.awaits_encryption() {
+            let data = cluster.state.data.clone();
+            run_blocking(move || data.encrypt_keys()).await?;
+        }
         let (keys, applied) = {
             let reader = cluster.state.stale_read()?;
             if query::cluster(&reader)?.is_none() {

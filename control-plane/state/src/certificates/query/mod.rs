@@ -95,6 +95,23 @@ pub fn certificates_of_device(
     rows.into_iter().map(|certificate| with_der(reader, certificate)).collect()
 }
 
+/// Whether a device has a certificate for the key of this DER certificate.
+pub fn has_key_of(
+    reader: &dyn Reader,
+    tenant: &TenantName,
+    device: &DeviceName,
+    der: &[u8],
+) -> Result<bool, ReadError> {
+    let key_id = revoq_credentials::x509::key_id;
+    let Some(key) = key_id(der) else { return Ok(false) };
+    for certificate in rows_of_device(reader, tenant, device)? {
+        if key_id(&with_der(reader, certificate)?.der) == Some(key) {
+            return Ok(true);
+        }
+    }
+    Ok(false)
+}
+
 /// A page of a tenant's certificates, excluding deleted ones.
 pub fn list_certificates(
     reader: &dyn Reader,

@@ -15,6 +15,7 @@ use crate::cluster::{
 };
 use crate::command::Operation;
 use crate::error::Error;
+use crate::format::KeptDefault;
 use crate::limits::{SETTING_BYTES_MAX, SETTING_VALUE_BYTES_MAX};
 use crate::transaction::{CommandTransaction, OperationResult, check_length};
 use crate::{audit, read, tenants};
@@ -96,6 +97,9 @@ fn write(
         transaction.put(keys::setting(key), &after);
     } else {
         transaction.delete(keys::setting(key));
+    }
+    if key == table::ANONYMOUS.key {
+        transaction.choose(&KeptDefault::Anonymous)?;
     }
     let changed = before != after;
     if changed && key == "stale_grace" {
@@ -256,5 +260,5 @@ fn set_message_access(
 }
 
 fn is_default_unset(key: &str) -> bool {
-    released::field(key).is_some_and(|field| field.setting.default == field.unset)
+    released::field(key).is_some_and(|field| field.reset() == field.unset)
 }

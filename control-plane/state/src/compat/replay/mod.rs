@@ -74,6 +74,7 @@ const SKIPPED_ACTIONS: &[&str] = &[
     "webhook.skip",
     "bridge.skip",
     "cluster.backup",
+    "cluster.defaults",
 ];
 
 /// The work that repeats an entry.

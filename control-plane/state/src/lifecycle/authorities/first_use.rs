@@ -9,6 +9,7 @@ use crate::certificates::NewCertificate;
 use crate::compat::format_4::registrations::LostRegistration;
 use crate::compat::format_4::rules;
 use crate::error::Error;
+use crate::format::KeptDefault;
 use crate::read::expect_found;
 use crate::recovery::apply::lost_certificates::registrations::LostPeriod;
 use crate::transaction::{CommandTransaction, OperationResult};
@@ -26,6 +27,7 @@ pub(crate) fn set(
     let authority = Authority { first_use: first_use.cloned(), ..before.clone() };
     check_rule(&authority)?;
     rules::note_change(transaction, &before, &authority)?;
+    transaction.choose(&KeptDefault::SeveralKeys(tenant.clone(), name.clone()))?;
     if authority.status.state != State::Deleted {
         transaction.put(authorities::keys::authority(tenant, name), &authority);
         transaction.changes.push(Change::Authority(AuthorityView::from(&authority)));
@@ -78,8 +80,33 @@ pub(crate) fn check(
             let remedy = format!("if the certificate is that device's: {}", register_command(new));
             Err(Refusal::precondition(subject, problem, remedy).into())
         }
+        Some(device) if !authority.first_use.iter().any(FirstUse::accepts_further_keys) => {
+            check_only_key(transaction, new, device, by)
+        }
         _ => Ok(()),
     }
+}
+
+/// Refuses a new key for a device, because a vendor may give all its chips one name.
+fn check_only_key(
+    transaction: &CommandTransaction<'_>,
+    new: &NewCertificate,
+    device: &Device,
+    by: &AuthorityName,
+) -> Result<(), Error> {
+    let Device { tenant, name, .. } = device;
+    if !format::has_safe_defaults(transaction)?
+        || certificates::query::has_key_of(transaction, tenant, name, &new.der)?
+    {
+        return Ok(());
+    }
+    let remedy = format!(
+        "if the certificate is that device's: {}; otherwise give `revoqctl authority registration {by}` a --device-name \
+         that differs, such as '${{serial}}'",
+        register_command(new)
+    );
+    Err(Refusal::precondition(format!("device {tenant}/{name}"), "was registered with another key", remedy)
+        .into())
 }
 
 fn check_not_denied(

@@ -60,6 +60,14 @@ pub(super) fn all() -> impl Iterator<Item = (u64, Operation)> {
         vec![Operation::set_setting("topic_token".into(), Some("a/{token}/#".into()), None)],
         format_7(),
         external_keys(SealingKeyId(800)),
+        vec![
+            Operation::UseFeature { name: Feature::Format8.name().to_owned() },
+            Operation::AdoptDefaults {
+                initial: policy::built_in::initial(),
+                open: policy::built_in::allow_all(),
+            },
+            Operation::CreateTenantWithPolicies { name: name("new"), policies: policy::built_in::initial() },
+        ],
     ];
     (1..).zip(groups).flat_map(|(number, group)| (100 * number..).zip(group))
 }
@@ -164,7 +172,8 @@ fn password(username: &str) -> Operation {
 fn devices() -> Vec<Operation> {
     let own = Authority { sealed_key: Some(vec![4]), ..PKI.cas[FIRST_OWN_CA].authority(t(), name("own")) };
     let rule = FirstUse::new(true, Template::common_name(), [].into()).expect("a rule");
-    let rule = rule.with_options(FirstUseOptions { existing_devices: true, direct_only: true });
+    let rule =
+        rule.with_options(FirstUseOptions { existing_devices: true, direct_only: true, several_keys: false });
     let token = NewToken { fingerprint: hash(3), tenant: t(), device: name("d"), not_after: Some(END) };
     let add = |index| Operation::AddCertificate { certificate: leaf(index, "d").into() };
     let labels = |value| Labels::from([(name("site"), name(value))]);

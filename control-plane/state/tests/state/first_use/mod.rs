@@ -314,7 +314,11 @@ fn rows_without_a_rule_keep_their_released_encoding() {
 #[test]
 fn a_rule_can_accept_existing_devices_that_have_its_labels() {
     let mut plane = plane(false);
-    let accepting = rule(false).with_options(FirstUseOptions { existing_devices: true, direct_only: false });
+    let accepting = rule(false).with_options(FirstUseOptions {
+        existing_devices: true,
+        direct_only: false,
+        several_keys: false,
+    });
     let tenant = TenantName::default();
     let first_use = Some(accepting.clone());
     let operation = Operation::SetFirstUse { tenant, authority: name("second"), first_use };
@@ -354,7 +358,7 @@ fn a_slow_clock_at_a_recovery_does_not_make_a_lost_registration_look_new() {
 #[test]
 fn a_fast_clock_before_a_recovery_does_not_make_a_new_device_look_kept() {
     let mut plane = finalized();
-    let accepting = FirstUseOptions { existing_devices: true, direct_only: false };
+    let accepting = FirstUseOptions { existing_devices: true, direct_only: false, several_keys: false };
     let now = plane.time;
     plane.time = now.plus(DAY);
     trust(&mut plane, "factory", Some(rule(false).with_options(accepting)));
@@ -747,7 +751,7 @@ fn north(key: &str) -> Selector {
 
 #[test]
 fn the_migration_finds_the_templates_and_registrations_since_a_restore() {
-    let options = FirstUseOptions { existing_devices: true, direct_only: true };
+    let options = FirstUseOptions { existing_devices: true, direct_only: true, several_keys: false };
     let old = rule_with("${cn}", "site").with_options(options);
     let new = rule_with("${cn}", "region");
     let mut lost = TestControlPlane::new();

@@ -31,6 +31,7 @@ pub(in crate::console) struct RegistrationForm {
     device_labels: String,
     existing_devices: Option<String>,
     direct_only: Option<String>,
+    several_keys: Option<String>,
 }
 
 impl RegistrationForm {
@@ -52,6 +53,7 @@ impl RegistrationForm {
                 .collect(),
             existing_devices: self.existing_devices.is_some(),
             direct_only: self.direct_only.is_some(),
+            several_keys: Some(self.several_keys.is_some()),
         }))
     }
 
@@ -79,6 +81,10 @@ impl RegistrationForm {
                     label .check {
                         input type="checkbox" name="existing_devices" checked[rule.existing_devices];
                         "Also for existing devices that have these labels"
+                    }
+                    label .check {
+                        input type="checkbox" name="several_keys" checked[rule.several_keys()];
+                        "A certificate with a new key joins the device that has its name"
                     }
                     label .check {
                         input type="checkbox" name="direct_only" checked[rule.direct_only];

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 
 use futures_util::future::join_all;
 use revoq_tests::process::system_library;
-use revoq_tests::{FleetConfig, ProcessFleet, access, fleet};
+use revoq_tests::{FleetConfig, ProcessFleet, access};
 use tempfile::TempDir;
 
 use super::*;
@@ -178,8 +178,7 @@ async fn a_backup_issues_only_with_the_signer_and_never_in_a_drill() -> Result<(
     let directory = TempDir::new()?;
     let script = file_signer(directory.path()).await?.display().to_string();
     let signer = ("REVOQ_CONTROL_SIGNER_COMMAND", script.as_str());
-    let replica_environment = vec![("REVOQ_CONTROL_SECRET", fleet::SECRET)];
-    let fleet = ProcessFleet::start(FleetConfig { replica_environment, ..FleetConfig::sized(1, 1) }).await?;
+    let fleet = ProcessFleet::start(FleetConfig::sized(1, 1)).await?;
     fleet.wait_feature("format-7").await?;
     fail(&fleet, "revoqctl authority create hsm --key devices", "the replica has no signer").await?;
     fleet.replica_process(0).terminate(TIMEOUT).await?;

@@ -1,5 +1,5 @@
 //! `revoqctl certificate import`: registers many certificates.
-use std::collections::{BTreeMap, HashMap, HashSet};
+use std::collections::BTreeMap;
 use std::path::PathBuf;
 
 use clap::Args;
@@ -9,6 +9,7 @@ use revoq_proto::v1;
 use revoq_proto::v1::bulk_client::BulkClient;
 use revoq_proto::v1::certificate_imports_client::CertificateImportsClient;
 use revoq_proto::v1::import_certificates_request::Entry;
+use revoq_proto::v1::import_certificates_response::Imported;
 use serde::Serialize;
 
 use super::{entry_at, require_no_errors, send_all, show, split};
@@ -20,7 +21,7 @@ use crate::error::Error;
 use crate::fence::WaitArgs;
 use crate::files;
 use crate::source_status::SourceStatus;
-use crate::view::{CertificatesImported, plural};
+use crate::view::{CertificatesImported, plural, shared_name};
 
 /// Few enough that a replica verifies their signatures well within the timeout.
 const ENTRIES_PER_REQUEST: usize = 240;
@@ -124,23 +125,34 @@ impl ImportResult {
     }
 }
 
-/// The new certificates that a template gives to each device, and the number that the device already has.
+/// The new certificates of each device. Each request is checked alone, but a device's certificates may span several.
 #[derive(Default)]
-struct TemplateNames<'a>(BTreeMap<String, (u32, Vec<&'a [u8]>)>);
+struct ImportedDevices<'a>(BTreeMap<String, ImportedDevice<'a>>);
 
-impl TemplateNames<'_> {
-    /// Warns of the device with the most keys. One new key beside one earlier certificate is a renewal.
-    fn warning(&self) -> Option<String> {
-        let shared = self.0.iter().filter(|(_, (before, new))| new.len() > 1 || *before > 1);
-        let counted = shared.map(|(name, (before, new))| {
-            let keys = new.iter().filter_map(|der| x509::key_id(der)).collect::<HashSet<_>>();
-            (keys.len() + *before as usize, name)
-        });
-        let (count, name) = counted.max().filter(|(count, _)| *count > 1)?;
-        Some(format!(
-            "{count} certificates get the device name {name}, so their keys share its topics and permissions. If they \
-             are different devices, give --device-name '${{serial}}' or '${{fingerprint}}'"
-        ))
+struct ImportedDevice<'a> {
+    certificates: u32,
+    /// The first certificate, in DER.
+    first: &'a [u8],
+}
+
+impl<'a> ImportedDevices<'a> {
+    /// Counts a certificate, or returns why it is rejected.
+    fn add(&mut self, new: &Imported, der: &'a [u8]) -> Result<(), String> {
+        let first = ImportedDevice { certificates: new.certificates_before, first: der };
+        let device = self.0.entry(new.device.clone()).or_insert(first);
+        // The replica compares a certificate with those that are stored.
+        let needs_check = new.is_only_key && new.certificates_before == 0 && device.first != der;
+        if needs_check && x509::key_id(device.first) != x509::key_id(der) {
+            return Err(shared_name(&new.device));
+        }
+        device.certificates += 1;
+        if device.certificates > CERTIFICATES_PER_DEVICE_MAX {
+            let name = &new.device;
+            return Err(format!(
+                "device {name} would have over {CERTIFICATES_PER_DEVICE_MAX} certificates: check --device-name"
+            ));
+        }
+        Ok(())
     }
 }
 
@@ -169,42 +181,26 @@ impl CertificateImporter {
         let counts = CertificatesImported { dry_run: true, ..Default::default() };
         let mut result = ImportResult { counts, ..ImportResult::default() };
         let mut accepted = Vec::new();
-        let mut devices = HashMap::new();
-        let mut names = TemplateNames::default();
+        let mut devices = ImportedDevices::default();
         for (part, mut response) in parts.iter().zip(self.send(&parts, true).await?) {
-            // Each request is checked alone, but a device's certificates may span several.
-            response.imported.retain(|new| {
-                let count = devices.entry(new.device.clone()).or_insert(new.certificates_before);
-                *count += 1;
-                if *count > CERTIFICATES_PER_DEVICE_MAX {
-                    let reason = format!("device {} would have over {CERTIFICATES_PER_DEVICE_MAX} certificates: check --device-name", new.device);
-                    response.rejected.push(v1::RejectedEntry { index: new.index, reason });
+            for new in std::mem::take(&mut response.imported) {
+                let one = *entry_at(part, new.index)?;
+                match devices.add(&new, &one.der) {
+                    Ok(()) => response.imported.push(new),
+                    Err(reason) => response.rejected.push(v1::RejectedEntry { index: new.index, reason }),
                 }
-                *count <= CERTIFICATES_PER_DEVICE_MAX
-            });
+            }
             for v1::RejectedEntry { index, reason } in &response.rejected {
                 findings.reject(entry_at(part, *index)?.location.clone(), reason);
             }
             let is_accepted = |index| response.rejected.iter().all(|rejected| rejected.index != index);
             accepted.extend((0..).zip(*part).filter(|(index, _)| is_accepted(*index)).map(|(_, one)| *one));
-            for new in &response.imported {
-                let one = *entry_at(part, new.index)?;
-                if one.device.is_none() {
-                    names
-                        .0
-                        .entry(new.device.clone())
-                        .or_insert((new.certificates_before, Vec::new()))
-                        .1
-                        .push(&one.der);
-                }
-            }
             result.add(part, &response)?;
         }
-        app.warn(names.warning().as_slice());
-        if let Some(name) = devices.keys().min() {
+        if let Some(name) = devices.0.keys().next() {
             app.note(&format!(
                 "The new certificates belong to {}, such as {name}.",
-                plural(devices.len() as u64, "device")
+                plural(devices.0.len() as u64, "device")
             ));
         }
         Ok((accepted, result))

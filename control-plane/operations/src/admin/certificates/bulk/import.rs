@@ -148,8 +148,13 @@ impl ImportPlanner {
                     "an import approves its certificates",
                 ));
             }
-            Some(_) => Vec::new(),
-            None => query::list_authorities(reader, &tenant)?,
+            Some(naming) if !naming.device.is_empty() || !naming.labels.is_empty() => Vec::new(),
+            _ => query::list_authorities(reader, &tenant)?,
+        };
+        let several_keys = naming.as_ref().and_then(|naming| naming.several_keys);
+        let adjusted = |rule: FirstUse| match several_keys {
+            Some(value) => rule.with_several_keys(value),
+            None => rule,
         };
         Ok(ImportPlanner {
             placer: CertificatePlacer::new(reader, &tenant)?,
@@ -157,7 +162,10 @@ impl ImportPlanner {
             may_cross_tenants,
             verified,
             is_dry_run,
-            rules: authorities.into_iter().filter_map(|one| Some((one.name, one.first_use?))).collect(),
+            rules: authorities
+                .into_iter()
+                .filter_map(|one| Some((one.name, adjusted(one.first_use?))))
+                .collect(),
             default_rule: naming.unwrap_or_default().try_into()?,
             plan: BulkPlan::default(),
             leaves: Vec::new(),
@@ -191,10 +199,15 @@ impl ImportPlanner {
         if known.is_none() {
             self.check_unregistered(reader, &fingerprint, crosses_tenants)?;
         }
-        let (name, labels) = self.describe(&der, authority.as_ref(), named)?;
+        let rule = authority.as_ref().and_then(|name| self.rules.get(name)).unwrap_or(&self.default_rule);
+        let is_only_key = named.is_none() && !rule.accepts_further_keys();
+        let (name, labels) = describe(&der, rule, named)?;
+        if is_only_key && known.is_none() {
+            check_only_key(planned, &self.tenant, &name, &der)?;
+        }
         let certificates_before =
             query::device(reader, &self.tenant, &name)?.map_or(0, |device| device.certificates);
-        let imported = Imported { index, device: name.to_string(), certificates_before };
+        let imported = Imported { index, device: name.to_string(), certificates_before, is_only_key };
         let mut operations = Vec::new();
         if !labels.is_empty() {
             operations.push(Operation::CreateDevice {
@@ -265,27 +278,35 @@ impl ImportPlanner {
         }
         Ok(())
     }
+}
 
-    /// The name of a certificate's device, and its labels if it is new.
-    fn describe(
-        &self,
-        der: &[u8],
-        authority: Option<&AuthorityName>,
-        named: Option<DeviceName>,
-    ) -> Result<(DeviceName, Labels), Error> {
-        let rule = authority.and_then(|name| self.rules.get(name)).unwrap_or(&self.default_rule);
-        let fields = Fields::of(der).map_err(Refusal::from)?;
-        let missing = |field| {
-            Error::Precondition(format!(
-                "the certificate has no ${{{field}}}; name its device, or use another template"
-            ))
-        };
-        let name = match named {
-            Some(name) => name,
-            None => rule.device().fill(&fields).map_err(missing)?.parse()?,
-        };
-        Ok((name, rule.labels_of(&fields)?))
+/// The name of a certificate's device, and its labels if it is new.
+fn describe(der: &[u8], rule: &FirstUse, named: Option<DeviceName>) -> Result<(DeviceName, Labels), Error> {
+    let fields = Fields::of(der).map_err(Refusal::from)?;
+    let missing = |field| {
+        Error::Precondition(format!(
+            "the certificate has no ${{{field}}}; name its device, or use another template"
+        ))
+    };
+    let name = match named {
+        Some(name) => name,
+        None => rule.device().fill(&fields).map_err(missing)?.parse()?,
+    };
+    Ok((name, rule.labels_of(&fields)?))
+}
+
+/// Refuses a certificate to which a template gives the name of a device that has only other keys.
+fn check_only_key(
+    reader: &dyn Reader,
+    tenant: &TenantName,
+    name: &DeviceName,
+    der: &[u8],
+) -> Result<(), Error> {
+    let has_certificates = query::device(reader, tenant, name)?.is_some_and(|device| device.certificates > 0);
+    if has_certificates && !query::has_key_of(reader, tenant, name, der)? {
+        return Err(Error::Precondition(revoq_api::view::shared_name(name.as_str())));
     }
+    Ok(())
 }
 
 /// The transition that gives a new certificate the requested state.

@@ -77,7 +77,7 @@ impl<'a> WillAuthorizer<'a> {
         );
         let policies =
             self.policies_of(&tenant, client.as_ref().and_then(|client| client.device.as_ref()))?;
-        if checked.is_err() || !policies.are_in_force() {
+        if checked.is_err() || policies.are_only_allow_all() {
             return Ok(checked);
         }
         let rules = client.map(|client| client.rules(state, &policies)).transpose()?.flatten();

@@ -1,4 +1,4 @@
-//! The data directory of a replica. Secrets in it are readable only by their owner.
+//! The data directory of a replica. Its keys are readable only by their owner, and are [encrypted](encryption).
 //!
 //! | file | content |
 //! |---|---|
@@ -9,7 +9,8 @@
 //! | `state/` | `RocksDB`: log and state machine |
 //! | `clock.toml` | the last verified cluster time, against which the clock is checked after a restart |
 //! | `administrator.toml` | the first administrator's bundle, on the replica that bootstrapped the cluster |
-//! | `cluster-root-key.pem` | on the same replica; to be moved to a safe place off the machine |
+//! | `cluster-root-key.pem` | on the same replica; never read, and not in backups |
+//! | `secret-source.toml` | the path of the file with the secret, if there is one |
 //! | `founding` | present while a cluster is being bootstrapped |
 //! | `joining` | present from the start of a join until `state/` is created; holds the request that uses the token |
 //! | `gathering` | present until a majority of the configured replicas are voters |
@@ -19,11 +20,15 @@
 //! | `removed` | present once the cluster has removed this replica; overrides all other files |
 //! | `former/` | the previous data of a replica that was removed and has rejoined |
 
+pub mod encryption;
+
 use std::fs;
 use std::io::ErrorKind;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
+use parking_lot::Mutex;
 use revoq_consensus::Store;
 use revoq_credentials::pem;
 use revoq_pki::Keyring;
@@ -34,6 +39,7 @@ use serde::{Deserialize, Serialize};
 use zeroize::Zeroizing;
 
 use crate::error::Error;
+use encryption::{Encryption, KeyFormat};
 
 const NODE: &str = "node.toml";
 const AUTHORITY: &str = "authority.pem";
@@ -88,13 +94,15 @@ pub struct ReplicaMetadata {
 #[derive(Clone, Debug)]
 pub struct DataDirectory {
     path: PathBuf,
+    /// Locked while a key is written.
+    encryption: Arc<Mutex<Encryption>>,
 }
 
 impl DataDirectory {
     /// Opens the directory, and creates it if necessary.
     pub fn open(path: &Path) -> Result<DataDirectory, Error> {
         durable::create_directory(path, 0o700).map_err(Error::file(path))?;
-        let directory = DataDirectory { path: path.to_owned() };
+        let directory = DataDirectory { path: path.to_owned(), encryption: Arc::default() };
         directory.clear_unfinished()?;
         Ok(directory)
     }
@@ -105,7 +113,7 @@ impl DataDirectory {
             Err(error) if error.kind() != ErrorKind::NotFound => return Err(Error::file(path)(error)),
             _ => {}
         }
-        let directory = DataDirectory { path: path.to_owned() };
+        let directory = DataDirectory { path: path.to_owned(), encryption: Arc::default() };
         let starts_over = path.join(BOOTSTRAP_MARKER).exists() && !path.join(NODE).exists();
         if !directory.is_removed() && !starts_over {
             directory.check_stores()?;
@@ -211,13 +219,12 @@ impl DataDirectory {
 
     /// Saves a join request and its private key until the join ends.
     pub(crate) fn write_join_request(&self, encoded: &[u8]) -> Result<(), Error> {
-        self.write(JOIN_MARKER, PRIVATE, encoded)
+        self.write_key(JOIN_MARKER, KeyFormat::Bytes, encoded)
     }
 
     /// Returns the saved request of the join that has started. It is empty if none was saved.
     pub(crate) fn join_request(&self) -> Result<Zeroizing<Vec<u8>>, Error> {
-        let path = self.path.join(JOIN_MARKER);
-        fs::read(&path).map(Zeroizing::new).map_err(Error::file(&path))
+        self.read_key(JOIN_MARKER, KeyFormat::Bytes)
     }
 
     /// Returns whether a join has started, but the replica has not voted or acknowledged anything yet.
@@ -281,7 +288,7 @@ impl DataDirectory {
 
     pub(crate) fn write_identity(&self, identity: &Identity) -> Result<(), Error> {
         self.remove(PREVIOUS_CERTIFICATE)?;
-        self.write(KEY, PRIVATE, identity.key_pem.as_bytes())?;
+        self.write_key(KEY, KeyFormat::Pem, identity.key_pem.as_bytes())?;
         self.write(CERTIFICATE, PRIVATE, identity.certificates_pem.as_bytes())?;
         self.write(AUTHORITY, PUBLIC, identity.authority_pem.as_bytes())
     }
@@ -307,35 +314,34 @@ impl DataDirectory {
     pub fn identity(&self) -> Result<Identity, Error> {
         Ok(Identity {
             certificates_pem: self.read(CERTIFICATE)?,
-            key_pem: self.read(KEY)?,
+            key_pem: String::from_utf8_lossy(&self.read_key(KEY, KeyFormat::Pem)?).into_owned(),
             authority_pem: self.read(AUTHORITY)?,
         })
     }
 
     pub(crate) fn write_keyring(&self, encoded: &[u8]) -> Result<(), Error> {
-        self.write(KEY_ENCRYPTION_KEY, PRIVATE, encoded)
+        self.write_key(KEY_ENCRYPTION_KEY, KeyFormat::Bytes, encoded)
     }
 
     pub fn keyring(&self) -> Result<Keyring, Error> {
         let path = self.path.join(KEY_ENCRYPTION_KEY);
-        let bytes = Zeroizing::new(fs::read(&path).map_err(Error::file(&path))?);
-        Keyring::decode(&bytes)
+        Keyring::decode(&self.read_key(KEY_ENCRYPTION_KEY, KeyFormat::Bytes)?)
             .map_err(|_| Error::corrupt(path.display().to_string(), "copy this file from another replica"))
     }
 
     /// Writes the first administrator's bundle.
     pub(crate) fn write_administrator(&self, toml: &str) -> Result<(), Error> {
-        self.write(ADMINISTRATOR, PRIVATE, toml.as_bytes())
+        self.write_key(ADMINISTRATOR, KeyFormat::Bundle, toml.as_bytes())
     }
 
     pub fn administrator(&self) -> PathBuf {
         self.path.join(ADMINISTRATOR)
     }
 
-    /// Writes the root key, which the operator must move elsewhere.
+    /// Writes the root key, which only the operator uses.
     pub(crate) fn write_root_key(&self, pkcs8: &[u8]) -> Result<(), Error> {
         let text = Zeroizing::new(pem::encode(pem::PRIVATE_KEY, pkcs8));
-        self.write(ROOT_KEY, PRIVATE, text.as_bytes())
+        self.write_key(ROOT_KEY, KeyFormat::Pem, text.as_bytes())
     }
 
     pub fn root_key(&self) -> PathBuf {
