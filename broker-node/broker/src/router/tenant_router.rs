@@ -4,6 +4,7 @@ use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use crossbeam_utils::CachePadded;
 use parking_lot::{Mutex, RwLock, RwLockReadGuard, RwLockWriteGuard};
 use revoq_credentials::TenantName;
 use revoq_message::{Delivery, DeliveryGuard, Message, SubscriptionParameters};
@@ -52,9 +53,10 @@ thread_local! {
 /// Holds one tenant's subscriptions and routes its messages.
 pub(crate) struct TenantRouter {
     name: HashedTenantName,
-    inner: RwLock<RoutingTables>,
+    /// Every message writes to this lock and to `stats`, so neither shares a cache line with the other fields.
+    inner: CachePadded<RwLock<RoutingTables>>,
     pub(crate) retained: RetainedStore,
-    pub(crate) stats: TenantStats,
+    pub(crate) stats: CachePadded<TenantStats>,
     pub(super) quota: TenantQuota,
     pub(super) response_topics: ResponseTopics,
     /// This tenant's part of [`DeliveryContext::queued`].
@@ -183,7 +185,7 @@ impl TenantRouter {
         let keys = HashSeeds::from(rand::random::<[u64; 4]>());
         let table = SubscriptionTable::new(keys);
         let shared = SharedSubscriptions::new(strategy, keys);
-        let inner = RwLock::new(RoutingTables { table, shared, targets: Slab::new() });
+        let inner = CachePadded::new(RwLock::new(RoutingTables { table, shared, targets: Slab::new() }));
         let (stats, response_topics) = Default::default();
         let quota = TenantQuota::default();
         TenantRouter {

@@ -18,6 +18,8 @@ pub(crate) const SLICE: Duration = Duration::from_micros(500);
 /// The slices for which a task keeps its place ahead of its own tenant's other tasks. If a publisher's subscribers
 /// ran after each slice, they would need a system call for every few messages.
 pub(super) const SLICES_PER_TURN: u8 = 16;
+/// A small message is checked several times, and reading the clock each time would add a tenth to its cost.
+const CHECKS_PER_CLOCK_READ: u8 = 4;
 
 thread_local! {
     static RUNNING: Cell<Option<RunningJob>> = const { Cell::new(None) };
@@ -49,6 +51,8 @@ struct RunningJob {
     /// The address of its [`ReadyJobs`], because a process can have several nodes.
     origin: usize,
     slice_end: Instant,
+    /// The calls of [`is_slice_over`].
+    checks: u8,
     /// Whether [`is_slice_over`] has returned `true`.
     is_interrupted: bool,
     /// Whether its task is ready again, and thus the last in [`WOKEN`].
@@ -59,11 +63,11 @@ struct RunningJob {
 #[inline]
 pub(crate) fn is_slice_over() -> bool {
     let Some(running) = RUNNING.get() else { return false };
-    let is_over = running.is_interrupted || Instant::now() >= running.slice_end;
-    if is_over {
-        RUNNING.set(Some(RunningJob { is_interrupted: true, ..running }));
-    }
-    is_over
+    let checks = running.checks.wrapping_add(1);
+    let is_due = checks.is_multiple_of(CHECKS_PER_CLOCK_READ);
+    let is_interrupted = running.is_interrupted || (is_due && Instant::now() >= running.slice_end);
+    RUNNING.set(Some(RunningJob { checks, is_interrupted, ..running }));
+    is_interrupted
 }
 
 impl ReadyJobs {
@@ -181,7 +185,13 @@ impl ReadyJobs {
     fn execute(&self, job: Job, start: Instant) -> Option<(Lane, Job)> {
         let origin = self.address();
         let slice_end = start + SLICE;
-        RUNNING.set(Some(RunningJob { origin, slice_end, is_interrupted: false, is_requeued: false }));
+        RUNNING.set(Some(RunningJob {
+            origin,
+            slice_end,
+            checks: 0,
+            is_interrupted: false,
+            is_requeued: false,
+        }));
         let (task, slices) = match job {
             Job::Poll(task, slices) => (Some(task), slices + 1),
             Job::Wake(waker) => {
