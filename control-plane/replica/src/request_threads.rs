@@ -20,7 +20,7 @@ use crate::blocking::THREADS;
 /// A larger request can take milliseconds to parse.
 const SMALL_REQUEST_BYTES: usize = 64 * 1024;
 
-/// The threads of all tenants. Each has one per CPU for every [`WorkKind`].
+/// The threads of all tenants. Each has one per CPU for every kind of work.
 pub struct RequestThreads {
     per_kind: usize,
     in_use: Mutex<BTreeMap<(TenantName, WorkKind), Arc<Semaphore>>>,

@@ -90,7 +90,7 @@ impl DataDirectory {
         if is_enabled { self.encrypt_keys() } else { Ok(()) }
     }
 
-    /// Whether [`DataDirectory::encrypt_keys`] has anything to do.
+    /// Whether `encrypt_keys` has anything to do.
     pub(crate) fn awaits_encryption(&self) -> bool {
         let encryption = self.encryption.lock();
         encryption.current.is_some() && !encryption.is_complete

@@ -1,4 +1,4 @@
-//! The data directory of a replica. Its keys are readable only by their owner, and are [encrypted](encryption).
+//! The data directory of a replica. Its keys are readable only by their owner, and are encrypted.
 //!
 //! | file | content |
 //! |---|---|
@@ -20,7 +20,7 @@
 //! | `removed` | present once the cluster has removed this replica; overrides all other files |
 //! | `former/` | the previous data of a replica that was removed and has rejoined |
 
-pub mod encryption;
+mod encryption;
 
 use std::fs;
 use std::io::ErrorKind;
