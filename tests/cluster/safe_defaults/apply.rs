@@ -37,6 +37,7 @@ async fn a_file_without_policies_keeps_the_built_in_ones() -> Result<()> {
         plan.contains("- policy default/allow-all") && !may_read_all(&lab, "pump", "default").await?,
         "{plan}"
     );
+    lab.cluster.shutdown().await;
     Ok(())
 }
 
@@ -56,6 +57,7 @@ async fn an_omitted_label_keeps_no_rights() -> Result<()> {
     fails(&lab, "apply revoq.toml", "the label reader would keep its rights").await?;
     write(&lab, &format!("{login}labels.reader = 'yes'"))?;
     ensure!(stdout(&lab, "apply revoq.toml").await?.contains("No changes"));
+    lab.cluster.shutdown().await;
     Ok(())
 }
 
@@ -83,5 +85,6 @@ async fn a_setting_is_tightened_before_the_policies_change() -> Result<()> {
     write(&lab, &file("refuse", ""))?;
     succeed(&lab, "apply revoq.toml --prune").await?;
     ensure!(last_changes().await? == "\"setting anonymous\"\"policy default/read\"");
+    lab.cluster.shutdown().await;
     Ok(())
 }

@@ -57,6 +57,7 @@ async fn a_device_has_only_its_own_topics_until_the_tenant_is_opened_and_none_wi
         ensure!(lab.try_connect(0, &pump, "pump").await?.is_err());
     }
     ensure!(json(&lab, "cluster status").await?["warnings"].to_string().matches("upgrade").count() == 0);
+    lab.cluster.shutdown().await;
     Ok(())
 }
 
@@ -69,6 +70,7 @@ async fn a_revoked_device_cannot_return_without_its_certificate() -> Result<()> 
     ensure!(admits_anonymous(&lab).await?);
     lab.set("anonymous", "").await?;
     ensure!(!admits_anonymous(&lab).await?);
+    lab.cluster.shutdown().await;
     Ok(())
 }
 
@@ -93,7 +95,9 @@ async fn a_filter_with_a_known_mistake_is_refused_unless_it_is_marked_as_literal
     write("p.policy", "deny subscribe secret/* # literal")?;
     succeed(&lab, "policy apply p p.policy --all").await?;
     write("p.policy", &stdout(&lab, "policy show p").await?)?;
-    succeed(&lab, "policy apply p p.policy").await.map(drop)
+    succeed(&lab, "policy apply p p.policy").await?;
+    lab.cluster.shutdown().await;
+    Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -120,7 +124,9 @@ async fn two_keys_become_one_device_only_if_an_operator_says_so() -> Result<()> 
         succeed(&lab, "certificate import chips.pem --several-keys").await?.err.contains("such as v-chip")
     );
     succeed(&lab, "authority registration vendor on-first-use --several-keys --wait").await?;
-    until("the third chip is registered", TIMEOUT, || connect(2)).await.map(drop)
+    until("the third chip is registered", TIMEOUT, || connect(2)).await?;
+    lab.cluster.shutdown().await;
+    Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
