@@ -30,7 +30,9 @@ pub(super) async fn expect_postponed(fleet: &ProcessFleet, reason: &str) -> Resu
 pub(super) async fn expect_final(fleet: &ProcessFleet) -> Result<()> {
     fleet.wait_feature(Feature::LATEST.name()).await?;
     fleet.wait_feature(Feature::Format5.name()).await?;
-    let warnings = fleet.status(0).await?.warnings;
+    let mut warnings = fleet.status(0).await?.warnings;
+    // These list the earlier defaults that a final upgrade has kept.
+    warnings.retain(|warning| !warning.starts_with("the upgrade has "));
     ensure!(!warnings.concat().contains("upgrade"), "{warnings:?}");
     Ok(())
 }
