@@ -1,7 +1,7 @@
 //! Features: additions that earlier releases do not support.
 //!
-//! Two releases run side by side during an upgrade. A replica skips an unknown command, so its state
-//! diverges; a broker node confirms an unknown setting without applying it. Every addition to the log, the
+//! Two releases run side by side during an upgrade. An unknown command stops a replica, and
+//! a broker node confirms an unknown setting without applying it. Every addition to the log, the
 //! events or the settings therefore needs a [`Feature`]. When the first command needs a feature, `apply`
 //! permanently marks the feature as in use. The control plane first checks that every replica and broker node
 //! supports the feature, and afterwards rejects nodes that do not.

@@ -44,7 +44,7 @@ mod transaction;
 pub mod webhook;
 mod wire;
 
-pub use apply::{AppliedEntry, apply, is_worth_caching, is_written_once, prefetch};
+pub use apply::{AppliedEntry, apply, check_commands, is_worth_caching, is_written_once, prefetch};
 pub use command::{
     ClaimCommand, Client, ClientKey, CopyInFlightCommand, DETAIL_BYTES_MAX, DetachCommand, DiscardTarget,
     EVICTED_QUEUES_MAX, EvictCommand, FETCHED_MAX, FetchRetainedCommand, Fingerprint, GROUPS_MAX,

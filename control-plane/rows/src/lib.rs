@@ -46,10 +46,21 @@ pub trait Reader {
 /// Reads the rows with these keys ahead of time, and visits some or all of those that exist, in any order.
 pub type FetchRows<'a> = dyn FnMut(Vec<Vec<u8>>, &mut dyn FnMut(&[u8], &[u8])) + 'a;
 
-/// The store failed, or a row cannot be decoded. This is never the caller's fault.
+/// The store failed, or a row or log entry cannot be decoded. This is never the caller's fault.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("reading the store: {0}")]
 pub struct ReadError(pub String);
+
+impl ReadError {
+    /// The error for a log entry that cannot be decoded. It stops the replica, because skipping the entry would lose an
+    /// acknowledged change.
+    #[must_use]
+    pub fn of_log_entry(index: u64, error: &minicbor::decode::Error) -> ReadError {
+        ReadError(format!(
+            "log entry {index} cannot be decoded ({error}); start the release that wrote it or a later one, or replace this replica"
+        ))
+    }
+}
 
 /// A change to one row.
 #[derive(Debug, Clone, PartialEq, Eq, minicbor::Encode, minicbor::Decode)]

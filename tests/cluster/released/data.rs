@@ -14,8 +14,9 @@ use super::commands::{
     expect_admission, leaf, populate, words,
 };
 use super::{TIMEOUT, current, start_released};
-use crate::backup::NO_UNKNOWN_BROKERS;
+use crate::archive::archiving;
 use crate::backup::epochs::restore_without_log;
+use crate::backup::{NO_UNKNOWN_BROKERS, destroy_all_replicas, restore};
 use crate::revoqctl::{json, succeed};
 
 /// Fields with human-readable text, which may be reworded between releases.
@@ -202,6 +203,64 @@ async fn back_up_and_restore(commit: &str) -> Result<()> {
     fleet.wait_ready().await?;
     expect_queued(&fleet).await?;
     expect_admission(&fleet).await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_continuous_archive_of_each_release_is_restored() -> Result<()> {
+    for commit in [FOURTH, FIFTH, SIXTH, SEVENTH] {
+        restore_archive(commit).await.context(commit)?;
+    }
+    Ok(())
+}
+
+async fn restore_archive(commit: &str) -> Result<()> {
+    let release = UnpackedRelease::find(commit)?;
+    let archive = tempfile::tempdir()?;
+    let config = FleetConfig { has_static_peers: true, ..archiving(archive.path(), 1, 1) };
+    let fleet = start_released(&release, config).await?;
+    let is_archived = async || {
+        let revision = fleet.status(0).await?.revision;
+        until("the revision is archived", TIMEOUT, || async {
+            let status = release.revoqctl_ok(&fleet, &words("cluster status --output json")).await?;
+            let archived = serde_json::from_str::<Value>(&status)?["archive"]["revision"].as_u64();
+            Ok((archived >= Some(revision)).then_some(()))
+        })
+        .await
+    };
+    // The base backup precedes the devices, so only the segments have them.
+    is_archived().await?;
+    populate(&release, &fleet, &[SINCE_FIRST]).await?;
+    fleet.broker_process(0).terminate(TIMEOUT).await?;
+    is_archived().await?;
+
+    destroy_all_replicas(&fleet).await?;
+    fleet.replica_process(0).replace_binary(binary("revoq-control")?).await;
+    let context = restore(&fleet, archive.path()).await?;
+    succeed(&fleet, &format!("{context} cluster open --yes")).await?;
+    succeed(&fleet, NO_UNKNOWN_BROKERS).await?;
+    succeed(&fleet, "audit verify").await?;
+    fleet.broker_process(0).replace_binary(binary("revoq-broker")?).await;
+    fleet.start_broker(0).await?;
+    fleet.wait_ready().await?;
+    expect_admission(&fleet).await
+}
+
+/// Rows reach the disk later than the log, so a killed replica has its last changes only as commands of its release.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_logs_of_a_killed_replica_of_each_release_keep_their_messages_and_denials() -> Result<()> {
+    for commit in [SECOND, THIRD, FOURTH, FIFTH, SIXTH, SEVENTH] {
+        let release = UnpackedRelease::find(commit)?;
+        let fleet = start_released(&release, current(1)).await?;
+        fleet.wait_message_log().await?;
+        populate(&release, &fleet, &[SINCE_FIRST]).await?;
+        enqueue(&fleet).await?;
+        fleet.replica_process(0).kill().await?;
+        fleet.broker_process(0).kill().await?;
+        fleet.upgrade_all().await?;
+        expect_queued(&fleet).await.context(commit)?;
+        expect_admission(&fleet).await.context(commit)?;
+    }
+    Ok(())
 }
 
 async fn populate_and_upgrade(commit: &str, commands: &[Commands]) -> Result<ProcessFleet> {

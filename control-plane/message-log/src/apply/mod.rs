@@ -69,20 +69,19 @@ struct CommandOrigin {
     position: Position,
 }
 
-/// Applies an entry. The caller must commit the writes before it applies the next entry. An entry that cannot
-/// be decoded changes nothing.
+/// Applies an entry. The caller must commit the writes before it applies the next entry.
 ///
 /// # Errors
-/// Fails if the store cannot read a row. Nothing is applied in that case.
+/// Fails if the store cannot read a row, or if the entry or one of its commands cannot be decoded. Nothing is applied in
+/// that case.
 pub fn apply(reader: &dyn revoq_rows::Reader, index: u64, entry: &Bytes) -> Result<AppliedEntry, ReadError> {
-    let Ok(parsed) = revoq_rows::decode::<MessageLogEntry<'_>>(entry) else {
-        return Ok(AppliedEntry::default());
-    };
+    let parsed: MessageLogEntry<'_> =
+        revoq_rows::decode(entry).map_err(|error| ReadError::of_log_entry(index, &error))?;
     let mut transaction = LogEntryTransaction::new(reader, index, &parsed)?;
     for batch in &parsed.batches {
         match batch.from {
-            Some(process) => apply_node_batch(&mut transaction, entry, batch, process)?,
-            None => apply_leader_batch(&mut transaction, batch)?,
+            Some(process) => apply_node_batch(&mut transaction, index, entry, batch, process)?,
+            None => apply_leader_batch(&mut transaction, index, batch)?,
         }
     }
     events::publish_presence(&mut transaction)?;
@@ -93,6 +92,7 @@ pub fn apply(reader: &dyn revoq_rows::Reader, index: u64, entry: &Bytes) -> Resu
 /// Applies the commands of a broker node, each once and in order.
 fn apply_node_batch(
     transaction: &mut LogEntryTransaction<'_>,
+    index: u64,
     entry: &Bytes,
     batch: &CommandBatch<'_>,
     to: Process,
@@ -113,7 +113,7 @@ fn apply_node_batch(
             transaction.effects.push(Effect::Gap { to, expected: node.last + 1 });
             break;
         }
-        let Some(command) = next_command(&mut decoder) else { break };
+        let command = next_command(&mut decoder).map_err(|error| ReadError::of_log_entry(index, &error))?;
         // The copy limit applies only to new commands. A command that was already applied copies nothing, and
         // the node would not resend it in response to a gap.
         if number > node.last
@@ -158,27 +158,33 @@ fn must_defer(transaction: &LogEntryTransaction<'_>, command: &LogCommand<'_>) -
     Ok(!groups.is_empty() && !transaction.may_copy())
 }
 
-/// Decodes the next command. `Some(None)` means that it is invalid or from a later release, but more commands
-/// may follow.
-#[expect(clippy::option_option, reason = "the end of the batch differs from an unknown command")]
-fn next_command<'b>(decoder: &mut Decoder<'b>) -> Option<Option<LogCommand<'b>>> {
-    let begin = decoder.position();
-    if let Ok(command) = decoder.decode() {
-        return Some(Some(command));
+/// Decodes the next command, or returns `None` for a [`PLACEHOLDER_COMMAND`](crate::PLACEHOLDER_COMMAND).
+fn next_command<'b>(decoder: &mut Decoder<'b>) -> Result<Option<LogCommand<'b>>, minicbor::decode::Error> {
+    decoder.decode()
+}
+
+/// Checks the commands of a broker node before they enter the log, where one that cannot be decoded would stop every replica.
+///
+/// # Errors
+/// A command cannot be decoded.
+pub fn check_commands(commands: &[u8]) -> Result<(), minicbor::decode::Error> {
+    let mut decoder = Decoder::new(commands);
+    while decoder.position() < commands.len() {
+        next_command(&mut decoder)?;
     }
-    decoder.set_position(begin);
-    decoder.skip().is_ok().then_some(None)
+    Ok(())
 }
 
 /// Applies commands from the leader and administrators. Any that do not fit in the entry must be resubmitted.
 fn apply_leader_batch(
     transaction: &mut LogEntryTransaction<'_>,
+    index: u64,
     batch: &CommandBatch<'_>,
 ) -> Result<(), ReadError> {
     let mut decoder = Decoder::new(batch.commands);
     let mut number = batch.first;
     while decoder.position() < batch.commands.len() {
-        let Some(command) = next_command(&mut decoder) else { break };
+        let command = next_command(&mut decoder).map_err(|error| ReadError::of_log_entry(index, &error))?;
         let (position, outcome) = if transaction.positions_left() < POSITIONS_PER_STEP {
             (transaction.last(), Outcome::More)
         } else {

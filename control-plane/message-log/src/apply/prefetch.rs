@@ -24,7 +24,7 @@ pub fn prefetch(entry: &Bytes, fetch: &mut FetchRows<'_>) {
     let mut wanted = WantedRows::default();
     for batch in &parsed.batches {
         let mut decoder = Decoder::new(batch.commands);
-        while let Some(Some(command)) = next_command(&mut decoder) {
+        while let Ok(Some(command)) = next_command(&mut decoder) {
             wanted.add_command(entry, &command);
         }
     }

@@ -2,7 +2,8 @@
 
 use bytes::Bytes;
 use revoq_message_log::{
-    ClaimCommand, Client, Effect, LogCommand, Outcome, Position, PublishCommand, Session, SubscribeCommand,
+    ClaimCommand, Client, Effect, LogCommand, Outcome, PLACEHOLDER_COMMAND, Position, PublishCommand,
+    Session, SubscribeCommand, apply,
 };
 use revoq_mqtt::QoS;
 
@@ -92,19 +93,20 @@ fn commands_that_do_not_fit_in_the_entry_must_be_resent() {
 }
 
 #[test]
-fn unknown_commands_are_skipped() {
+fn a_placeholder_is_skipped_and_an_unknown_command_fails_the_entry() {
     let mut log = TestLog::new();
     let known = encoded(&[LogCommand::Claim(claim("c"))]);
-    let entry = log.entry(&[(Some(A), 1, &[FUTURE_COMMAND, &known].concat())]);
+    for from in [Some(A), None] {
+        let entry = log.entry(&[(from, 1, &[&known, FUTURE_COMMAND].concat())]);
+        let applied = apply(&log.store, log.index + 1, &entry);
+        assert!(applied.is_err_and(|error| error.0.contains("cannot be decoded")));
+    }
+    let entry = log.entry(&[(Some(A), 1, &[PLACEHOLDER_COMMAND, &known].concat())]);
     for _ in 0..2 {
         let effects = log.apply(&entry);
         assert!(matches!(effects[0], Effect::Answer { number: 1, outcome: Outcome::Unknown, .. }));
         assert!(matches!(effects[1], Effect::Answer { number: 2, outcome: Outcome::Claimed { .. }, .. }));
     }
-    let entry = log.entry(&[(None, 1, &[FUTURE_COMMAND, &encoded(&[LogCommand::ProcessLost(A)])].concat())]);
-    let effects = log.apply(&entry);
-    assert!(matches!(effects[0], Effect::Answer { to: None, outcome: Outcome::Unknown, .. }), "{effects:?}");
-    assert!(matches!(effects[1], Effect::Answer { to: None, outcome: Outcome::Done, .. }));
 }
 
 #[test]

@@ -113,7 +113,10 @@ impl Cluster {
         if let Some(format) = command.features().filter(|feature| *feature >= Feature::Format5).max() {
             self.require_format(format).await?;
         }
-        let proposed = self.state.group.propose(command.encode()).await?;
+        let encoded = command.encode();
+        // In the log, a command that does not survive its encoding would stop every replica.
+        Command::decode(&encoded).map_err(|error| Error::corrupt("the command for this request", error))?;
+        let proposed = self.state.group.propose(encoded).await?;
         Ok((Revision(proposed.index), decode_response(&proposed.response)?))
     }
 

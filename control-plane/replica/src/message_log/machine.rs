@@ -132,10 +132,9 @@ mod tests {
     }
 
     #[test]
-    fn a_malformed_entry_changes_nothing() -> Result<(), ReadError> {
-        let rubbish = Bytes::from_static(b"\xff\x00rubbish");
-        let applied = MessageLog::default().apply(&MemoryStore::new(), 1, &rubbish)?;
-        assert!(applied.writes.is_empty() && applied.event.is_none());
-        Ok(())
+    fn an_undecodable_entry_stops_the_replica() {
+        let applied =
+            MessageLog::default().apply(&MemoryStore::new(), 7, &Bytes::from_static(b"\xff\x00rubbish"));
+        assert!(applied.is_err_and(|error| error.0.starts_with("log entry 7 cannot be decoded")));
     }
 }

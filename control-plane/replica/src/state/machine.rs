@@ -176,10 +176,7 @@ impl Machine for CredentialStateMachine {
         command: &Bytes,
     ) -> Result<Applied<Arc<FeedEvent>>, ReadError> {
         let begun = moment();
-        let command = match Command::decode(command) {
-            Ok(command) => command,
-            Err(error) => return Ok(undecodable(&error)),
-        };
+        let command = Command::decode(command).map_err(|error| ReadError::of_log_entry(index, &error))?;
         let done = apply(reader, Revision(index), &command)?;
         self.marks.growth.record(&command, &done.writes);
         for feature in command.features() {
@@ -229,16 +226,6 @@ impl Machine for CredentialStateMachine {
     }
 }
 
-/// Rejects an undecodable command. Every replica responds identically and changes nothing.
-fn undecodable(error: &minicbor::decode::Error) -> Applied<Arc<FeedEvent>> {
-    let refusal = Refusal::Invalid {
-        field: "command".to_owned(),
-        value: error.to_string().chars().take(64).collect(),
-        remedy: "an operation that every replica of the cluster knows".to_owned(),
-    };
-    Applied { writes: Vec::new(), change: None, response: encode_response(&Err(refusal)), event: None }
-}
-
 fn encode_response(response: &CommandResult) -> Vec<u8> {
     minicbor::to_vec(response).expect("writing to a Vec cannot fail")
 }
@@ -259,11 +246,9 @@ mod tests {
     }
 
     #[test]
-    fn an_undecodable_command_is_rejected_and_changes_nothing() -> Result<(), crate::Error> {
-        let applied = machine()?.apply(&MemoryStore::new(), 1, &Bytes::from_static(b"\xff\x00rubbish"))?;
-        assert!(applied.writes.is_empty() && applied.change.is_none() && applied.event.is_none());
-        let response = decode_response(&applied.response)?;
-        assert!(matches!(response, Err(Refusal::Invalid { field, .. }) if field == "command"));
+    fn an_undecodable_command_stops_the_replica() -> Result<(), crate::Error> {
+        let applied = machine()?.apply(&MemoryStore::new(), 7, &Bytes::from_static(b"\xff\x00rubbish"));
+        assert!(applied.is_err_and(|error| error.0.starts_with("log entry 7 cannot be decoded")));
         Ok(())
     }
 

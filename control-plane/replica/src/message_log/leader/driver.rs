@@ -424,7 +424,7 @@ impl LeaderDriver {
             }
             BrokerStreamEvent::Frame { node, stream, items } => {
                 if self.served.get(&node).is_some_and(|served| served.link.stream == stream) {
-                    let event = frames::enforce_size_limit(items, &self.context.cluster.state)
+                    let event = frames::check(items)
                         .and_then(|items| self.leader.handle_frame(moment(), node, &items));
                     if let Err(error) = event {
                         self.end(node, stream, Status::invalid_argument(format!("items: {error}")));
