@@ -1,130 +1,19 @@
 //! Compiles the `.proto` files with `protox`, so that `protoc` is not needed.
-use std::path::{Path, PathBuf};
-
-use protox::prost_reflect::prost_types::{DescriptorProto, EnumDescriptorProto, FileDescriptorSet};
-use tonic_prost_build::Builder;
-
-/// A message of release 0.5.0 numbers its later fields from here.
-const FIRST_LATER_FIELD: i32 = 1_000;
-
-/// The messages that have later fields, and the messages and services through which our processes exchange them.
-const GROWN: [&str; 27] = [
-    "ClientEvent",
-    "ClientProblem",
-    "ClientReport",
-    "DevicePresence",
-    "Diagnosis",
-    "Diagnostics",
-    "Finding",
-    "Inquiries",
-    "Inquiry",
-    "InquiryReply",
-    "JwtLogin",
-    "JwtLoginResponse",
-    "KeyInventory",
-    "Keys",
-    "LastDisconnect",
-    "ListFindingsResponse",
-    "ListPresenceResponse",
-    "ListRefusalsResponse",
-    "LookUpResponse",
-    "LookupResult",
-    "LookupResults",
-    "Lookups",
-    "PeerKeys",
-    "RecordUsageResponse",
-    "Refusal",
-    "Sessions",
-    "ShowKeysResponse",
-];
+use std::path::PathBuf;
 
 fn main() -> Result<(), Box<dyn std::error::Error>> {
-    let files = [
-        "types",
-        "topics",
-        "publishing",
-        "roles",
-        "node",
-        "mesh",
-        "messages",
-        "overload",
-        "tunnels",
-        "replica",
-        "admin",
-        "nodes",
-        "crls",
-        "jwts",
-        "keys",
-        "kept_responses",
-        "session_pages",
-        "issuing",
-        "bulk",
-        "certificate_imports",
-        "expiry",
-        "cluster_authority",
-        "audit_retention",
-        "renewal",
-        "jwt_login",
-        "lookups",
-        "backup",
-        "sso",
-        "segments",
-        "recovery",
-        "upgrades",
-        "webhooks",
-        "publishers",
-        "bridges",
-        "forwarding",
-        "configuration",
-        "archiving",
-        "diagnostics",
-        "inquiries",
-        "notices",
-        "usage",
-        "suspensions",
-    ]
-    .map(|f| format!("revoq/v1/{f}.proto"));
+    let mut files = Vec::new();
+    for directory in ["proto/revoq/v1", "proto/revoq/internal"] {
+        for entry in std::fs::read_dir(directory)? {
+            files.push(entry?.path());
+        }
+    }
+    files.sort();
     let set = protox::compile(files, ["proto"])?;
     let out = PathBuf::from(std::env::var("OUT_DIR")?);
     std::fs::write(out.join("descriptors.bin"), prost::Message::encode_to_vec(&set))?;
-    generate(tonic_prost_build::configure(), released(set.clone()), &out)?;
-    let (builder, set) = current(set);
-    generate(builder, set, &out.join("current"))?;
-    println!("cargo:rerun-if-changed=proto");
-    Ok(())
-}
-
-/// Prepares the module `v1`.
-fn released(mut set: FileDescriptorSet) -> FileDescriptorSet {
-    for message in set.file.iter_mut().flat_map(|file| &mut file.message_type) {
-        message.field.retain(|field| field.number() < FIRST_LATER_FIELD);
-    }
-    set
-}
-
-/// Prepares the module `current`, which takes everything except [`GROWN`] from `v1`.
-fn current(mut set: FileDescriptorSet) -> (Builder, FileDescriptorSet) {
-    let mut builder = tonic_prost_build::configure();
-    for file in &mut set.file {
-        file.source_code_info = None;
-        file.service.retain(|service| GROWN.contains(&service.name()));
-        let names = file
-            .message_type
-            .iter()
-            .map(DescriptorProto::name)
-            .chain(file.enum_type.iter().map(EnumDescriptorProto::name));
-        for name in names.filter(|name| !GROWN.contains(name)) {
-            builder = builder.extern_path(format!(".revoq.v1.{name}"), format!("crate::v1::{name}"));
-        }
-    }
-    (builder, set)
-}
-
-fn generate(builder: Builder, set: FileDescriptorSet, out: &Path) -> Result<(), Box<dyn std::error::Error>> {
     let has_grpc = std::env::var_os("CARGO_FEATURE_GRPC").is_some();
-    std::fs::create_dir_all(out)?;
-    builder
-        .out_dir(out)
+    tonic_prost_build::configure()
         .build_client(has_grpc)
         .build_server(has_grpc)
         .bytes(".revoq.v1")
@@ -136,6 +25,7 @@ fn generate(builder: Builder, set: FileDescriptorSet, out: &Path) -> Result<(), 
         let generated = out.join("revoq.v1.rs");
         std::fs::write(&generated, erase_unary_calls(std::fs::read_to_string(&generated)?)?)?;
     }
+    println!("cargo:rerun-if-changed=proto");
     Ok(())
 }
 

@@ -4,11 +4,12 @@
 //! [`FILE_MODE`].
 use std::fmt;
 
+use revoq_credentials::pem;
 use serde::{Deserialize, Serialize};
 
 use crate::client::Identity;
 use crate::secret::Secret;
-use crate::{Error, SERVER_NAME, input, key_file, pem};
+use crate::{Error, SERVER_NAME, input, key_file};
 
 /// The mode of a bundle file, which only its owner can access.
 pub const FILE_MODE: u32 = 0o600;

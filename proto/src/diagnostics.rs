@@ -6,7 +6,7 @@ use std::net::IpAddr;
 use bytes::Bytes;
 use revoq_credentials::Fingerprint;
 
-use crate::{current, v1};
+use crate::v1;
 
 /// The device label that, with the value `yes`, marks a login as shared on purpose.
 pub const SHARED_LOGIN: &str = "shared-login";
@@ -81,13 +81,6 @@ pub fn network_id(address: IpAddr) -> u64 {
 
 impl v1::Finding {
     /// Returns a key that sorts findings gravest first, and then newest first.
-    pub fn rank(&self) -> (usize, Reverse<u64>) {
-        (gravity(&self.kind), Reverse(self.last_ms))
-    }
-}
-
-impl current::Finding {
-    /// See [`v1::Finding::rank`].
     pub fn rank(&self) -> (usize, Reverse<u64>) {
         (gravity(&self.kind), Reverse(self.last_ms))
     }

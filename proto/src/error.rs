@@ -14,13 +14,8 @@ pub enum Error {
     #[error("no control-plane endpoint is configured: specify at least one host:port")]
     NoEndpoint,
     /// PEM text that is malformed or lacks the required block.
-    #[error("{what}: {reason}")]
-    Pem {
-        /// The name of the input, such as "certificate" or "private key".
-        what: String,
-        /// The problem, and the expected content.
-        reason: String,
-    },
+    #[error(transparent)]
+    Pem(#[from] revoq_credentials::pem::PemError),
     /// The TLS library rejected the certificate or the key.
     #[cfg(feature = "grpc")]
     #[error("the certificate and key cannot be used for TLS: check that the key matches the certificate")]

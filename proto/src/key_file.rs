@@ -8,11 +8,12 @@ use pkcs8::der::Encode as _;
 use pkcs8::der::asn1::OctetStringRef;
 use pkcs8::pkcs5::pbes2::Parameters;
 use pkcs8::{AlgorithmIdentifierRef, EncryptedPrivateKeyInfoRef, ObjectIdentifier, PrivateKeyInfoRef};
+use revoq_credentials::pem;
 use serde::{Deserialize, Serialize};
 use zeroize::Zeroizing;
 
 use crate::secret::Secret;
-use crate::{Error, input, pem};
+use crate::{Error, input};
 
 const ENCRYPTED: &str = "ENCRYPTED PRIVATE KEY";
 /// A secret has at least 32 random characters, so it needs no stretching.

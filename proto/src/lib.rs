@@ -1,6 +1,6 @@
 //! Protobuf services, generated code, and conversions to and from domain types.
 //!
-//! - [`v1`]: messages, clients and servers, generated from `proto/revoq/v1/*.proto`. The messages are also the
+//! - [`v1`]: messages, clients and servers, generated from the `.proto` files. The messages are also the
 //!   requests and responses of operations on every transport. The sans-IO crates never use them.
 //! - [`codec`]: the gRPC codec.
 //! - [`convert`]: conversions to and from domain types.
@@ -12,18 +12,10 @@
 //! - [`repeat`]: error metadata for a repeated state transition.
 //! - [`secret`]: authentication with a shared secret.
 //!
-//! [`pem`] and [`scram`] come from `revoq-credentials`, and [`memory`] and [`open_files`] from `revoq-resources`.
-//!
 //! The default feature `grpc` provides the generated clients and servers, and the modules `client`, `codec`,
 //! `context`, `repeat` and `secret`. Without it, the crate does not depend on tonic.
-//!
-//! # Compatibility
-//!
-//! This crate's Rust API can change in any release. In [`v1`], the messages of release 0.5.0 lack the fields that are
-//! numbered from 1000.
 
 pub mod backup;
-#[doc(hidden)]
 pub mod cause;
 #[cfg(feature = "grpc")]
 pub mod client;
@@ -33,40 +25,28 @@ pub mod codec;
 pub mod context;
 pub mod convert;
 pub mod diagnostics;
-#[doc(hidden)]
 pub mod durable;
 mod error;
 mod exit;
 pub mod input;
 pub mod key_file;
 pub mod listen;
-#[doc(hidden)]
 pub mod net;
-pub mod pem;
-#[doc(hidden)]
 pub mod released_text;
 #[cfg(feature = "grpc")]
 pub mod repeat;
 #[cfg(feature = "grpc")]
 pub mod secret;
-#[doc(hidden)]
-pub mod session_cursor;
-#[doc(hidden)]
-pub mod session_search;
+mod session_page;
 pub mod token;
-#[doc(hidden)]
-pub mod traffic_inquiry;
 #[cfg(feature = "grpc")]
-#[doc(hidden)]
 pub mod tunnel;
 #[cfg(feature = "grpc")]
 mod unary;
 
 pub use error::Error;
-pub use revoq_credentials::login::scram;
-pub use revoq_resources::{memory, open_files};
 
-/// Generated from `proto/revoq/v1/*.proto`, including the documentation.
+/// Generated from the `.proto` files, including the documentation.
 #[allow(
     missing_docs,
     unreachable_pub,
@@ -77,26 +57,6 @@ pub use revoq_resources::{memory, open_files};
 )]
 pub mod v1 {
     include!(concat!(env!("OUT_DIR"), "/revoq.v1.rs"));
-}
-
-/// Like [`v1`], but with the later fields. It is not part of the public API.
-#[doc(hidden)]
-#[allow(
-    missing_docs,
-    unreachable_pub,
-    unused_qualifications,
-    clippy::all,
-    clippy::pedantic,
-    reason = "generated"
-)]
-pub mod current {
-    pub use crate::v1::*;
-    include!(concat!(env!("OUT_DIR"), "/current/revoq.v1.rs"));
-
-    /// Converts between a message of this module and the same message of [`crate::v1`].
-    pub fn recode<T: prost::Message + Default>(message: &impl prost::Message) -> T {
-        T::decode(&message.encode_to_vec()[..]).unwrap_or_default()
-    }
 }
 
 /// The compiled `.proto` files, for gRPC server reflection.
@@ -122,12 +82,12 @@ pub const NO_LINK_TO_MAX: usize = 64;
 pub const WATCH_REVISION: &str = "revoq-revision";
 
 /// The response metadata key of `Node.Watch` that holds the first revision since the latest recovery, or 0 if
-/// there was none. Replicas of release 0.3.0 and earlier omit it.
+/// there was none.
 pub const WATCH_EPOCH: &str = "revoq-epoch";
 
 /// Request metadata that limits a call to one tenant. The response carries the same key with the tenant that
 /// the call was limited to, either because the request named that tenant or because the caller is bound to
-/// it. Replicas without the feature `tenant-scope` ignore the key and do not return it.
+/// it.
 pub const TENANT_SCOPE: &str = "revoq-tenant";
 
 /// Request metadata of `Credentials.Transition` and `Bulk.Revoke`: the number of credentials that an administrator

@@ -4,8 +4,8 @@
 use revoq_credentials::State;
 
 use crate::cause::{Cause, CauseCode, CauseField, NODE, OWN_SELECTION, SELECTION, SERIAL};
-use crate::current::{ClientEvent, ClientReport, Finding, LastDisconnect, Refusal};
 use crate::diagnostics::THROTTLED_BY;
+use crate::v1::{ClientEvent, ClientReport, Finding, LastDisconnect, Refusal};
 
 /// Completes the report of a broker node.
 pub fn complete_report(report: &mut ClientReport) {

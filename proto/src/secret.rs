@@ -10,10 +10,11 @@ use aws_lc_rs::encoding::{AsDer, Pkcs8V1Der};
 use aws_lc_rs::hmac::{HMAC_SHA256, Key, sign, verify};
 use aws_lc_rs::signature::Ed25519KeyPair;
 use rcgen::{CertificateParams, KeyPair, PKCS_ED25519};
+use revoq_credentials::pem;
 use zeroize::Zeroizing;
 
+use crate::Error;
 use crate::client::Tls;
-use crate::{Error, pem};
 
 /// Anyone who can reach a replica can test guesses against its public key, so a human-chosen secret would be
 /// cracked.

@@ -270,6 +270,7 @@ async fn invalid_tokens_and_passwords_are_rejected() -> Result<()> {
         device: "other".into(),
         verifier,
         client_id: String::new(),
+        ..Default::default()
     };
     let valid = verifier("pencil")?;
     let weak = v1::Verifier { iterations: 1, ..valid.clone() };

@@ -212,7 +212,7 @@ fn broker_sizes_and_durations_accept_units() -> Result<()> {
         let flag = format!("--{}", key.replace('_', "-"));
         let needed = ["revoq-broker", "--name", "n", "--control-plane", "127.0.0.1:1", "--join-secret"];
         let arguments = [&needed[..], &["0123456789abcdef0123456789abcdef", &flag, value]].concat();
-        let config = revoq_broker::Config::from_command_line(arguments).map_err(|error| error.to_string())?;
+        let config = revoq_broker::CommandLine::load(arguments).map_err(|error| error.to_string())?.config;
         Ok::<_, String>((config.limits, config.tls_record_size_max))
     };
     let sizes = "packet_size_max client_id_bytes_max publish_bytes_rate_max mailbox_bytes_max queue_bytes_max \

@@ -57,6 +57,7 @@ pub async fn set_verifier(
         device: device.into(),
         verifier: Some(verifier),
         client_id: String::new(),
+        ..Default::default()
     };
     let mut client = v1::passwords_client::PasswordsClient::new(access.channel(0)?);
     Ok(client.set(request).await?.into_inner().revision)

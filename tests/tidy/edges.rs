@@ -27,7 +27,7 @@ const EDGES: &[(&str, &[&str])] = &[
     ("revoq-lease", &["revoq-credentials"]),
     ("revoq-process", &["revoq-proto"]),
     ("revoq-resources", &[]),
-    ("revoq-proto", &["revoq-credentials", "revoq-resources"]),
+    ("revoq-proto", &["revoq-credentials"]),
     ("revoq-consensus", &["revoq-proto", "revoq-resources", "revoq-rows"]),
     ("revoq-archive", &["revoq-credentials", "revoq-proto", "revoq-resources", "revoq-rows"]),
     ("revoq-pki", &["revoq-credentials", "revoq-proto", "revoq-rows", "revoq-state"]),

@@ -1,7 +1,6 @@
 //! Checks what `.ci/generate-reference` cannot: the defaults that help texts state, the alerts, and the index.
 
-use revoq_broker::Config;
-use revoq_control::ExtendedConfig;
+use revoq_broker::CommandLine;
 
 use super::root;
 use super::sources::{read, tracked};
@@ -35,7 +34,7 @@ fn broker_limits_have_the_documented_defaults() {
     let secret = format!("--join-secret={}", "s".repeat(32));
     let required = ["revoq-broker", "--name=a", "--control-plane=localhost:1", &secret];
     let limits = |flags: &[&str]| {
-        Config::from_command_line(required.iter().chain(flags)).expect("the flags are valid").limits
+        CommandLine::load(required.iter().chain(flags)).expect("the flags are valid").config.limits
     };
     for (key, default) in [defaults("reference/limits.md"), defaults("reference/revoq-broker.md")].concat() {
         let flag = format!("--{}={default}", key.replace('_', "-"));
@@ -46,7 +45,7 @@ fn broker_limits_have_the_documented_defaults() {
 #[test]
 fn replica_keys_have_the_documented_defaults() {
     let file = tempfile::NamedTempFile::new().expect("a temporary file");
-    let unchanged = ExtendedConfig::from(revoq_control::Config::new("a", "data"));
+    let unchanged = revoq_control::Config::new("a", "data");
     for (key, default) in defaults("reference/revoq-control.md") {
         std::fs::write(&file, format!("{key} = {default:?}")).expect("the file is writable");
         let mut config = unchanged.clone();

@@ -109,7 +109,7 @@ async fn measure(arguments: &CommandsArguments) -> Result<Figures> {
 async fn rest_access(channel: &Channel) -> Result<(String, String)> {
     let mut administrators = AdministratorsClient::new(channel.clone());
     let link = administrators.sign_in(v1::SignInRequest::default()).await?.into_inner().link;
-    let role = v1::AdditionalRole::Messenger.into();
+    let role = v1::Role::Messenger.into();
     let request = v1::CreateAccessRequest { name: "bench".into(), role, ..Default::default() };
     let token = administrators.create_access(request).await?.into_inner().token;
     Ok((link.split('/').nth(2).context("the link has no address")?.to_owned(), token))

@@ -62,6 +62,7 @@ impl BenchTenant {
             name: AUTHORITY.to_owned(),
             common_name: self.name.clone(),
             ttl_ms,
+            ..Default::default()
         };
         self.control.create_authority(authority).await.context("creating the authority")?;
         let mut issued = stream::iter(0..count).map(|n| self.issue(n, ttl_ms)).buffered(CONCURRENT_CALLS);

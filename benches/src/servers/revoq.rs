@@ -38,6 +38,7 @@ pub(super) async fn credentials(channel: Channel, root: Vec<u8>) -> Result<Clien
         device: DEVICE.into(),
         verifier: Some((&revoq_admin::scram::verifier(password, ITERATIONS)?).into()),
         client_id: String::new(),
+        ..Default::default()
     };
     v1::passwords_client::PasswordsClient::new(channel).set(request).await?;
     Ok(ClientTlsCredentials { root, leaf })

@@ -15,7 +15,7 @@ use tokio::sync::{broadcast, watch};
 use tokio_util::sync::CancellationToken;
 use tonic::Code;
 
-use crate::config::{Config, Drain, ExtendedConfig, ListenerKind};
+use crate::config::{Config, Drain, ListenerKind};
 use crate::error::Error;
 use crate::identity::{self, ClusterMembership, IdentityRenewal};
 use crate::listeners::{ListenerSockets, quic};
@@ -71,15 +71,6 @@ impl Broker {
     /// See [`Error`]. An unreachable control plane is not an error: the node waits for it.
     #[boxed]
     pub async fn start(config: Config) -> Result<Broker, Error> {
-        Broker::start_extended(config.into()).await
-    }
-
-    /// Like [`Broker::start`], with the settings that [`Config`] cannot hold.
-    ///
-    /// # Errors
-    /// As for [`Broker::start`].
-    #[boxed]
-    pub async fn start_extended(config: ExtendedConfig) -> Result<Broker, Error> {
         config.check()?;
         let open_files_max = revoq_resources::open_files::raise_limit();
         let mut sockets = ListenerSockets::bind(&config)?;
@@ -123,7 +114,7 @@ impl Broker {
         broker.serve(&config, sockets, secret)?;
         let driver = WatchDriver {
             context: Arc::new(broker.watch_context(gateway, listeners)),
-            addresses: config.base.control_plane,
+            addresses: config.control_plane,
             channel,
             incarnation: rand::random(),
             workers: Handle::current(),
@@ -148,14 +139,6 @@ impl Broker {
     /// # Errors
     /// The error that [`Broker::start`] would return.
     pub fn check(config: &Config) -> Result<(), Error> {
-        Broker::check_extended(&config.clone().into())
-    }
-
-    /// Like [`Broker::check`], with the settings that [`Config`] cannot hold.
-    ///
-    /// # Errors
-    /// The error that [`Broker::start_extended`] would return.
-    pub fn check_extended(config: &ExtendedConfig) -> Result<(), Error> {
         config.check()?;
         ListenerSockets::check(config)?;
         certificate_source(config)?;
@@ -196,7 +179,7 @@ impl Broker {
     /// Starts the tasks of the listeners.
     fn serve(
         &self,
-        config: &ExtendedConfig,
+        config: &Config,
         sockets: ListenerSockets,
         secret: quic::StatelessResetSecret,
     ) -> Result<(), Error> {
@@ -227,9 +210,13 @@ impl Broker {
         if let Some(socket) = sockets.est {
             listeners.serve_est(socket, EstOptions { wraps_lines: config.est_wrap_lines })?;
         }
-        let records = config.record_sizes().into_iter().zip(config.records_per_packet());
-        for ((listener, socket), (size_max, is_per_packet)) in sockets.mqtt.into_iter().zip(records) {
-            listeners.serve(&listener, RecordOptions { size_max, is_per_packet }, socket)?;
+        for (listener, socket) in sockets.mqtt {
+            let size_max = config.record_size_max(&listener);
+            listeners.serve(
+                &listener,
+                RecordOptions { size_max, is_per_packet: listener.tls_record_per_packet },
+                socket,
+            )?;
         }
         Ok(())
     }
@@ -422,7 +409,7 @@ impl Drop for Broker {
 }
 
 /// Opens the server certificates, if a listener needs them.
-fn certificate_source(config: &ExtendedConfig) -> Result<Option<ServerCertificateSource>, Error> {
+fn certificate_source(config: &Config) -> Result<Option<ServerCertificateSource>, Error> {
     let has_tls = config.all_listeners().iter().any(|listener| listener.kind.is_secure());
     (has_tls || config.est_listen.is_some()).then(|| ServerCertificateSource::open(config)).transpose()
 }

@@ -91,8 +91,8 @@ pub enum Error {
 }
 
 impl From<PemError> for Error {
-    fn from(PemError { what, reason }: PemError) -> Error {
-        Error::Proto(revoq_proto::Error::Pem { what, reason })
+    fn from(error: PemError) -> Error {
+        Error::Proto(error.into())
     }
 }
 

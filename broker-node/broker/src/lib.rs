@@ -47,8 +47,8 @@ mod watch;
 
 pub use broker::{Broker, NotReady};
 pub use config::{
-    CommandLine, Config, Drain, ExtendedConfig, IdentityFiles, Limits, Listener, ListenerKind, LoginMode,
-    Passphrase, TopicToken, TrustedProxies,
+    CommandLine, Config, Drain, IdentityFiles, Limits, Listener, ListenerKind, LoginMode, Passphrase,
+    TopicToken, TrustedProxies,
 };
 pub use error::Error;
 pub use watch::Sweep;

@@ -4,7 +4,7 @@ use std::io::Write as _;
 use std::process::ExitCode;
 use std::thread::available_parallelism;
 
-use revoq_broker::{Broker, CommandLine, Error, ExtendedConfig};
+use revoq_broker::{Broker, CommandLine, Config, Error};
 use revoq_process::logging;
 use tokio::runtime::Builder;
 use tokio::signal::unix::{SignalKind, signal};
@@ -41,7 +41,7 @@ fn main() -> ExitCode {
         }
     };
     let is_check = command.check;
-    let ended = if is_check { check(&command.extended) } else { run(command.extended) };
+    let ended = if is_check { check(&command.config) } else { run(command.config) };
     match ended {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
@@ -57,12 +57,12 @@ fn main() -> ExitCode {
     }
 }
 
-fn check(config: &ExtendedConfig) -> anyhow::Result<()> {
-    Broker::check_extended(config)?;
+fn check(config: &Config) -> anyhow::Result<()> {
+    Broker::check(config)?;
     Ok(writeln!(std::io::stdout(), "the configuration is valid")?)
 }
 
-fn run(config: ExtendedConfig) -> anyhow::Result<()> {
+fn run(config: Config) -> anyhow::Result<()> {
     let threads = match config.worker_threads {
         Some(threads) => threads,
         None => available_parallelism()?.get(),
@@ -75,7 +75,7 @@ fn run(config: ExtendedConfig) -> anyhow::Result<()> {
     ended
 }
 
-async fn serve(config: ExtendedConfig) -> anyhow::Result<()> {
+async fn serve(config: Config) -> anyhow::Result<()> {
     let mut terminate = signal(SignalKind::terminate())?;
     let mut interrupt = signal(SignalKind::interrupt())?;
     let mut stop_requested = async || {
@@ -85,7 +85,7 @@ async fn serve(config: ExtendedConfig) -> anyhow::Result<()> {
         }
     };
     let broker = tokio::select! {
-        broker = Broker::start_extended(config) => broker?,
+        broker = Broker::start(config) => broker?,
         () = stop_requested() => return Ok(()),
     };
     tokio::select! {

@@ -29,6 +29,3 @@ pub use retained::{RETAINED_LEVELS_MAX, RetainedTrie};
 pub use shared::SharedSubscriptions;
 pub use strategy::{MemberSelectionInput, SharedSubscriptionStrategy, stable_hash};
 pub use table::SubscriptionTable;
-
-/// The released name of [`SharedSubscriptionStrategy`], which is part of the broker library's `Config`.
-pub type Strategy = SharedSubscriptionStrategy;

@@ -2,12 +2,14 @@
 use std::sync::Once;
 use std::time::{Duration, Instant};
 
-use revoq_credentials::TenantName;
+use revoq_credentials::{Feature, TenantName};
 use revoq_proto::client::{ControlChannel, Options, Persistence};
 use revoq_proto::context::Bundle;
 use revoq_proto::secret::{PROOF_METADATA, Secret, Sharers};
 use revoq_proto::v1::cluster_client::ClusterClient;
+use revoq_proto::v1::upgrades_client::UpgradesClient;
 use revoq_proto::{EXPECTED_COUNT, TENANT_SCOPE, repeat, v1};
+use tokio::sync::OnceCell;
 use tonic::metadata::MetadataValue;
 use tonic::transport::Channel;
 use tonic::{Code, Request, Response, Status};
@@ -36,6 +38,7 @@ pub struct ControlPlaneClient {
     scope: Option<TenantName>,
     /// Authenticates the calls if the bundle has no certificate.
     secret: Option<Secret>,
+    version_check: OnceCell<v1::CheckUpgradeResponse>,
 }
 
 /// Creates a channel that authenticates with the replicas' secret instead of a certificate.
@@ -53,7 +56,15 @@ impl ControlPlaneClient {
     /// [`Error::Input`] if the identity or an address is invalid.
     pub fn new(bundle: Bundle, timeout: Duration) -> Result<ControlPlaneClient, Error> {
         let channel = ControlChannel::new(&bundle.endpoints, &bundle.identity().into(), Options::default())?;
-        Ok(ControlPlaneClient { channel, bundle, timeout, is_quiet: false, scope: None, secret: None })
+        Ok(ControlPlaneClient {
+            channel,
+            bundle,
+            timeout,
+            is_quiet: false,
+            scope: None,
+            secret: None,
+            version_check: OnceCell::new(),
+        })
     }
 
     /// Creates a client that authenticates with the replicas' secret. Its bundle has only the endpoints.
@@ -72,6 +83,7 @@ impl ControlPlaneClient {
             is_quiet: false,
             scope: None,
             secret: Some(secret),
+            version_check: OnceCell::new(),
         })
     }
 
@@ -88,14 +100,11 @@ impl ControlPlaneClient {
         ControlPlaneClient { scope, ..self }
     }
 
-    /// The tenant that the control plane limits these calls to. Replicas of earlier releases report none.
+    /// The tenant that the control plane limits these calls to.
     pub(crate) async fn confirmed_scope(&self) -> Result<Option<TenantName>, Error> {
         // Every response carries the scope, and this call needs neither a role nor a quorum.
         let call = |channel, request| async move {
-            let response = match ClusterClient::new(channel).root(request).await {
-                Err(status) if status.code() == Code::Unimplemented => return Ok(Response::new(None)),
-                response => response?,
-            };
+            let response = ClusterClient::new(channel).root(request).await?;
             let scope =
                 response.metadata().get(TENANT_SCOPE).and_then(|name| name.to_str().ok()?.parse().ok());
             Ok(Response::new(scope))
@@ -103,18 +112,13 @@ impl ControlPlaneClient {
         self.read(v1::ClusterRootRequest {}, call).await
     }
 
-    /// Checks that the replica honours the tenant scope.
+    /// Fails unless every replica has the release of this program.
     ///
-    /// Call this before a change whose request does not name the tenant: an earlier release would apply the
-    /// change to all tenants.
-    pub(crate) async fn expect_scope(&self) -> Result<(), Error> {
-        if self.scope.is_none() || self.confirmed_scope().await?.is_some() {
-            return Ok(());
-        }
-        Err(Error::from(Status::failed_precondition(
-            "nothing changed: this replica is too old to limit the command to a tenant; upgrade it, or leave out --tenant \
-             and REVOQ_TENANT to act on every tenant",
-        )))
+    /// Call this before a request or response with a field that this release has added, because an earlier replica would
+    /// ignore the field. All other commands, including every denial, work throughout an upgrade.
+    pub(crate) async fn check_version(&self) -> Result<(), Error> {
+        let request = v1::CheckUpgradeRequest { feature: Feature::LATEST.to_string(), needs_final: false };
+        self.version_check.get_or_try_init(|| self.read(request, rpc!(UpgradesClient::check))).await.map(drop)
     }
 
     /// The bundle of the context in use.

@@ -5,7 +5,7 @@ use revoq_proto::client::Persistence;
 use revoq_proto::v1::WaitArchivedRequest;
 use revoq_proto::v1::archiving_client::ArchivingClient;
 use tokio::time::{sleep, timeout};
-use tonic::{Code, Status};
+use tonic::Status;
 
 use crate::api::ControlPlaneClient;
 use crate::error::Error;
@@ -34,9 +34,6 @@ pub(crate) async fn wait(
     let mut last = ArchivedRevision { revision, archived: false, obstacle: None };
     let obstacle = match timeout(limit.unwrap_or(Duration::MAX), poll(api, target, &mut last)).await {
         Ok(Ok(())) => return last,
-        Ok(Err(status)) if status.code() == Code::Unimplemented => {
-            "this replica's release has no archive; upgrade it".to_owned()
-        }
         Ok(Err(status)) => Error::from(status).to_string(),
         Err(_) => last.obstacle.take().unwrap_or_else(|| "the wait timed out".to_owned()),
     };

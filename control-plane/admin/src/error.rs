@@ -215,8 +215,8 @@ pub enum Error {
 }
 
 impl From<PemError> for Error {
-    fn from(PemError { what, reason }: PemError) -> Error {
-        Error::Input(revoq_proto::Error::Pem { what, reason })
+    fn from(error: PemError) -> Error {
+        Error::Input(error.into())
     }
 }
 
@@ -406,7 +406,9 @@ fn status_remedy(code: Code) -> Option<&'static str> {
             "the change may have been made: repeat a denial, but check any other change with a `show` or `list` \
              command before you retry"
         }
-        Code::Unimplemented => "the replica is older than this revoqctl",
+        Code::Unimplemented => {
+            "the replica has another release than this revoqctl; finish the upgrade, or use the revoqctl of the replica's release"
+        }
         _ => return None,
     })
 }

@@ -3,7 +3,7 @@
 use async_trait::async_trait;
 use revoq_credentials::ids::IdentifierQuery;
 use revoq_credentials::{DeviceCredential, DeviceName, State, TenantName};
-use revoq_proto::current as v1;
+use revoq_proto::v1;
 
 use crate::caller::AuthenticatedCaller;
 use crate::error::ApiError;

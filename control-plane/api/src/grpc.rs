@@ -1,7 +1,6 @@
 //! Conversions between errors and gRPC statuses. The details of an error travel as metadata.
 
 use revoq_proto::cause;
-use revoq_proto::released_text;
 use revoq_proto::repeat;
 use tonic::metadata::MetadataValue;
 use tonic::{Code, Status};
@@ -50,9 +49,9 @@ impl From<Status> for ApiError {
         let mut error = ApiError::new(status.code(), status.message());
         *error.details = ErrorDetails {
             reason: status.metadata().get(REASON).and_then(|value| value.to_str().ok()).map(str::to_owned),
-            cause: cause::of_status(&status).or_else(|| released_text::error(status.message())),
+            cause: cause::of_status(&status),
             field: text(FIELD),
-            remedy: text(REMEDY).or_else(|| released_text::remedy(status.message())),
+            remedy: text(REMEDY),
             existing_state: text(ALREADY),
             outcome: bytes(REPEATED).and_then(|outcome| revoq_rows::decode(&outcome).ok()),
             revision: repeat::revision(&status),

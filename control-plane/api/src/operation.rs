@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use futures_util::future::BoxFuture;
 use revoq_credentials::Role;
-use revoq_proto::current as v1;
+use revoq_proto::v1;
 
 use crate::backend::WebBackend;
 use crate::caller::AuthenticatedCaller;
@@ -153,6 +153,12 @@ impl AdminAction {
                     | Self::ConfigureSso
                     | Self::MapSsoGroup
             )
+    }
+
+    /// Whether an empty tenant means `default` in a call that is not limited to a tenant. Otherwise it means all tenants.
+    pub fn needs_tenant(self) -> bool {
+        self.scope() == Scope::Tenant
+            && !matches!(self, Self::CreateAccess | Self::MapSsoGroup | Self::UnmapSsoGroup)
     }
 
     /// Whether the setting `revocation_threshold` applies to the action.

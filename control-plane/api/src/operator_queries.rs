@@ -2,8 +2,8 @@
 
 use async_trait::async_trait;
 use revoq_credentials::{DeviceName, TenantName};
-use revoq_proto::session_search::SessionOrder;
 use revoq_proto::v1;
+use revoq_proto::v1::SessionOrder;
 
 use crate::caller::AuthenticatedCaller;
 use crate::error::ApiError;
@@ -20,8 +20,6 @@ pub struct InspectedClients {
     pub is_log_missing: bool,
     /// Empty on the last page.
     pub next_page_token: String,
-    /// Whether an unfinished upgrade reduced a search to the largest queues, or to an exact client identifier.
-    pub is_search_limited: bool,
 }
 
 /// A page of the persistent sessions whose clients are offline.

@@ -12,7 +12,7 @@
 ///
 /// - `ROLE` is the lowest role that may call the operation, or `Anyone`.
 /// - `SCOPE` is a [`Scope`](crate::Scope). If the tenant in the request's `FIELD` is empty, it defaults to the
-///   scope of the call.
+///   scope of the call, or else to `default`: see [`needs_tenant`](crate::AdminAction::needs_tenant).
 /// - `PATH` is the REST route, below `/api/v1`. A test lists the operations without a route.
 /// - `dry_run` marks an operation that can report its effect without a change.
 #[macro_export]
@@ -43,28 +43,17 @@ macro_rules! for_each_operation {
                 rpc ConfirmIssuers as ConfirmIssuers(AuthorityName) -> ChangeResponse
                     [Administrator, Tenant(tenant), POST "/authorities/{name}/confirm-issuers"];
             }
-            Recoveries {
-                rpc OpenWithoutLoss as OpenWithoutLoss(OpenClusterRequest) -> OpenClusterResponse
-                    [Administrator, Cluster] dry_run;
-                rpc ExplainFirstUse as ExplainFirstUse(FirstUseRequest) -> ExplainResponse
-                    [Auditor, Visible];
-            }
             Upgrades {
                 rpc Finalize as FinalizeUpgrade(FinalizeUpgradeRequest) -> ChangeResponse
                     [Administrator, Cluster];
+                rpc Check as CheckUpgrade(CheckUpgradeRequest) -> CheckUpgradeResponse
+                    [Auditor, Visible];
             }
             Keys {
                 rpc Show as ShowKeys(ShowKeysRequest) -> ShowKeysResponse
                     [Auditor, Cluster, GET "/keys"];
                 rpc Rotate as RotateKey(RotateKeyRequest) -> ChangeResponse
                     [Administrator, Cluster, POST "/keys/rotate"];
-            }
-            ExternalKeys {
-                // These also need a caller that is not bound to a tenant.
-                rpc CreateAuthority as CreateAuthorityWithKey(CreateAuthorityWithKeyRequest) -> CreateAuthorityResponse
-                    [Administrator, Tenant(tenant), POST "/authorities"];
-                rpc RequestAuthority as RequestAuthorityWithKey(RequestAuthorityWithKeyRequest) -> RequestAuthorityResponse
-                    [Administrator, Tenant(tenant), PUT "/authority-requests/{name}"];
             }
             ClusterAuthority {
                 rpc Show as ShowClusterAuthority(ShowClusterAuthorityRequest) -> ClusterAuthorityStatus
@@ -93,6 +82,8 @@ macro_rules! for_each_operation {
             Administrators {
                 rpc Issue as IssueAdministrator(IssueAdministratorRequest) -> IssueAdministratorResponse
                     [Administrator, Tenant(within), POST "/administrators"];
+                rpc Reissue as ReissueAdministrator(ReissueAdministratorRequest) -> IssueAdministratorResponse
+                    [Administrator, Visible, POST "/administrators/{name}/reissue"];
                 rpc List as ListAdministrators(ListAdministratorsRequest) -> ListAdministratorsResponse
                     [Auditor, Visible, GET "/administrators"];
                 rpc Remove as RemoveAdministrator(RemoveAdministratorRequest) -> ChangeResponse
@@ -183,6 +174,8 @@ macro_rules! for_each_operation {
                     [Auditor, Visible(selector), GET "/certificates/{id}"];
                 rpc Explain as ExplainCertificate(Selector) -> ExplainResponse
                     [Auditor, Visible(selector), GET "/certificates/{id}/explanation"];
+                rpc ExplainFirstUse as ExplainFirstUse(FirstUseRequest) -> ExplainResponse
+                    [Auditor, Visible];
             }
             Renewals {
                 rpc Enable as EnableRenewal(EnableRenewalRequest) -> ChangeResponse
@@ -209,10 +202,6 @@ macro_rules! for_each_operation {
                 rpc Revoke as BulkRevoke(BulkRevokeRequest) -> BulkRevokeResponse
                     [Operator, Tenant(tenant), POST "/revocations"] dry_run;
             }
-            CertificateImports {
-                rpc Import as ImportWithStates(ImportWithStatesRequest) -> ImportCertificatesResponse
-                    [Operator, Tenant(tenant), POST "/certificates/import"] dry_run;
-            }
             Crls {
                 rpc Configure as ConfigureCrlSource(ConfigureCrlSourceRequest) -> CrlImportResponse
                     [Administrator, Tenant(tenant), PUT "/crl-sources/{name}"] dry_run;
@@ -238,12 +227,8 @@ macro_rules! for_each_operation {
                     [Auditor, Tenant(tenant), GET "/passwords"];
                 rpc Show as ShowPassword(PasswordName) -> Password
                     [Auditor, Tenant(tenant), GET "/passwords/{username}"];
-            }
-            PasswordUpdates {
                 rpc Salt as ShowPasswordSalt(PasswordName) -> PasswordSalt
                     [Operator, Tenant(tenant)];
-                rpc Set as UpdatePassword(PasswordUpdate) -> SetPasswordResponse
-                    [Operator, Tenant(password)];
             }
             Tokens {
                 rpc Create as CreateToken(CreateTokenRequest) -> CreateTokenResponse
@@ -270,12 +255,6 @@ macro_rules! for_each_operation {
                     [Auditor, Tenant(tenant), GET "/jwt-issuers/{name}/revocations"];
                 rpc Check as CheckJwt(CheckJwtRequest) -> CheckJwtResponse
                     [Auditor, Tenant(tenant), POST "/jwt-check"];
-            }
-            JwtIssuers {
-                rpc Set as SetJwtIssuer(SetJwtIssuerRequest) -> JwtChangeResponse
-                    [Administrator, Tenant(issuer), PUT "/jwt-issuers/{name}"] dry_run;
-                rpc List as DescribeJwtIssuers(ListJwtIssuersRequest) -> DescribeJwtIssuersResponse
-                    [Auditor, Tenant(tenant), GET "/jwt-issuers"];
             }
             Policies {
                 rpc Apply as ApplyPolicy(ApplyPolicyRequest) -> ChangeResponse
@@ -324,22 +303,11 @@ macro_rules! for_each_operation {
                 rpc Purge as PurgeSession(PurgeSessionRequest) -> PurgeSessionResponse
                     [Operator, Tenant(tenant), DELETE "/persistent-sessions/{client_id}"] dry_run;
             }
-            SessionPages {
-                rpc List as ListSessionPage(ListSessionPageRequest) -> SessionPage
-                    [Auditor, Visible(selector), GET "/sessions"];
-            }
             Retained {
                 rpc List as ListRetained(ListRetainedRequest) -> ListRetainedResponse
                     [Auditor, Tenant(tenant), GET "/retained"];
                 rpc Delete as DeleteRetained(DeleteRetainedRequest) -> DeleteRetainedResponse
                     [Operator, Tenant(tenant), DELETE "/retained"] dry_run;
-            }
-            RetainedByPublisher {
-                rpc List as ListRetainedByPublisher(ListRetainedByPublisherRequest)
-                    -> ListRetainedByPublisherResponse [Auditor, Tenant(tenant), GET "/retained/by-publisher"];
-                rpc Delete as DeleteRetainedByPublisher(DeleteRetainedByPublisherRequest)
-                    -> DeleteRetainedByPublisherResponse
-                    [Operator, Tenant(tenant), DELETE "/retained/by-publisher"] dry_run;
             }
             Diagnostics {
                 rpc Diagnose as Diagnose(DiagnoseRequest) -> Diagnosis
@@ -356,8 +324,6 @@ macro_rules! for_each_operation {
                     [Operator, Visible(tenant), GET "/trace"];
             }
             Topics {
-                rpc Publish as Publish(PublishRequest) -> PublishResponse
-                    [Messenger, Tenant(tenant), POST "/messages"];
                 stream Follow as Follow(FollowRequest) -> FollowUpdate
                     [Messenger, Tenant(tenant), GET "/messages"];
             }
@@ -377,14 +343,6 @@ macro_rules! for_each_operation {
                 rpc Delete as DeleteWebhook(WebhookName) -> ChangeResponse
                     [Administrator, Tenant(tenant), DELETE "/webhooks/{name}"];
             }
-            AuthorizedWebhooks {
-                rpc Create as CreateAuthorizedWebhook(CreateAuthorizedWebhookRequest) -> WebhookChange
-                    [Administrator, Tenant(webhook), POST "/webhooks"];
-                rpc Update as UpdateAuthorizedWebhook(UpdateAuthorizedWebhookRequest) -> WebhookChange
-                    [Administrator, Tenant(webhook), POST "/webhooks/{name}"];
-                rpc List as ListAuthorizedWebhooks(ListWebhooksRequest) -> ListAuthorizedWebhooksResponse
-                    [Auditor, Tenant(tenant), GET "/webhooks"];
-            }
             WebhookBacklogs {
                 rpc List as ListWebhookBacklog(WebhookName) -> WebhookBacklog
                     [Administrator, Tenant(tenant), GET "/webhooks/{name}/backlog"];
@@ -402,16 +360,6 @@ macro_rules! for_each_operation {
                     [Auditor, Tenant(tenant), GET "/bridges/{name}"];
                 rpc Delete as DeleteBridge(DeleteBridgeRequest) -> ChangeResponse
                     [Administrator, Tenant(tenant), DELETE "/bridges/{name}"];
-            }
-            Forwarding {
-                rpc Show as DescribeForwarding(DescribeForwardingRequest) -> ForwardingDetails
-                    [Auditor, Tenant(tenant), GET "/bridges"];
-                rpc CreateBridge as CreateBridgeWithOptions(BridgeWithOptions) -> ChangeResponse
-                    [Administrator, Tenant(bridge), POST "/bridges"];
-                rpc UpdateBridge as UpdateBridgeWithOptions(BridgeWithOptions) -> ChangeResponse
-                    [Administrator, Tenant(bridge), POST "/bridges/{name}"];
-                rpc Rehearse as RehearseAllowList(RehearseAllowListRequest) -> AllowListRehearsal
-                    [Auditor, Cluster, PUT "/settings/{key}"] dry_run;
             }
             SetAside {
                 rpc List as ListSetAside(ListSetAsideRequest) -> SetAsideMessages
@@ -449,13 +397,6 @@ macro_rules! for_each_operation {
                 rpc Prune as PruneAudit(PruneAuditRequest) -> PruneAuditResponse
                     [Administrator, Cluster, POST "/audit/prune"] dry_run;
             }
-            Expiry {
-                rpc List as ListExpiring(ListExpiringRequest) -> ListCertificatesResponse
-                    [Auditor, Tenant(list), GET "/certificates"];
-                rpc ReissueAdministrator as ReissueAdministrator(ReissueAdministratorRequest)
-                    -> IssueAdministratorResponse
-                    [Administrator, Visible, POST "/administrators/{name}/reissue"];
-            }
             Segments {
                 stream Take as TakeSegments(TakeSegmentsRequest) -> SegmentPart
                     [Administrator, Cluster];
@@ -470,7 +411,7 @@ macro_rules! for_each_operation {
     };
 }
 
-/// The type of the response in a row of the table. The caller must have imported `revoq_proto::current` as `v1`.
+/// The type of the response in a row of the table. The caller must have imported `revoq_proto::v1`.
 #[macro_export]
 macro_rules! response_type {
     (rpc $Message:ident) => { v1::$Message };

@@ -6,62 +6,57 @@ use revoq_proto::v1::selector::Selector;
 
 /// A field of a request that may name a tenant.
 pub trait TenantField {
-    /// Returns the name, or `None` if this value has no place for one.
-    fn tenant_mut(&mut self) -> Option<&mut String>;
+    /// Fills in the scope of the call, unless the field names a tenant. Without a scope, fills in `default` if the request
+    /// `needs_tenant`.
+    fn default_to(&mut self, scope: Option<&TenantName>, needs_tenant: bool);
+}
 
-    /// Fills in the scope of the call, unless the field names a tenant.
-    fn default_to(&mut self, scope: Option<&TenantName>) {
-        if let (Some(scope), Some(field)) = (scope, self.tenant_mut())
-            && field.is_empty()
-        {
-            *field = scope.to_string();
+impl TenantField for String {
+    fn default_to(&mut self, scope: Option<&TenantName>, needs_tenant: bool) {
+        if self.is_empty() && (scope.is_some() || needs_tenant) {
+            *self = scope.cloned().unwrap_or_default().to_string();
         }
     }
 }
 
-impl TenantField for String {
-    fn tenant_mut(&mut self) -> Option<&mut String> {
-        Some(self)
-    }
-}
-
 impl<T: TenantField> TenantField for Option<T> {
-    fn tenant_mut(&mut self) -> Option<&mut String> {
-        self.as_mut()?.tenant_mut()
+    fn default_to(&mut self, scope: Option<&TenantName>, needs_tenant: bool) {
+        if let Some(field) = self {
+            field.default_to(scope, needs_tenant);
+        }
     }
 }
 
 macro_rules! nested {
     ($($Message:ty => $field:ident),+) => {
         $(impl TenantField for $Message {
-            fn tenant_mut(&mut self) -> Option<&mut String> {
-                self.$field.tenant_mut()
+            fn default_to(&mut self, scope: Option<&TenantName>, needs_tenant: bool) {
+                self.$field.default_to(scope, needs_tenant);
             }
         })+
     };
 }
 
 nested!(
-    v1::CreateWebhookRequest => tenant, v1::UpdateWebhookRequest => tenant, v1::ConfigureBridgeRequest => tenant,
-    v1::SetPasswordRequest => tenant,
     v1::Policy => tenant, v1::PolicySubject => tenant, v1::TopicMap => tenant, v1::Selector => selector,
-    v1::ListCertificatesRequest => tenant, v1::RoleWithin => tenant, v1::ConfigureJwtIssuerRequest => tenant
+    v1::RoleWithin => tenant
 );
 
 impl TenantField for Selector {
-    fn tenant_mut(&mut self) -> Option<&mut String> {
+    fn default_to(&mut self, scope: Option<&TenantName>, _: bool) {
         match self {
-            Selector::Tenant(tenant)
-            | Selector::Device(v1::DeviceName { tenant, .. })
+            // An unset variable in a program must not deny a whole tenant.
+            Selector::Tenant(tenant) => tenant.default_to(scope, false),
+            Selector::Device(v1::DeviceName { tenant, .. })
             | Selector::DeviceTokens(v1::DeviceName { tenant, .. })
             | Selector::Label(v1::DeviceLabel { tenant, .. })
             | Selector::Authority(v1::AuthorityName { tenant, .. })
             | Selector::IssuedBefore(v1::IssuedBefore { tenant, .. })
-            | Selector::Password(v1::PasswordName { tenant, .. }) => Some(tenant),
+            | Selector::Password(v1::PasswordName { tenant, .. }) => tenant.default_to(scope, true),
             Selector::CertificateId(_)
             | Selector::Fingerprint(_)
             | Selector::Serial(_)
-            | Selector::TokenId(_) => None,
+            | Selector::TokenId(_) => {}
         }
     }
 }

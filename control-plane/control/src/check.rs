@@ -6,11 +6,11 @@ use revoq_replica::Error;
 use revoq_replica::peers::ReplicaIdentity;
 use revoq_replica::state::data::{DataDirectory, ReplicaMetadata};
 
-use crate::config::{Config, ExtendedConfig, wrong};
+use crate::config::{Config, wrong};
 use crate::{restore, tls};
 
 /// Finds the errors of a start that need no socket, no store and no other replica.
-pub(crate) fn all(config: &ExtendedConfig) -> Result<(), Error> {
+pub(crate) fn all(config: &Config) -> Result<(), Error> {
     config.check()?;
     ports(config)?;
     if let (Some(_), Some(files)) = (config.web_listen, &config.web_files) {

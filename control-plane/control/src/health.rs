@@ -86,7 +86,7 @@ impl ReplicaHealth {
         if self.plane.state.group.leadership().borrow().leader.is_none() {
             return Some("no leader is known");
         }
-        if query::needs_migration(&reader).unwrap_or(true) {
+        if query::precedes_format_7(&reader).unwrap_or(true) {
             return Some(AWAITS_MIGRATION);
         }
         if self.plane.state.group.is_cut_off(PARTITION_TIMEOUT) {

@@ -20,8 +20,6 @@ mod http;
 mod key_metrics;
 mod listener;
 mod metrics;
-#[cfg(test)]
-mod released_api_test;
 mod replica;
 mod restore;
 mod revocation;
@@ -30,10 +28,7 @@ mod tenant_metrics;
 mod tls;
 mod web;
 
-pub use config::{
-    Args, Config, ENVIRONMENT_PREFIX, ExtendedArgs, ExtendedConfig, Limits, ServerFiles, SignerConfig,
-    Timings,
-};
+pub use config::{Args, Config, ENVIRONMENT_PREFIX, Limits, ServerFiles, SignerConfig, Timings};
 pub use replica::Replica;
 pub use restore::verify_archive;
 pub use revoq_consensus::Status;

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result};
 use clap::Parser;
-use revoq_control::{ExtendedArgs, ExtendedConfig, Replica, verify_archive};
+use revoq_control::{Args, Config, Replica, verify_archive};
 use revoq_process::logging::{self, Format};
 use tokio::runtime::Runtime;
 use tokio::signal::unix::{SignalKind, signal};
@@ -23,7 +23,7 @@ fn main() -> ExitCode {
         eprintln!("revoq-control: cannot handle SIGHUP: {error}");
         return ExitCode::FAILURE;
     }
-    let args = ExtendedArgs::try_parse()
+    let args = Args::try_parse()
         .unwrap_or_else(|error| revoq_process::version::exit(&error, revoq_process::commit!()));
     let format = match Format::from_variable("REVOQ_CONTROL_LOG_FORMAT") {
         Ok(format) => format,
@@ -32,7 +32,7 @@ fn main() -> ExitCode {
             return ExitCode::from(2);
         }
     };
-    if let Err(error) = logging::init(&args.base.log_filter(), format) {
+    if let Err(error) = logging::init(&args.log_filter(), format) {
         report(format, &format!("--log or REVOQ_CONTROL_LOG: {error}"));
         return ExitCode::from(2);
     }
@@ -53,7 +53,7 @@ fn report(format: Format, error: &str) {
     }
 }
 
-fn run(args: &ExtendedArgs) -> Result<()> {
+fn run(args: &Args) -> Result<()> {
     let runtime = Runtime::new()?;
     let ended = runtime.block_on(serve(args));
     // A pending DNS lookup cannot be cancelled.
@@ -61,11 +61,11 @@ fn run(args: &ExtendedArgs) -> Result<()> {
     ended
 }
 
-async fn serve(args: &ExtendedArgs) -> Result<()> {
+async fn serve(args: &Args) -> Result<()> {
     let mut terminate = signal(SignalKind::terminate())?;
     let mut interrupt = signal(SignalKind::interrupt())?;
     if let Some(location) = &args.verify_archive {
-        let config = ExtendedConfig::load_partial(args)?;
+        let config = Config::load_partial(args)?;
         // Cancelling it deletes the temporary directory.
         let verified = tokio::select! {
             verified = verify_archive(location, &config) => Some(verified?),
@@ -74,16 +74,16 @@ async fn serve(args: &ExtendedArgs) -> Result<()> {
         };
         return Ok(writeln!(std::io::stdout(), "{}", verified.context("the verification was interrupted")?)?);
     }
-    let config = ExtendedConfig::load(args)?;
+    let config = Config::load(args)?;
     config.require_secret()?;
     if args.check {
         Replica::check(&config)?;
         return Ok(writeln!(std::io::stdout(), "the configuration is valid")?);
     }
     let broker_wait = config.timings.broker_wait;
-    let quorum_wait = config.quorum_wait;
+    let quorum_wait = config.timings.quorum_wait;
     let replica = tokio::select! {
-        started = Replica::start_extended(config) => started?,
+        started = Replica::start(config) => started?,
         _ = terminate.recv() => return Ok(()),
         _ = interrupt.recv() => return Ok(()),
     };

@@ -34,7 +34,7 @@ use tokio_rustls::TlsAcceptor;
 use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
 
-use crate::config::{Config, ExtendedConfig};
+use crate::config::Config;
 use crate::discovery::{DiscoveryOutcome, DiscoveryService, MembershipState, discover};
 use crate::grpc::{self, GrpcAccess, GrpcServices};
 use crate::health::ReplicaHealth;
@@ -86,12 +86,6 @@ impl Replica {
     /// replica of an existing cluster may find its leader later.
     #[boxed]
     pub async fn start(config: Config) -> Result<Replica, Error> {
-        Replica::start_extended(config.into()).await
-    }
-
-    /// Like [`Replica::start`], with the complete configuration.
-    #[boxed]
-    pub async fn start_extended(config: ExtendedConfig) -> Result<Replica, Error> {
         config.check()?;
         let open_files_max = revoq_resources::open_files::raise_limit();
         let data = DataDirectory::open(&config.data)?;
@@ -137,12 +131,12 @@ impl Replica {
 
     /// Checks a configuration, the files that it names and its data directory, which a running replica may be using.
     /// It binds, writes and contacts nothing.
-    pub fn check(config: &ExtendedConfig) -> Result<(), Error> {
+    pub fn check(config: &Config) -> Result<(), Error> {
         check::all(config)
     }
 
     async fn run(
-        config: &ExtendedConfig,
+        config: &Config,
         data: DataDirectory,
         member: ReplicaMetadata,
         clock: ClusterClock,
@@ -216,7 +210,7 @@ impl Replica {
 
     async fn finish_startup(
         &self,
-        config: &ExtendedConfig,
+        config: &Config,
         startup: &mut StartupState,
         is_forced_recovery: bool,
     ) -> Result<(), Error> {
@@ -485,7 +479,7 @@ impl Replica {
 
 /// Opens the credential store, and starts the Raft groups.
 async fn start_plane(
-    config: &ExtendedConfig,
+    config: &Config,
     data: &DataDirectory,
     member: &ReplicaMetadata,
     identity: ReplicaIdentity,
@@ -531,7 +525,7 @@ async fn bind(config: &Config, data: &DataDirectory) -> Result<(TcpListener, Soc
 
 /// Loads the membership from the data directory, or else bootstraps or joins a cluster.
 async fn begin(
-    config: &ExtendedConfig,
+    config: &Config,
     data: &DataDirectory,
     listener: &TcpListener,
     listen: SocketAddr,
@@ -577,7 +571,7 @@ async fn begin(
 }
 
 async fn bootstrap_cluster(
-    config: &ExtendedConfig,
+    config: &Config,
     data: &DataDirectory,
     member: impl FnOnce(u64, String) -> ReplicaMetadata,
     clock: &Clock,
@@ -608,7 +602,7 @@ async fn bootstrap_cluster(
 }
 
 async fn force_recovery(
-    config: &ExtendedConfig,
+    config: &Config,
     data: &DataDirectory,
     member: &ReplicaMetadata,
     clock: &ClusterClock,
@@ -668,7 +662,7 @@ fn discovery_service(
     Some(DiscoveryService { name: config.name.clone(), roster, secret, membership })
 }
 
-fn group(config: &ExtendedConfig, member: &ReplicaMetadata) -> revoq_consensus::Config {
+fn group(config: &Config, member: &ReplicaMetadata) -> revoq_consensus::Config {
     revoq_consensus::Config {
         heartbeat: config.timings.heartbeat,
         election_min: config.timings.election_min,
@@ -676,7 +670,7 @@ fn group(config: &ExtendedConfig, member: &ReplicaMetadata) -> revoq_consensus::
         compare: config.timings.compare,
         snapshot_logs: config.limits.snapshot_logs,
         log_bytes_max: config.limits.log_bytes,
-        journal_bytes_max: config.journal_bytes,
+        journal_bytes_max: config.limits.journal_bytes,
         changes_kept: config.limits.changes_kept,
         features: Arc::new(Features::new(features::known())),
         ..revoq_consensus::Config::new(member.node, GROUP)

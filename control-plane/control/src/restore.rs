@@ -10,10 +10,10 @@ use revoq_replica::state::CredentialState;
 use revoq_state::query;
 use tracing::warn;
 
-use crate::config::{Config, ExtendedConfig};
+use crate::config::Config;
 
 /// Returns the backup or archive from which to bootstrap.
-pub(crate) fn source(config: &ExtendedConfig) -> Option<RestoreSource> {
+pub(crate) fn source(config: &Config) -> Option<RestoreSource> {
     let mut source = RestoreSource::new(config.restore.as_ref()?, config.backup_secrets());
     source.own_archive = config.archive.as_ref().map(Into::into);
     source.is_drill = config.drill;
@@ -23,7 +23,7 @@ pub(crate) fn source(config: &ExtendedConfig) -> Option<RestoreSource> {
 
 /// Fails if the operator asked for a drill, but the replica belongs to an ordinary cluster. A replica that has just
 /// joined may have no state yet.
-pub(crate) fn check_drill(config: &ExtendedConfig, state: &CredentialState) -> Result<(), Error> {
+pub(crate) fn check_drill(config: &Config, state: &CredentialState) -> Result<(), Error> {
     if config.drill && query::cluster(&state.stale_read()?)?.is_some() && !state.is_drill() {
         let remedy = "this replica's cluster is not a drill; start every replica of a drill with `drill` and an \
                       empty data directory";
@@ -35,7 +35,7 @@ pub(crate) fn check_drill(config: &ExtendedConfig, state: &CredentialState) -> R
 }
 
 /// Returns the archives from which a forced recovery can catch up.
-pub(crate) fn recovery_archives(config: &ExtendedConfig) -> Vec<RestoreSource> {
+pub(crate) fn recovery_archives(config: &Config) -> Vec<RestoreSource> {
     if config.drop_later_denials {
         warn!("`drop_later_denials` is ignored in a forced recovery");
     }

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, VecDeque};
 
 use crate::{CommandQueue, NodeToLeader, PLACEHOLDER_COMMAND, Position};
 
-/// The share until the leader has sent one, which a leader of release 0.5.0 never does.
+/// The share until the leader has sent one.
 pub const DEFAULT_SHARE: usize = 64;
 /// At most this many shares of confirmations wait, and older ones go without credit. The leader fires the wills of
 /// a lost node outside the budget, and a returning client waits for the confirmation of its will.

@@ -32,7 +32,7 @@ pub enum NodeToLeader<'b> {
         /// The commands.
         #[cbor(b(2), with = "minicbor::bytes")]
         commands: &'b [u8],
-        /// The number of those commands that no client waits for. Absent in release 0.2.0.
+        /// The number of those commands that no client waits for.
         #[n(3)]
         deferrable: Option<u64>,
         /// Their [work](crate::LogCommand::work), if they have any and the cluster has several tenants. Release 0.7.0
@@ -68,7 +68,7 @@ pub enum NodeToLeader<'b> {
         #[n(1)]
         sequence: u64,
     },
-    /// Requests a [`LeaderToNode::Share`] now and whenever it changes. Release 0.5.0 neither sends nor answers it.
+    /// Requests a [`LeaderToNode::Share`] now and whenever it changes.
     #[n(7)]
     RequestCredit {
         /// Whether commands wait for credit. While they do, the request is repeated once per round trip.
@@ -124,7 +124,7 @@ pub enum LeaderToNode<'b> {
     },
     /// The response to [`NodeToLeader::StartDelivery`]. The node must read the messages up to the first
     /// position; later messages are pushed. None was published to the requested queues between the second position
-    /// and the first. Release 0.4.0 omits the second.
+    /// and the first.
     #[n(3)]
     DeliveryStarted(#[n(0)] Position, #[n(1)] Option<Position>),
     /// Whether persistent sessions subscribe to a filter.
@@ -280,11 +280,16 @@ impl<'b> FrameDecoder<'b> {
 mod tests {
     use super::*;
 
-    /// [`NodeToLeader`] in release 0.2.0.
+    /// [`NodeToLeader`] in release 0.7.0.
     #[derive(Debug, PartialEq, Encode, Decode)]
     enum Released {
         #[n(0)]
-        Commands(#[n(0)] u64, #[n(1)] u64, #[cbor(n(2), with = "minicbor::bytes")] Vec<u8>),
+        Commands(
+            #[n(0)] u64,
+            #[n(1)] u64,
+            #[cbor(n(2), with = "minicbor::bytes")] Vec<u8>,
+            #[n(3)] Option<u64>,
+        ),
     }
 
     #[test]
@@ -293,22 +298,13 @@ mod tests {
             first: 5,
             count: 1,
             commands: &[7],
-            deferrable: added,
+            deferrable: Some(1),
             work: added,
         };
-        let released = Released::Commands(5, 1, vec![7]);
+        let released = Released::Commands(5, 1, vec![7], Some(1));
         let frame = revoq_rows::encode(&released);
         assert_eq!(FrameDecoder::new(&frame).take().expect("an item"), Some(current(None)));
         let frame = revoq_rows::encode(&current(Some(1)));
-        assert_eq!(FrameDecoder::new(&frame).take().expect("an item"), Some(released));
-    }
-
-    #[test]
-    fn earlier_releases_skip_the_items_about_credit() {
-        let released = Released::Commands(5, 1, vec![7]);
-        let mut frame = NodeToLeader::RequestCredit { is_waiting: true }.to_frame();
-        put(&LeaderToNode::Share(256), &mut frame);
-        put(&released, &mut frame);
         assert_eq!(FrameDecoder::new(&frame).take().expect("an item"), Some(released));
     }
 }

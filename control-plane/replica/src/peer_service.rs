@@ -5,7 +5,7 @@ use std::sync::atomic::Ordering;
 
 use futures_util::stream::{Stream, StreamExt, unfold};
 use revoq_proto::v1;
-use revoq_proto::v1::control_message::Action;
+use revoq_proto::v1::control_message::{Action, SessionsQuery};
 use revoq_proto::v1::peer_server::Peer;
 use tokio::sync::watch;
 use tokio_stream::wrappers::ReceiverStream;
@@ -128,8 +128,9 @@ impl Peer for PeerService {
         let action = action.filter(|action| *action != Action::Unspecified).ok_or_else(|| {
             Status::invalid_argument(format!("action {} is unknown to this replica", request.action))
         })?;
-        let filter = request.filter.unwrap_or_default();
-        let replies = self.plane.brokers.local_sessions(filter, action, request.limit).await;
+        let v1::PeerSessionsRequest { filter, limit, page, .. } = request;
+        let query = SessionsQuery { query: 0, filter, action: action.into(), limit, page };
+        let replies = self.plane.brokers.local_sessions(&query).await;
         let parts = replies.into_iter().flat_map(crate::brokers::sessions::split_reply).map(Ok);
         Ok(Response::new(Box::pin(tokio_stream::iter(parts))))
     }
@@ -139,13 +140,6 @@ impl Peer for PeerService {
         let (tap, copies) = self.plane.fencing.taps().open(caller(&request).requested()).ok_or_else(full)?;
         self.plane.tasks.spawn(Arc::clone(&self.plane.brokers).tap_here(tap, request.into_inner()));
         Ok(Response::new(Box::pin(ReceiverStream::new(copies).map(Ok))))
-    }
-
-    async fn publish(
-        &self,
-        request: Request<v1::PublishRequest>,
-    ) -> Result<Response<v1::PublishResponse>, Status> {
-        Ok(Response::new(self.plane.brokers.publish_here(request.into_inner()).await?))
     }
 }
 

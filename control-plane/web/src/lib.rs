@@ -2,7 +2,6 @@
 
 mod blocking;
 mod console;
-mod rehearsal;
 mod rest;
 mod status;
 

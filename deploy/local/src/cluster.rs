@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, bail, ensure};
 use async_recursion::async_recursion as boxed;
 use revoq_broker::{Broker, Listener};
-use revoq_control::{ExtendedConfig, NodeKind, Replica, Verification};
+use revoq_control::{Config, NodeKind, Replica, Verification};
 use revoq_proto::context::Bundle;
 use revoq_proto::durable;
 use revoq_proto::key_file::SecretSource;
@@ -55,7 +55,7 @@ impl Options {
     /// digests. The cluster may be running.
     #[boxed]
     pub async fn verify_archive(&self, location: &Path) -> Result<Verification> {
-        let mut config = ExtendedConfig::from(revoq_control::Config::new("", ""));
+        let mut config = Config::new("", "");
         if let Some(file) = &self.config_files.control {
             config.read(file)?;
         }
@@ -68,7 +68,6 @@ impl Options {
 
 /// The options of a restore.
 #[derive(clap::Args, Clone, Copy, Debug, Default)]
-#[non_exhaustive]
 pub struct RestoreOptions {
     /// With --restore: make the cluster a drill, which never writes an archive or uses a bridge or webhook.
     #[arg(long)]
@@ -96,32 +95,17 @@ impl Cluster {
     /// Starts all replicas and brokers; returns when each broker is ready.
     #[boxed]
     pub async fn start(options: Options) -> Result<Cluster> {
-        let mut cluster = Cluster::start_control_plane(options, None).await?;
+        let mut cluster =
+            Cluster::start_control_plane(options, None, None, RestoreOptions::default()).await?;
         cluster.start_brokers().await?;
         Ok(cluster)
     }
 
     /// Starts only the replicas; call [`Cluster::start_brokers`] next. With `backup`, restores the cluster
-    /// from that file or archive. The data directory must then hold the old secret, but no cluster.
+    /// from that file or archive. The data directory must then hold the old secret, but no cluster. `archive` is a
+    /// directory or `s3://BUCKET/PREFIX`, and takes precedence over that key of the replicas' configuration file.
     #[boxed]
-    pub async fn start_control_plane(options: Options, backup: Option<PathBuf>) -> Result<Cluster> {
-        Cluster::start_control_plane_with_archive(options, backup, None).await
-    }
-
-    /// Like [`Cluster::start_control_plane`]. `archive` is a directory or `s3://BUCKET/PREFIX`, and takes
-    /// precedence over that key of the replicas' configuration file.
-    #[boxed]
-    pub async fn start_control_plane_with_archive(
-        options: Options,
-        backup: Option<PathBuf>,
-        archive: Option<String>,
-    ) -> Result<Cluster> {
-        Cluster::start_control_plane_with_restore(options, backup, archive, RestoreOptions::default()).await
-    }
-
-    /// Like [`Cluster::start_control_plane_with_archive`], with options for the restore.
-    #[boxed]
-    pub async fn start_control_plane_with_restore(
+    pub async fn start_control_plane(
         options: Options,
         backup: Option<PathBuf>,
         archive: Option<String>,
@@ -136,7 +120,7 @@ impl Cluster {
             options.tcp,
         )?;
         options.config_files.check(&layout)?;
-        let configured = options.config_files.replica(0, layout.replicas[0])?.base;
+        let configured = options.config_files.replica(0, layout.replicas[0])?;
         let secret = match configured.secret {
             Some(secret) => secret,
             None => secret::load(&options.data, backup.is_some() || configured.restore.is_some())?,
@@ -195,7 +179,7 @@ impl Cluster {
         let mut bundle = Bundle::open(&text, std::slice::from_ref(&self.secret))
             .with_context(|| format!("reading {}", first.display()))?;
         let endpoints = (0..self.options.replicas).map(|n| {
-            let advertised = self.replica_config(n)?.base.advertise;
+            let advertised = self.replica_config(n)?.advertise;
             Ok(advertised.unwrap_or_else(|| self.layout.replicas[n].grpc.to_string()))
         });
         bundle.endpoints = endpoints.collect::<Result<_>>()?;
@@ -212,7 +196,7 @@ impl Cluster {
         let mut starting = tokio::task::JoinSet::new();
         for n in known {
             let config = self.replica_config(n)?;
-            starting.spawn(async move { (n, Replica::start_extended(config).await) });
+            starting.spawn(async move { (n, Replica::start(config).await) });
         }
         while let Some(started) = starting.join_next().await {
             let (n, replica) = started.context("starting a replica")?;
@@ -234,9 +218,8 @@ impl Cluster {
             config.join =
                 Some(revoq_control::Join { token: self.token(NodeKind::Replica).await?, endpoints });
         }
-        let replica = Box::pin(Replica::start_extended(config))
-            .await
-            .with_context(|| format!("starting replica {}", n + 1))?;
+        let replica =
+            Box::pin(Replica::start(config)).await.with_context(|| format!("starting replica {}", n + 1))?;
         self.register_replica(n, replica);
         Ok(())
     }
@@ -267,8 +250,7 @@ impl Cluster {
             let port = if self.options.ports == Ports::Free { 0 } else { u16::try_from(EST_PORT + n)? };
             config.est_listen.get_or_insert((Ipv4Addr::LOCALHOST, port).into());
         }
-        let broker =
-            Broker::start_extended(config).await.with_context(|| format!("starting broker {}", n + 1))?;
+        let broker = Broker::start(config).await.with_context(|| format!("starting broker {}", n + 1))?;
         self.brokers[n] = Some(broker);
         Ok(())
     }
@@ -388,7 +370,7 @@ impl Cluster {
         replica_directory(&self.options.data, n)
     }
 
-    fn replica_config(&self, n: usize) -> Result<ExtendedConfig> {
+    fn replica_config(&self, n: usize) -> Result<Config> {
         let mut config = self.options.config_files.replica(n, self.layout.replicas[n])?;
         config.name = format!("replica-{}", n + 1);
         config.data = self.replica_folder(n);
@@ -397,7 +379,7 @@ impl Cluster {
             config.secret_source =
                 Some(SecretSource::File(std::path::absolute(self.options.data.join(secret::FILE))?));
         }
-        config.restore = self.backup.clone().or(config.base.restore.take()).filter(|_| n == 0);
+        config.restore = self.backup.clone().or(config.restore.take()).filter(|_| n == 0);
         config.drill = n == 0 && (config.drill || self.restore.drill);
         config.drop_later_denials = n == 0 && (config.drop_later_denials || self.restore.drop_later_denials);
         config.archive = self.archive.clone().or(config.archive);

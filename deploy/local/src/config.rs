@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, ensure};
 use revoq_broker::ListenerKind;
-use revoq_control::ExtendedConfig;
+use revoq_control::Config;
 
 use crate::layout::{BrokerAddresses, Layout, ReplicaAddresses};
 
@@ -22,15 +22,15 @@ pub struct ConfigFiles {
 impl ConfigFiles {
     /// Builds a broker's configuration from `addresses`, overridden by the file. Rejects keys that
     /// `revoq-local` sets itself, such as the node's name.
-    pub(crate) fn broker(&self, addresses: BrokerAddresses) -> Result<revoq_broker::ExtendedConfig> {
-        let mut config = revoq_broker::ExtendedConfig::from(revoq_broker::Config {
+    pub(crate) fn broker(&self, addresses: BrokerAddresses) -> Result<revoq_broker::Config> {
+        let mut config = revoq_broker::Config {
             tls_listen: vec![addresses.tls],
             tcp_listen: addresses.tcp.into_iter().collect(),
             http_listen: Some(addresses.http),
             mesh_listen: Some((Ipv4Addr::LOCALHOST, 0).into()),
             tls_names: vec!["localhost".to_owned(), "127.0.0.1".to_owned()],
             ..revoq_broker::Config::default()
-        });
+        };
         let Some(file) = &self.broker else { return Ok(config) };
         config.read(file)?;
         require_unset("name", config.name.is_empty(), file)?;
@@ -44,8 +44,8 @@ impl ConfigFiles {
 
     /// Like [`ConfigFiles::broker`], but for replica `n`. The port of `revocation_listen` is incremented for
     /// each replica.
-    pub(crate) fn replica(&self, n: usize, addresses: ReplicaAddresses) -> Result<ExtendedConfig> {
-        let mut config = ExtendedConfig::from(revoq_control::Config::new("", ""));
+    pub(crate) fn replica(&self, n: usize, addresses: ReplicaAddresses) -> Result<Config> {
+        let mut config = Config::new("", "");
         config.listen = addresses.grpc;
         config.http_listen = Some(addresses.http);
         config.web_listen = addresses.console;

@@ -103,7 +103,7 @@ async fn main() -> Result<()> {
         println!("{}", verified.context("the verification was interrupted")?);
         return Ok(());
     }
-    let starting = Cluster::start_control_plane_with_restore(
+    let starting = Cluster::start_control_plane(
         options,
         arguments.restore,
         arguments.archive,

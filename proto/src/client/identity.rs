@@ -2,9 +2,10 @@
 use std::fmt;
 use std::time::Duration;
 
+use revoq_credentials::pem;
 use tonic::transport::{Certificate, ClientTlsConfig, Identity as TlsIdentity};
 
-use crate::{Error, SERVER_NAME, pem};
+use crate::{Error, SERVER_NAME};
 
 /// A certificate issued by the cluster authority, with its private key. All fields are PEM.
 #[derive(Clone, PartialEq, Eq)]
@@ -77,8 +78,9 @@ impl Tls {
         };
         // Re-encode the PEM: tonic skips blocks that it cannot parse, and every handshake would then fail
         // without explanation.
-        let certificates =
-            |what, text| Ok(pem::encode_certificates(&pem::decode_all(what, pem::CERTIFICATE, text)?));
+        let certificates = |what, text| {
+            Ok::<_, Error>(pem::encode_certificates(&pem::decode_all(what, pem::CERTIFICATE, text)?))
+        };
         let mut config = ClientTlsConfig::new()
             .domain_name(name)
             .timeout(handshake_timeout)

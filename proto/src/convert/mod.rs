@@ -17,7 +17,6 @@ mod first_use;
 mod issuer_hold;
 mod lineage;
 pub mod policies;
-mod publishing;
 mod records;
 #[cfg(test)]
 mod records_tests;

@@ -187,7 +187,7 @@ enumeration!(state, State, "state");
 enumeration!(revocation_reason, RevocationReason, "revocation reason");
 enumeration!(node_kind, NodeKind, "node kind");
 
-/// Parses a role, which is a [`v1::Role`] or a [`v1::AdditionalRole`].
+/// Parses a [`v1::Role`].
 ///
 /// # Errors
 /// Fails if the number has no domain value.
@@ -218,8 +218,8 @@ mod tests {
         for value in [NodeKind::Replica, NodeKind::Broker] {
             assert_eq!(node_kind("kind", v1::NodeKind::from(value).into()), Ok(value));
         }
-        let released = [v1::Role::Administrator, v1::Role::Operator, v1::Role::Auditor].map(i32::from);
-        let numbers = released.into_iter().chain([v1::AdditionalRole::Messenger.into()]);
+        let numbers = [v1::Role::Administrator, v1::Role::Operator, v1::Role::Auditor, v1::Role::Messenger]
+            .map(i32::from);
         assert_eq!(Vec::from_iter(numbers.map(|number| role("role", number))), Role::ALL.map(Ok));
         for number in [0, 6, -1, 260] {
             let error = state("device.state", number).expect_err("an unknown state");

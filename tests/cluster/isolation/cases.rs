@@ -57,7 +57,7 @@ async fn administrators_and_tokens_stop_working_with_their_tenant() -> Result<()
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_explanation_does_not_reveal_the_first_use_rule_of_another_tenant() -> Result<()> {
-    const EXPLAIN: &str = "Recoveries.ExplainFirstUse";
+    const EXPLAIN: &str = "Certificates.ExplainFirstUse";
     let fixture = IsolationFixture::start().await?;
     let lab = &fixture.lab;
     let chain = &fixture.rival.credentials.first_use;

@@ -2,7 +2,7 @@
 
 use anyhow::{Context, Result};
 
-use super::ExpectedOutcome::{Harmless, OwnOnly, Refused};
+use super::ExpectedOutcome::{Harmless, OwnOnly};
 use super::fixture::{ACME, IsolationFixture, RequestTarget, WEBHOOK_URL, administrator, browser, peer_url};
 use super::transport::routes_in;
 use super::{ExpectedOutcome, IsolationCase, check_coverage, check_isolation};
@@ -97,7 +97,6 @@ fn devices(&RequestTarget { tenant, of, fresh, spare }: &RequestTarget<'_>) -> V
         case("GET /password/{tenant}/{name}", OwnOnly, of_pump("password"), ""),
         case("POST /password/{tenant}/{name}", OwnOnly, of_pump("password"), "username=another"),
         case("POST /dismiss/{tenant}/{name}", OwnOnly, of_pump("dismiss"), "kind=flapping&extent=now"),
-        case("POST /accept-tokens", Refused, of_tenant("accept-tokens"), ""),
         case("GET /register", Harmless, of_tenant("register"), ""),
         case("GET /register/{tenant}/{name}", OwnOnly, of_pump("register"), ""),
         case("POST /register/{tenant}/{name}", OwnOnly, of_pump("register"), &certificate),

@@ -253,8 +253,8 @@ impl IsolationFixture {
     /// Checks that no message has reached `rival`: messages arrive in order, so a message that is published
     /// now must be the first to arrive.
     pub(super) async fn expect_no_message_for_rival(&mut self) -> Result<()> {
-        let last = message!(PublishRequest, tenant: RIVAL, topic: "commands", payload: "last");
-        call::<()>(&self.lab, "Topics.Publish", last).await?;
+        let last = message!(PublishMessageRequest, tenant: RIVAL, topic: "commands", payload: "last");
+        call::<()>(&self.lab, "Publishing.Publish", last).await?;
         let first = self.rival.online.next_message().await?;
         ensure!(first.payload == "last", "{first:?}");
         Ok(())
@@ -419,9 +419,8 @@ async fn leave_messages(
     .await?;
     let topic = format!("state/{mark}");
     let payload = mark.to_owned();
-    let retained =
-        message!(PublishRequest, tenant: tenant, topic: topic, payload: payload, qos: 1_u32, retain: true);
-    call(lab, "Topics.Publish", retained).await
+    let retained = message!(PublishMessageRequest, tenant: tenant, topic: topic, payload: payload, qos: 1_u32, retain: true);
+    call(lab, "Publishing.Publish", retained).await
 }
 
 /// Broker nodes report first use in the background, which would otherwise change the state during a test.

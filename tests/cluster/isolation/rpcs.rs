@@ -61,14 +61,9 @@ const INTERNAL: &[&str] = &[
     "Messages.Retained",
     "Messages.Serve",
     "Messages.Statistics",
-    "Node.FirstUse",
     "Node.IssueServerCertificate",
     "Node.Join",
     "Node.Leave",
-    "Node.LookUp",
-    "Node.LookUpDetails",
-    "Node.LookUpPassword",
-    "Node.LookUpUser",
     "Node.ReportExit",
     "Node.Watch",
     "Recovery.Report",
@@ -80,7 +75,6 @@ const INTERNAL: &[&str] = &[
     "Peer.Fence",
     "Peer.Liaise",
     "Peer.Progress",
-    "Peer.Publish",
     "Peer.RecoverMessages",
     "Peer.Sessions",
     "Peer.Tap",
@@ -176,7 +170,6 @@ fn renewals(&RequestTarget { tenant, .. }: &RequestTarget<'_>) -> Vec<RpcCase> {
 fn jwts(&RequestTarget { tenant, .. }: &RequestTarget<'_>) -> Vec<RpcCase> {
     vec![
         rpc("Jwts.List", OwnOnly, message!(ListJwtIssuersRequest, tenant: tenant)),
-        rpc("JwtIssuers.List", OwnOnly, message!(ListJwtIssuersRequest, tenant: tenant)),
         rpc("Jwts.ListRevoked", OwnOnly, message!(ListRevokedJwtsRequest, tenant: tenant, name: "sso")),
         rpc("Jwts.Refresh", Harmless, message!(RefreshJwtIssuerRequest, tenant: tenant, name: "sso")),
         rpc("Jwts.Check", OwnOnly, message!(CheckJwtRequest, tenant: tenant, jwt: "e30.e30.")),
@@ -192,11 +185,6 @@ fn jwt_changes(&RequestTarget { tenant, .. }: &RequestTarget<'_>, dry: bool) -> 
     let suspend =
         message!(TransitionJwtIssuerRequest, tenant: tenant, name: name, transition: Suspend, dry_run: dry);
     vec![
-        rpc(
-            "JwtIssuers.Set",
-            OwnOnly,
-            message!(SetJwtIssuerRequest, issuer: configure.clone(), audience_claim: "azp".to_owned()),
-        ),
         rpc("Jwts.Configure", OwnOnly, configure),
         rpc("Jwts.Revoke", OwnOnly, revoke),
         rpc("Jwts.RemoveKey", OwnOnly, remove),
@@ -223,18 +211,11 @@ fn webhooks(&RequestTarget { tenant, .. }: &RequestTarget<'_>) -> Vec<RpcCase> {
     let name = "hook";
     let url = super::fixture::WEBHOOK_URL;
     let create = message!(CreateWebhookRequest, tenant: tenant, name: "new", filter: "unused", url: url);
-    let authorized = v1::CreateAuthorizedWebhookRequest {
-        webhook: Some(v1::CreateWebhookRequest { name: "authorized".to_owned(), ..create.clone() }),
-        authorization: Some("Bearer a".to_owned()),
-    };
-    let update = v1::UpdateAuthorizedWebhookRequest {
-        webhook: Some(message!(UpdateWebhookRequest, tenant: tenant, name: name, batch_size: 8_u32)),
-        authorization: Some("Bearer b".to_owned()),
-    };
+    let authorization = Some("Bearer a".to_owned());
+    let authorized =
+        v1::CreateWebhookRequest { name: "authorized".to_owned(), authorization, ..create.clone() };
     vec![
-        rpc("AuthorizedWebhooks.Create", OwnOnly, authorized),
-        rpc("AuthorizedWebhooks.Update", OwnOnly, update),
-        rpc("AuthorizedWebhooks.List", OwnOnly, message!(ListWebhooksRequest, tenant: tenant)),
+        rpc("Webhooks.Create", OwnOnly, authorized),
         rpc("Webhooks.Create", OwnOnly, create),
         rpc(
             "Webhooks.Update",
@@ -254,17 +235,14 @@ fn webhooks(&RequestTarget { tenant, .. }: &RequestTarget<'_>) -> Vec<RpcCase> {
 }
 
 fn forwarding(&RequestTarget { tenant, .. }: &RequestTarget<'_>) -> Vec<RpcCase> {
-    let with_rate = |bridge| v1::BridgeWithOptions {
-        bridge: Some(bridge),
-        options: Some(message!(BridgeOptions, rate: 5_u32)),
-    };
+    let with_rate =
+        |bridge| v1::ConfigureBridgeRequest { options: Some(message!(BridgeOptions, rate: 5_u32)), ..bridge };
     let create = super::fixture::new_bridge(tenant, "paced", "unused");
     let update = message!(ConfigureBridgeRequest, tenant: tenant, name: "link");
     let all = message!(SetAsideSelection, tenant: tenant, webhook: "hook", all: true);
     vec![
-        rpc("Forwarding.CreateBridge", OwnOnly, with_rate(create)),
-        rpc("Forwarding.UpdateBridge", OwnOnly, with_rate(update)),
-        rpc("Forwarding.Show", OwnOnly, message!(DescribeForwardingRequest, tenant: tenant)),
+        rpc("Bridges.Create", OwnOnly, with_rate(create)),
+        rpc("Bridges.Update", OwnOnly, with_rate(update)),
         rpc("SetAside.List", OwnOnly, message!(ListSetAsideRequest, tenant: tenant, bridge: "link")),
         rpc("SetAside.Resend", OwnOnly, all.clone()),
         rpc("SetAside.Discard", OwnOnly, all),
@@ -325,10 +303,8 @@ fn cluster() -> Vec<RpcCase> {
         rpc("Archiving.Wait", Harmless, ()),
         rpc("Keys.Show", Refused, ()),
         rpc("Keys.Rotate", Refused, ()),
-        rpc("ExternalKeys.CreateAuthority", Refused, ()),
-        rpc("ExternalKeys.RequestAuthority", Refused, ()),
+        rpc("Upgrades.Check", Harmless, message!(CheckUpgradeRequest, feature: "format-8")),
         rpc("Restores.Open", Refused, ()),
-        rpc("Recoveries.OpenWithoutLoss", Refused, ()),
         rpc("Upgrades.Finalize", Refused, ()),
         rpc("Backups.Take", Refused, ()),
         rpc("Segments.Take", Refused, ()),
@@ -349,7 +325,11 @@ fn cluster() -> Vec<RpcCase> {
             Refused,
             message!(RehearseSettingRequest, key: "anonymous", value: "refuse"),
         ),
-        rpc("Forwarding.Rehearse", Refused, message!(RehearseAllowListRequest, value: "none")),
+        rpc(
+            "Settings.Rehearse",
+            Refused,
+            message!(RehearseSettingRequest, key: "outbound_allow", value: "none"),
+        ),
         rpc("Tenants.Create", Refused, message!(CreateTenantRequest, name: "third")),
         rpc("Tenants.List", OwnOnly, ()),
     ]
@@ -372,12 +352,8 @@ fn administrators(&RequestTarget { tenant, of, fresh, .. }: &RequestTarget<'_>) 
             message!(CreateAccessRequest, tenant: tenant, name: "r-ci", role: role),
         ),
         rpc("Administrators.List", OwnOnly, ()),
-        rpc("Expiry.ReissueAdministrator", OwnOnly, message!(ReissueAdministratorRequest, name: fresh)),
-        rpc(
-            "Expiry.ReissueAdministrator",
-            Refused,
-            message!(ReissueAdministratorRequest, name: &of.api_token),
-        ),
+        rpc("Administrators.Reissue", OwnOnly, message!(ReissueAdministratorRequest, name: fresh)),
+        rpc("Administrators.Reissue", Refused, message!(ReissueAdministratorRequest, name: &of.api_token)),
         rpc("Administrators.Remove", OwnOnly, message!(RemoveAdministratorRequest, name: &of.api_token)),
         rpc("Administrators.Remove", OwnOnly, message!(RemoveAdministratorRequest, name: "ci")),
         rpc("Administrators.Remove", OwnOnly, message!(RemoveAdministratorRequest, name: fresh)),
@@ -409,7 +385,6 @@ fn certificates(&RequestTarget { tenant, of, fresh, spare }: &RequestTarget<'_>,
     let leaf = spare.leaf_pem.clone();
     let first_use = v1::FirstUse::default();
     let sign = message!(SignCertificateRequest, tenant: tenant, device: fresh, authority: "factory", csr: csr.to_vec());
-    let list = message!(ListCertificatesRequest, tenant: tenant);
     let by_id = || selector(Selector::CertificateId(of.registered.id.clone()));
     vec![
         rpc("Authorities.Create", OwnOnly, message!(CreateAuthorityRequest, tenant: tenant, name: fresh)),
@@ -424,7 +399,7 @@ fn certificates(&RequestTarget { tenant, of, fresh, spare }: &RequestTarget<'_>,
             message!(SetFirstUseRequest, tenant: tenant, name: "plant", first_use: first_use),
         ),
         // `cases` covers this call while the other tenant has a rule.
-        rpc("Recoveries.ExplainFirstUse", OwnOnly, of.credentials.first_use.clone()),
+        rpc("Certificates.ExplainFirstUse", OwnOnly, of.credentials.first_use.clone()),
         rpc("Restores.ConfirmIssuers", OwnOnly, message!(AuthorityName, tenant: tenant, name: "plant")),
         rpc("Authorities.List", OwnOnly, message!(ListAuthoritiesRequest, tenant: tenant)),
         rpc("Authorities.Root", OwnOnly, message!(AuthorityName, tenant: tenant, name: "factory")),
@@ -448,7 +423,11 @@ fn certificates(&RequestTarget { tenant, of, fresh, spare }: &RequestTarget<'_>,
             message!(RegisterCertificateRequest, tenant: tenant, device: fresh, certificate: leaf),
         ),
         rpc("Certificates.List", OwnOnly, message!(ListCertificatesRequest, tenant: tenant)),
-        rpc("Expiry.List", OwnOnly, message!(ListExpiringRequest, list: list, within_ms: u64::MAX)),
+        rpc(
+            "Certificates.List",
+            OwnOnly,
+            message!(ListCertificatesRequest, tenant: tenant, expires_within_ms: u64::MAX),
+        ),
         rpc("Certificates.Show", OwnOnly, by_id()),
         rpc("Certificates.Show", OwnOnly, selector(of.pump.selector())),
         rpc("Certificates.Show", OwnOnly, selector(serial())),
@@ -464,8 +443,7 @@ fn logins(&RequestTarget { tenant, of, fresh, spare }: &RequestTarget<'_>) -> Ve
     vec![
         rpc("Passwords.Set", OwnOnly, password(fresh)),
         rpc("Passwords.Set", Refused, password(&of.credentials.token_text)),
-        rpc("PasswordUpdates.Salt", OwnOnly, message!(PasswordName, tenant: tenant, username: "user")),
-        rpc("PasswordUpdates.Set", OwnOnly, message!(PasswordUpdate, password: password(fresh))),
+        rpc("Passwords.Salt", OwnOnly, message!(PasswordName, tenant: tenant, username: "user")),
         rpc("Configuration.Export", OwnOnly, ()),
         rpc("Configuration.Apply", OwnOnly, message!(ApplyConfigurationRequest, declarations: vec![map])),
         rpc("Passwords.List", OwnOnly, message!(ListPasswordsRequest, tenant: tenant)),
@@ -509,21 +487,12 @@ fn messages(&RequestTarget { tenant, .. }: &RequestTarget<'_>) -> Vec<RpcCase> {
     vec![
         rpc("Topics.Follow", OwnOnly, message!(FollowRequest, tenant: tenant, of: everything)),
         rpc(
-            "Topics.Publish",
-            OwnOnly,
-            message!(PublishRequest, tenant: tenant, topic: "commands", payload: "stop"),
-        ),
-        rpc(
             "Publishing.Publish",
             OwnOnly,
             message!(PublishMessageRequest, tenant: tenant, topic: "commands", payload: "stop", wait_ms: 1_u64),
         ),
         rpc("Retained.List", OwnOnly, message!(ListRetainedRequest, tenant: tenant, filter: "#")),
-        rpc(
-            "RetainedByPublisher.List",
-            OwnOnly,
-            message!(ListRetainedByPublisherRequest, tenant: tenant, publisher: UNRECORDED),
-        ),
+        rpc("Retained.List", OwnOnly, message!(ListRetainedRequest, tenant: tenant, publisher: UNRECORDED)),
         delete_by_publisher(tenant, false),
         rpc("Retained.Delete", OwnOnly, message!(DeleteRetainedRequest, tenant: tenant, filter: "#")),
         rpc("Sessions.List", OwnOnly, ()),
@@ -532,7 +501,6 @@ fn messages(&RequestTarget { tenant, .. }: &RequestTarget<'_>) -> Vec<RpcCase> {
         rpc("Sessions.Refused", OwnOnly, ()),
         rpc("Usage.List", OwnOnly, ()),
         rpc("Usage.List", OwnOnly, message!(ListUsageRequest, tenant: tenant)),
-        rpc("SessionPages.List", OwnOnly, ()),
         rpc("Sessions.Show", OwnOnly, message!(ShowSessionsRequest, tenant: tenant, client_id: "offline")),
         rpc(
             "Sessions.Purge",
@@ -551,8 +519,6 @@ fn bulk(&RequestTarget { tenant, of, spare, .. }: &RequestTarget<'_>, dry_run: b
         certificate: spare.leaf_pem.clone().into(),
         ..Default::default()
     };
-    let entries = vec![v1::import_with_states_request::Entry { certificate: Some(leaf.clone()), state: 0 }];
-    let with_states = message!(ImportWithStatesRequest, tenant: tenant, entries: entries, dry_run: dry_run);
     let import = message!(ImportCertificatesRequest, tenant: tenant, entries: vec![leaf], dry_run: dry_run);
     let revoke = |target| {
         let entries = vec![Entry { target: Some(target) }];
@@ -572,7 +538,6 @@ fn bulk(&RequestTarget { tenant, of, spare, .. }: &RequestTarget<'_>, dry_run: b
         change(Action::Suspend(message!(DeviceFilter, names: vec!["pump".to_owned()]))),
         change(Action::Reactivate(message!(DeviceFilter, all: true))),
         rpc("Bulk.Import", OwnOnly, import),
-        rpc("CertificateImports.Import", OwnOnly, with_states),
         revoke(Target::Fingerprint(of.registered.fingerprint.clone())),
         revoke(Target::Serial(Serial { issuer: 0, number: vec![7].into() })),
         revoke(Target::Device("pump".to_owned())),
@@ -605,7 +570,6 @@ fn selected(target: &RequestTarget<'_>) -> Vec<RpcCase> {
         let of = || selector(of.clone());
         [
             rpc("Sessions.List", OwnOnly, message!(ListSessionsRequest, selector: of())),
-            rpc("SessionPages.List", OwnOnly, message!(ListSessionPageRequest, selector: of())),
             rpc("Sessions.Disconnect", OwnOnly, message!(DisconnectSessionsRequest, selector: of())),
             rpc(
                 "Credentials.Transition",
@@ -710,9 +674,8 @@ async fn check(is_bound: bool) -> Result<()> {
 }
 
 fn delete_by_publisher(tenant: &str, dry_run: bool) -> RpcCase {
-    let request =
-        message!(DeleteRetainedByPublisherRequest, tenant: tenant, publisher: UNRECORDED, dry_run: dry_run);
-    rpc("RetainedByPublisher.Delete", OwnOnly, request)
+    let request = message!(DeleteRetainedRequest, tenant: tenant, publisher: UNRECORDED, dry_run: dry_run);
+    rpc("Retained.Delete", OwnOnly, request)
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -731,14 +694,11 @@ async fn no_dry_run_of_an_rpc_changes_anything() -> Result<()> {
     let table = dry_runs(&RequestTarget { tenant: ACME, ..fixture.acme_target() });
     let mut dry = served(Some("dry_run"))?;
     dry.insert("Settings.Rehearse".to_owned());
-    // Its flag is in a nested message.
-    dry.insert("JwtIssuers.Set".to_owned());
     // A healthy cluster rejects these calls. `chaos::replacement` and `chaos::dead_nodes` cover their dry runs.
     dry.remove("Cluster.RecoverMessages");
     dry.remove("Nodes.DeclareDead");
-    // These need a restored cluster. `archive::restore` checks that a dry run opens nothing.
+    // This needs a restored cluster. `archive::restore` checks that a dry run opens nothing.
     dry.remove("Restores.Open");
-    dry.remove("Recoveries.OpenWithoutLoss");
     // These need a web server, so `lifecycle::crls` and `lifecycle::jwts` cover them.
     dry.remove("Jwts.Refresh");
     dry.remove("Crls.Refresh");

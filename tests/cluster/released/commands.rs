@@ -1,14 +1,12 @@
-//! The released `revoqctl` binaries administer a current cluster.
+//! The commands with which each release writes every kind of its data.
 
 use anyhow::{Result, ensure};
 use rcgen::RevocationReason;
 use revoq_credentials::pem;
 use revoq_mqtt::Version;
 use revoq_tests::external::ExternalAuthority;
-use revoq_tests::released::{FIFTH, FIRST, FOURTH, SECOND, SEVENTH, SIXTH, THIRD, UnpackedRelease};
+use revoq_tests::released::UnpackedRelease;
 use revoq_tests::{LeafCertificate, MqttTestClient, ProcessFleet};
-
-use super::current;
 
 /// The commands that a release introduced.
 pub(super) struct Commands {
@@ -202,71 +200,4 @@ pub(super) async fn expect_admission(fleet: &ProcessFleet) -> Result<()> {
         ensure!(connected.is_ok() == is_accepted, "{device}: {:?}", connected.err());
     }
     Ok(())
-}
-
-async fn administer(commit: &str, commands: &[Commands]) -> Result<()> {
-    let release = UnpackedRelease::find(commit)?;
-    let mut config = current(1);
-    config.settings.push(("sessions", "replicated"));
-    let fleet = ProcessFleet::start(config).await?;
-    fleet.wait_message_log().await?;
-    populate(&release, &fleet, commands).await?;
-    expect_admission(&fleet).await?;
-
-    let run = async |line: &str| release.revoqctl_ok(&fleet, &words(line)).await;
-    let client = fleet.connect(0, &fleet.issue("live").await?, "live").await?;
-    for line in commands.iter().flat_map(|commands| commands.lists).chain(&["session list", "cluster nodes"])
-    {
-        let list: serde_json::Value = serde_json::from_str(&run(&format!("{line} --output json")).await?)?;
-        ensure!(list["items"][0].is_object(), "{line}: {list}");
-    }
-    run("device suspend live --wait").await?;
-    client.ended().await?;
-    for line in [
-        "device reactivate live",
-        "device show live",
-        "device delete live --yes",
-        "cluster status",
-        "audit verify",
-    ] {
-        run(line).await?;
-    }
-    Ok(())
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn revoqctl_of_the_first_release_administers_a_current_cluster() -> Result<()> {
-    administer(FIRST, &[SINCE_FIRST]).await
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn revoqctl_of_the_second_release_administers_a_current_cluster() -> Result<()> {
-    administer(SECOND, &[SINCE_FIRST, SINCE_SECOND]).await
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn revoqctl_of_the_third_release_administers_a_current_cluster() -> Result<()> {
-    administer(THIRD, &[SINCE_FIRST, SINCE_SECOND, SINCE_THIRD]).await
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn revoqctl_of_the_fourth_release_administers_a_current_cluster() -> Result<()> {
-    administer(FOURTH, &[SINCE_FIRST, SINCE_SECOND, SINCE_THIRD, SINCE_FOURTH]).await
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn revoqctl_of_the_fifth_release_administers_a_current_cluster() -> Result<()> {
-    administer(FIFTH, &[SINCE_FIRST, SINCE_SECOND, SINCE_THIRD, SINCE_FOURTH, SINCE_FIFTH]).await
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn revoqctl_of_the_sixth_release_administers_a_current_cluster() -> Result<()> {
-    administer(SIXTH, &[SINCE_FIRST, SINCE_SECOND, SINCE_THIRD, SINCE_FOURTH, SINCE_FIFTH, SINCE_SIXTH]).await
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn revoqctl_of_the_seventh_release_administers_a_current_cluster() -> Result<()> {
-    let commands =
-        [SINCE_FIRST, SINCE_SECOND, SINCE_THIRD, SINCE_FOURTH, SINCE_FIFTH, SINCE_SIXTH, SINCE_SEVENTH];
-    administer(SEVENTH, &commands).await
 }

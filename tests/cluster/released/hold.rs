@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use anyhow::{Result, ensure};
 use revoq_credentials::Feature;
-use revoq_tests::released::{BEFORE_LATEST_FEATURE, FOURTH, UnpackedRelease};
+use revoq_tests::released::{BEFORE_LATEST_FEATURE, UnpackedRelease};
 use revoq_tests::{FleetConfig, LeafCertificate, NodeProcess, ProcessFleet, packets, until};
 use tokio::time::sleep;
 
@@ -132,7 +132,7 @@ async fn lose_certificate(fleet: &ProcessFleet) -> Result<LeafCertificate> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_replay_keeps_the_hold_and_denials_reach_lost_certificates() -> Result<()> {
-    let release = UnpackedRelease::find(FOURTH)?;
+    let release = UnpackedRelease::find(BEFORE_LATEST_FEATURE)?;
     let fleet = &back_up_on_hold(&release).await?;
     succeed(fleet, FINALIZE).await?;
     let lost = lose_certificate(fleet).await?;

@@ -1,4 +1,4 @@
-//! The stored data, commands and REST calls of earlier releases work with the current servers.
+//! The stored data of every release, and the nodes and REST calls of the previous one, work with the current servers.
 //!
 //! The released binaries write their data during each test. A stored copy would contain private keys, fixed
 //! ports, and certificates and tokens that expire.

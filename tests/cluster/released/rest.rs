@@ -1,10 +1,10 @@
-//! Released REST routes respond as they did: with the same status and at least the same fields.
+//! The previous release's REST routes respond as they did: with the same status and at least the same fields.
 
 use anyhow::{Context, Result, ensure};
 use revoq_tests::ProcessFleet;
 use revoq_tests::external::ExternalAuthority;
 use revoq_tests::process::{OutputFollower, run_with};
-use revoq_tests::released::{FIFTH, FOURTH, SECOND, SEVENTH, SIXTH, THIRD, UnpackedRelease};
+use revoq_tests::released::{PREVIOUS, UnpackedRelease};
 use serde_json::Value;
 
 use super::commands::words;
@@ -13,18 +13,9 @@ use crate::rest_client::RestClient;
 
 /// One call per line: the method, the route below `/api/v1` with its query, and the body.
 ///
-/// `{id}` is the first item of the latest list, and `{pem}` is a new self-signed certificate.
+/// `{id}` is the first item of the latest list, and `{pem}` is a new self-signed certificate. `{peer}` is the address of
+/// a server that never responds, and `{latest}` is the revision in the previous response.
 const CALLS: &str = include_str!("calls.txt");
-/// Calls of routes that the third release added. They follow [`CALLS`].
-const THIRD_CALLS: &str = include_str!("third_calls.txt");
-/// The same for the fourth release. `{peer}` is the address of a server that never responds.
-const FOURTH_CALLS: &str = include_str!("fourth_calls.txt");
-/// The same for the fifth release.
-const FIFTH_CALLS: &str = include_str!("fifth_calls.txt");
-/// The same for the sixth release.
-const SIXTH_CALLS: &str = include_str!("sixth_calls.txt");
-/// The same for the seventh release. `{latest}` is the revision in the previous response.
-const SEVENTH_CALLS: &str = include_str!("seventh_calls.txt");
 const PARAMETERS: [(&str, &str); 4] =
     [("{name}", "example"), ("{username}", "example"), ("{key}", "stale_grace"), ("{revision}", "1")];
 
@@ -90,47 +81,10 @@ fn has_fields(now: &Value, then: &Value) -> bool {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn every_route_of_the_second_release_responds_as_it_did() -> Result<()> {
-    for (method, path) in compare(SECOND, CALLS).await? {
-        let route = [&*method.to_uppercase(), path.trim_start_matches("/api/v1")];
-        let is_called = CALLS.lines().any(|line| line.split([' ', '?']).take(2).eq(route));
-        ensure!(is_called, "add {method} {path} to calls.txt");
-    }
-    Ok(())
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn routes_of_the_third_release_respond_as_they_did() -> Result<()> {
-    compare(THIRD, &[CALLS, THIRD_CALLS].concat()).await.map(drop)
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn routes_of_the_fourth_release_respond_as_they_did() -> Result<()> {
-    compare(FOURTH, &[CALLS, THIRD_CALLS, FOURTH_CALLS].concat()).await.map(drop)
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn routes_of_the_fifth_release_respond_as_they_did() -> Result<()> {
-    compare(FIFTH, &[CALLS, THIRD_CALLS, FOURTH_CALLS, FIFTH_CALLS].concat()).await.map(drop)
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn routes_of_the_sixth_release_respond_as_they_did() -> Result<()> {
-    compare(SIXTH, &[CALLS, THIRD_CALLS, FOURTH_CALLS, FIFTH_CALLS, SIXTH_CALLS].concat()).await.map(drop)
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn routes_of_the_seventh_release_respond_as_they_did() -> Result<()> {
-    let calls = [CALLS, THIRD_CALLS, FOURTH_CALLS, FIFTH_CALLS, SIXTH_CALLS, SEVENTH_CALLS];
-    compare(SEVENTH, &calls.concat()).await.map(drop)
-}
-
-/// Makes the calls to a release and to the current binaries. Returns the method and path of the release's
-/// routes, all of which must still be described.
-async fn compare(commit: &str, calls: &str) -> Result<Vec<(String, String)>> {
+async fn the_routes_of_the_previous_release_respond_as_they_did() -> Result<()> {
     let peer = std::net::TcpListener::bind("127.0.0.1:0")?;
-    let calls = calls.replace("{peer}", &peer.local_addr()?.to_string());
-    let release = UnpackedRelease::find(commit)?;
+    let calls = CALLS.replace("{peer}", &peer.local_addr()?.to_string());
+    let release = UnpackedRelease::find(PREVIOUS)?;
     let mut config = current(1);
     config.settings.extend([("sessions", "replicated"), ("message_access", "allow")]);
     config.replica_environment.push(("REVOQ_CONTROL_WEB_LISTEN", "127.0.0.1:0"));
@@ -142,11 +96,9 @@ async fn compare(commit: &str, calls: &str) -> Result<Vec<(String, String)>> {
 
     let then = old.call("GET /openapi.json").await?.1;
     let now = new.call("GET /openapi.json").await?.1;
-    let mut routes = Vec::new();
     for (path, methods) in then["paths"].as_object().context("the release describes no paths")? {
         for method in methods.as_object().context("a path has no methods")?.keys() {
             ensure!(now["paths"][path][method].is_object(), "{method} {path} is no longer described");
-            routes.push((method.clone(), path.clone()));
         }
     }
     for line in calls.lines() {
@@ -159,5 +111,5 @@ async fn compare(commit: &str, calls: &str) -> Result<Vec<(String, String)>> {
             "{line}: expected {status_then} {then:#}\ngot {status} {now:#}"
         );
     }
-    Ok(routes)
+    Ok(())
 }

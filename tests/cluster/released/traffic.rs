@@ -7,6 +7,8 @@ use std::time::Duration;
 use anyhow::{Result, ensure};
 use async_recursion::async_recursion as boxed;
 use futures_util::future::try_join_all;
+use revoq_credentials::pem;
+use revoq_proto::v1;
 use revoq_tests::external::ExternalAuthority;
 use revoq_tests::process::binary;
 use revoq_tests::released::{ADDS_FEATURE, PREVIOUS, UnpackedRelease};
@@ -17,9 +19,10 @@ use tokio::time::sleep;
 use super::commands::words;
 use super::hold::{expect_final, expect_postponed};
 use super::{FINALIZE, HOLD, TIMEOUT, current, start_released};
-use crate::revoqctl::succeed;
+use crate::revoqctl::{fails, run, succeed};
 
 const SUBSCRIBERS: [(&str, &str); 2] = [("archive", "readings"), ("worker", "$share/workers/readings")];
+const IMPORT: &str = "certificate import revoked.csv";
 const PUBLISH_INTERVAL: Duration = Duration::from_millis(50);
 const GROUPS: [&str; 2] = ["credentials", "messages"];
 /// Allows for several attempts, because a busy machine can cause an election at any time.
@@ -158,6 +161,7 @@ impl MixedCluster {
         for (n, variables) in [vec![], vec![], vec![HOLD]].iter().enumerate() {
             self.fleet.replica_process(n).terminate(TIMEOUT).await?;
             self.start_replica(n, binary("revoq-control")?, variables).await?;
+            self.expect_import_refused().await?;
         }
         self.restart_broker(1, binary("revoq-broker")?).await?;
         if ADDS_FEATURE {
@@ -204,6 +208,29 @@ impl MixedCluster {
     async fn expect_registered(&self, leaves: &[LeafCertificate]) -> Result<()> {
         ensure!(self.resume(&leaves[1], "valve").await?.is_session_present(), "a session is lost");
         ensure!(self.fleet.connect_leaf(0, &leaves[0], "").await?.is_none(), "a revocation is lost");
+        Ok(())
+    }
+
+    /// Writes a list with one revoked certificate.
+    fn list_revoked(&self, device: &str) -> Result<LeafCertificate> {
+        let leaf = ExternalAuthority::root(device)?.leaf(device, 1)?;
+        let list =
+            format!("certificate,status\n\"{}\",revoked\n", pem::encode(pem::CERTIFICATE, &leaf.chain[0]));
+        std::fs::write(self.fleet.directory().join("revoked.csv"), list)?;
+        Ok(leaf)
+    }
+
+    /// A replica of the previous release would ignore the state, and import the certificate as valid.
+    async fn expect_import_refused(&self) -> Result<()> {
+        self.list_revoked("refused")?;
+        let refused = run(&self.fleet, IMPORT).await?;
+        ensure!(refused.code != 0 && refused.err.contains("upgrade"), "{refused:?}");
+        fails(&self.fleet, "device show refused", "no device").await
+    }
+
+    async fn expect_imported_as_revoked(&self, device: &str, leaf: &LeafCertificate) -> Result<()> {
+        let listed = succeed(&self.fleet, "certificate list --state revoked").await?.out;
+        ensure!(listed.contains(device) && self.fleet.connect_leaf(0, leaf, "").await?.is_none(), "{listed}");
         Ok(())
     }
 
@@ -280,7 +307,12 @@ async fn an_upgrade_is_rolled_back_repeated_and_finalized_without_loss() -> Resu
     let fleet = &cluster.fleet;
     std::fs::write(fleet.directory().join("jwt.secret"), [b's'; 64])?;
     let steps = async {
+        cluster.expect_import_refused().await?;
+        let early = cluster.list_revoked("early")?;
+        cluster.release.revoqctl_ok(fleet, &words(IMPORT)).await?;
         cluster.upgrade_with_hold().await?;
+        let request = v1::CheckUpgradeRequest { feature: "format-8".to_owned(), needs_final: false };
+        v1::upgrades_client::UpgradesClient::new(fleet.channel(0)?).check(request).await?;
         // The first use of an older feature does not prevent the rollback.
         succeed(fleet, "jwt trust sso --issuer sso --audience mqtt --secret-file jwt.secret").await?;
         let leaves = cluster.register_and_revoke().await?;
@@ -289,6 +321,10 @@ async fn an_upgrade_is_rolled_back_repeated_and_finalized_without_loss() -> Resu
         cluster.upgrade_with_hold().await?;
         succeed(fleet, FINALIZE).await?;
         expect_final(fleet).await?;
+        let late = cluster.list_revoked("late")?;
+        succeed(fleet, IMPORT).await?;
+        cluster.expect_imported_as_revoked("early", &early).await?;
+        cluster.expect_imported_as_revoked("late", &late).await?;
         cluster.expect_registered(&leaves).await?;
         cluster.expect_traffic().await
     };

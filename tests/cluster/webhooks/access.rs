@@ -87,8 +87,8 @@ async fn input_roles_and_tenants_are_checked() -> Result<()> {
     let tenant = "acme".into();
     let topic = "data/a".into();
     let payload = "of-acme".into();
-    let message = v1::PublishRequest { tenant, topic, payload, qos: 1, ..Default::default() };
-    v1::topics_client::TopicsClient::new(lab.channel(0)?).publish(message).await?;
+    let message = v1::PublishMessageRequest { tenant, topic, payload, qos: 1, ..Default::default() };
+    v1::publishing_client::PublishingClient::new(lab.channel(0)?).publish(message).await?;
     receiver.expect(&["of-default", "of-acme"]).await?;
     lab.cluster.shutdown().await;
     Ok(())

@@ -2,7 +2,6 @@
 
 use anyhow::{Context, Result, ensure};
 use revoq_proto::v1;
-use revoq_proto::v1::jwt_issuers_client::JwtIssuersClient;
 use revoq_tests::process::run_with;
 use revoq_tests::{ClusterAccess, DeviceWithCertificate, ProcessFleet, TestClusterHost, until};
 use serde_json::{Value, json};
@@ -118,25 +117,20 @@ async fn headers_are_set_over_rest_never_returned_and_deleted_with_their_tenant(
 async fn a_key_rotation_reseals_more_headers_than_fit_in_one_command() -> Result<()> {
     let (lab, receiver, _publisher) = start().await?;
     let authorization = Some(require_header(&lab, &"x".repeat(8_000))?);
-    let mut issuers = JwtIssuersClient::new(lab.channel(0)?);
+    let mut issuers = v1::jwts_client::JwtsClient::new(lab.channel(0)?);
     for tenant in ["a", "b", "c", "d", "e"] {
         lab.create_open_tenant(tenant).await?;
         for number in 0..16 {
-            let issuer = Some(v1::ConfigureJwtIssuerRequest {
+            let issuer = v1::ConfigureJwtIssuerRequest {
                 tenant: tenant.to_owned(),
                 name: format!("sso-{number}"),
                 issuer: Some(number.to_string()),
                 audiences: vec!["mqtt".to_owned()],
                 jwks_url: Some(receiver.url.clone()),
+                authorization: authorization.clone(),
                 ..Default::default()
-            });
-            issuers
-                .set(v1::SetJwtIssuerRequest {
-                    issuer,
-                    authorization: authorization.clone(),
-                    ..Default::default()
-                })
-                .await?;
+            };
+            issuers.configure(issuer).await?;
         }
     }
     // The second rotation fails unless the first can finish.

@@ -7,7 +7,6 @@ use anyhow::Result;
 use clap::Args;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use revoq_proto::v1;
-use revoq_proto::v1::external_keys_client::ExternalKeysClient;
 use serde::Serialize;
 use tonic::transport::Channel;
 
@@ -48,13 +47,13 @@ async fn measure(arguments: &IssueArguments) -> Result<Figures> {
     create_authority(&cluster.channel, "sealed").await?;
     measure_authority(&cluster.channel, "sealed", arguments.certificates, &mut figures).await?;
     if let Some(key) = arguments.key.clone() {
-        let request = v1::CreateAuthorityWithKeyRequest {
+        let request = v1::CreateAuthorityRequest {
             tenant: TENANT.into(),
             name: "external".into(),
-            key,
+            key: Some(key),
             ..Default::default()
         };
-        ExternalKeysClient::new(cluster.channel.clone()).create_authority(request).await?;
+        v1::authorities_client::AuthoritiesClient::new(cluster.channel.clone()).create(request).await?;
         measure_authority(&cluster.channel, "external", arguments.certificates, &mut figures).await?;
     }
     cluster.stop().await?;

@@ -69,8 +69,10 @@ pub(super) async fn measure(arguments: &ArchiveArguments, archive: &BenchArchive
 
     let started = Instant::now();
     let channel = restore(&mut cluster, &archive.location).await?;
-    let opened =
-        RestoresClient::new(channel).open(v1::OpenClusterRequest { dry_run: false }).await?.into_inner();
+    let opened = RestoresClient::new(channel)
+        .open(v1::OpenClusterRequest { dry_run: false, ..Default::default() })
+        .await?
+        .into_inner();
     add_usage(&mut figures, "restore", started, &cluster)?;
     cluster.kill().await?;
     ensure!(opened.revision >= revision, "revision {revision} was archived, but the restore gave {opened:?}");

@@ -158,6 +158,7 @@ async fn set_passwords(channel: &Channel, usernames: &[String]) -> Result<()> {
             device: username.clone(),
             verifier: Some((&verifier).into()),
             client_id: String::new(),
+            ..Default::default()
         };
         PasswordsClient::new(channel.clone()).set(request).await
     };

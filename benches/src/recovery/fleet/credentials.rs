@@ -36,7 +36,13 @@ impl FleetTenant {
     pub(super) async fn provision(&self, arguments: &FleetArguments) -> Result<Vec<Credential>> {
         let tenant = self.name.clone();
         let name = AUTHORITY.to_owned();
-        let request = v1::CreateAuthorityRequest { common_name: tenant.clone(), tenant, name, ttl_ms: 0 };
+        let request = v1::CreateAuthorityRequest {
+            common_name: tenant.clone(),
+            tenant,
+            name,
+            ttl_ms: 0,
+            ..Default::default()
+        };
         self.control.create_authority(request).await?;
         let all = arguments.devices + arguments.revoked;
         let revoked = arguments.devices..all;
@@ -113,6 +119,7 @@ impl FleetTenant {
                 device: device_name(number),
                 verifier: Some((&verifier).into()),
                 client_id: String::new(),
+                ..Default::default()
             })
         });
         concurrently("  passwords set", CALLS_IN_FLIGHT, calls).await?;

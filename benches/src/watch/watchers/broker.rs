@@ -224,7 +224,7 @@ impl SimulatedBroker {
             }
             Some(Inbound::Grant(grant)) => self.grant(stream, grant),
             // The benchmark makes none of these requests.
-            Some(Inbound::Sessions(_) | Inbound::Tap(_) | Inbound::Publish(_)) | None => {}
+            Some(Inbound::Sessions(_) | Inbound::Tap(_)) | None => {}
         }
         Ok(())
     }

@@ -138,6 +138,10 @@ pub struct Listener {
     /// The treatment of passwords, tokens and JWTs: `optional` (the default), `required` even with a
     /// certificate, or `ignored`.
     pub login: LoginMode,
+    /// TLS and secure WebSocket only: replaces [`Config::tls_record_size_max`]. The inner `None` lifts that limit.
+    pub tls_record_size_max: Option<Option<usize>>,
+    /// TLS only: whether each MQTT packet is sent in a record of its own.
+    pub tls_record_per_packet: bool,
 }
 
 impl Listener {
@@ -158,11 +162,22 @@ impl Listener {
             tenant: None,
             require_certificate: false,
             login: LoginMode::Optional,
+            tls_record_size_max: None,
+            tls_record_per_packet: false,
         }
+    }
+
+    pub(super) fn has_records(&self) -> bool {
+        matches!(self.kind, ListenerKind::Tls | ListenerKind::SecureWebSocket)
     }
 }
 
 impl Config {
+    /// Returns the limit on the size of a listener's TLS records.
+    pub(crate) fn record_size_max(&self, listener: &Listener) -> Option<usize> {
+        listener.tls_record_size_max.unwrap_or(self.tls_record_size_max).filter(|_| listener.has_records())
+    }
+
     /// Returns the listeners of the `*_listen` keys, each in the configured order, followed by
     /// [`Config::listeners`].
     #[must_use]

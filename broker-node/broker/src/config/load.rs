@@ -9,45 +9,34 @@ use revoq_credentials::NodeName;
 use revoq_process::config;
 
 use super::keys::LOADER;
-use super::{Config, ExtendedConfig, Limits, memory, tables};
+use super::{Config, Limits, memory, tables};
 use crate::error::Error;
 
 /// The parsed command line of `revoq-broker`.
 #[derive(Clone, Debug)]
-#[non_exhaustive]
 pub struct CommandLine {
-    /// The part of `extended` that [`Config`] can hold.
+    /// The configuration from all sources.
     pub config: Config,
-    /// The configuration from all sources, for [`Broker::start_extended`](crate::Broker::start_extended).
-    pub extended: ExtendedConfig,
     /// Whether to [check](crate::Broker::check) the configuration instead of starting.
     pub check: bool,
 }
 
 impl CommandLine {
-    /// Like [`Config::from_command_line`], but also accepts `--check`.
+    /// Loads the configuration from the command line, the environment and the configuration file.
     ///
     /// # Errors
-    /// As for [`Config::from_command_line`].
-    pub fn load(arguments: impl IntoIterator<Item = OsString>) -> Result<CommandLine, Error> {
+    /// [`Error::Config`] and related variants, which name the source, key and value. `--help` is returned as
+    /// [`Error::CommandLine`].
+    pub fn load(arguments: impl IntoIterator<Item: Into<OsString> + Clone>) -> Result<CommandLine, Error> {
         let check = Arg::new("check").long("check").action(ArgAction::SetTrue).display_order(0).help(
             "Check the configuration and the files that it names, and exit. Binds no port and contacts no replica",
         );
         let matches = command().arg(check).try_get_matches_from(arguments)?;
-        let extended = from_matches(&matches)?;
-        Ok(CommandLine { config: extended.base.clone(), extended, check: matches.get_flag("check") })
+        Ok(CommandLine { config: from_matches(&matches)?, check: matches.get_flag("check") })
     }
 }
 
-pub(super) fn load<I, T>(arguments: I) -> Result<Config, Error>
-where
-    I: IntoIterator<Item = T>,
-    T: Into<OsString> + Clone,
-{
-    from_matches(&command().try_get_matches_from(arguments)?)?.into_base()
-}
-
-fn from_matches(matches: &ArgMatches) -> Result<ExtendedConfig, Error> {
+fn from_matches(matches: &ArgMatches) -> Result<Config, Error> {
     let mut config = apply_sources(matches, Limits::default())?;
     LOADER.warn_of_unknown_variables();
     if config.limits_by_memory
@@ -66,14 +55,14 @@ fn from_matches(matches: &ArgMatches) -> Result<ExtendedConfig, Error> {
 }
 
 /// Applies the file, environment and flags on top of the default configuration with the given `limits`.
-fn apply_sources(matches: &ArgMatches, limits: Limits) -> Result<ExtendedConfig, Error> {
-    let mut config = ExtendedConfig::from(Config { limits, ..Config::default() });
+fn apply_sources(matches: &ArgMatches, limits: Limits) -> Result<Config, Error> {
+    let mut config = Config { limits, ..Config::default() };
     if let Some(path) = matches.get_one::<PathBuf>("config") {
         read_file(&mut config, path)?;
     }
     let is_flag = |key: &str| matches.value_source(key) == Some(ValueSource::CommandLine);
     let flag = |key: &str| matches.get_one::<String>(key).filter(|_| is_flag(key));
-    LOADER.apply_overrides(&mut config.base, flag, |name| std::env::var_os(name))?;
+    LOADER.apply_overrides(&mut config, flag, |name| std::env::var_os(name))?;
     Ok(config)
 }
 
@@ -101,20 +90,14 @@ fn command() -> Command {
         .args(keys)
 }
 
-pub(super) fn read_file(config: &mut ExtendedConfig, path: &Path) -> Result<(), Error> {
+pub(super) fn read_file(config: &mut Config, path: &Path) -> Result<(), Error> {
     let table = config::read(path)?;
     if let Some(listeners) = table.get(tables::NAME) {
-        let tables = tables::read(listeners, &path.display().to_string())?;
-        let indexed = || tables.iter().enumerate();
-        config.listener_record_sizes =
-            indexed().filter_map(|(index, one)| Some((index, one.size?))).collect();
-        config.listeners_with_record_per_packet =
-            indexed().filter_map(|(index, one)| one.is_per_packet.then_some(index)).collect();
-        config.listeners = tables.into_iter().map(|one| one.listener).collect();
+        config.listeners = tables::read(listeners, &path.display().to_string())?;
         // Listener tables replace the default TLS listener.
         config.tls_listen.clear();
     }
-    Ok(LOADER.apply_file(&mut config.base, path, &table)?)
+    Ok(LOADER.apply_file(config, path, &table)?)
 }
 
 fn check_identity(config: &Config) -> Result<(), Error> {

@@ -1,6 +1,5 @@
 //! The node's startup configuration. All other settings come from the control plane.
 
-mod extended;
 mod keys;
 mod limits;
 mod listeners;
@@ -22,7 +21,6 @@ use revoq_proto::secret::Secret;
 use revoq_routing::SharedSubscriptionStrategy;
 
 use crate::error::Error;
-pub use extended::ExtendedConfig;
 pub use listeners::{Listener, ListenerKind, LoginMode};
 pub use load::CommandLine;
 pub(crate) use memory::{QUIC_WEIGHT, connection_weight_max};
@@ -278,29 +276,12 @@ impl Default for Config {
 }
 
 impl Config {
-    /// Loads the configuration from the command line of `revoq-broker`, the environment and the configuration
-    /// file, in that order of precedence.
-    ///
-    /// # Errors
-    /// [`Error::Config`] and related variants, which name the source, key and value. `--help` is returned as
-    /// [`Error::CommandLine`].
-    pub fn from_command_line<I, T>(arguments: I) -> Result<Config, Error>
-    where
-        I: IntoIterator<Item = T>,
-        T: Into<std::ffi::OsString> + Clone,
-    {
-        load::load(arguments)
-    }
-
     /// Applies the settings in a file, which may be incomplete. [`Config::check`] reports missing settings.
     ///
     /// # Errors
     /// [`Error::Config`] and related variants, which name the file, key and value.
     pub fn read(&mut self, file: &Path) -> Result<(), Error> {
-        let mut extended = ExtendedConfig::from(self.clone());
-        extended.read(file)?;
-        *self = extended.into_base()?;
-        Ok(())
+        load::read_file(self, file)
     }
 
     /// Returns the names of all keys, as spelled in a file.

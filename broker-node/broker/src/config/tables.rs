@@ -13,17 +13,8 @@ pub(super) const NAME: &str = "listener";
 const KEYS: &str = "kind, listen, path, origins, proxy_protocol, multi_stream, topic_token, topic_token_required, \
     request_certificate, trusted_proxies, tenant, require_certificate, login, tls_record_size_max, tls_record_per_packet";
 
-/// A listener, with the keys that [`Listener`] cannot hold.
-pub(super) struct ListenerTable {
-    pub(super) listener: Listener,
-    /// `None` if the table has no `tls_record_size_max`.
-    #[expect(clippy::option_option, reason = "the value `off` overrides the node's limit")]
-    pub(super) size: Option<Option<usize>>,
-    pub(super) is_per_packet: bool,
-}
-
 /// Parses the value of the `listener` key.
-pub(super) fn read(value: &Value, origin: &str) -> Result<Vec<ListenerTable>, Error> {
+pub(super) fn read(value: &Value, origin: &str) -> Result<Vec<Listener>, Error> {
     let tables =
         value.as_array().map(|tables| tables.iter().map(Value::as_table).collect::<Option<Vec<_>>>());
     let Some(Some(tables)) = tables else {
@@ -37,14 +28,12 @@ pub(super) fn read(value: &Value, origin: &str) -> Result<Vec<ListenerTable>, Er
 }
 
 /// Parses one table, and returns a listener for each of its addresses.
-fn read_table(table: &toml::Table, origin: &str, number: usize) -> Result<Vec<ListenerTable>, Error> {
+fn read_table(table: &toml::Table, origin: &str, number: usize) -> Result<Vec<Listener>, Error> {
     let error = |key: &str, value: &str, problem| {
         Error::value(origin, &format!("[[listener]] number {number}: {key}"), value, problem)
     };
     let mut listener = Listener::new(ListenerKind::Tcp, SocketAddr::from(([0; 4], 0)));
     let mut addresses: Vec<SocketAddr> = Vec::new();
-    let mut size = None;
-    let mut is_per_packet = false;
     for (key, value) in table {
         let text = plain_text(value).map_err(|problem| error(key, value.type_str(), problem))?;
         let read = match key.as_str() {
@@ -61,8 +50,8 @@ fn read_table(table: &toml::Table, origin: &str, number: usize) -> Result<Vec<Li
             "tenant" => parse(&text).map(|read| listener.tenant = Some(read)),
             "require_certificate" => boolean(&text).map(|read| listener.require_certificate = read),
             "login" => parse(&text).map(|read| listener.login = read),
-            "tls_record_size_max" => record_size(&text).map(|read| size = Some(read)),
-            "tls_record_per_packet" => boolean(&text).map(|read| is_per_packet = read),
+            "tls_record_size_max" => record_size(&text).map(|read| listener.tls_record_size_max = Some(read)),
+            "tls_record_per_packet" => boolean(&text).map(|read| listener.tls_record_per_packet = read),
             _ => Err(format!("unknown key; valid keys are {KEYS}")),
         };
         read.map_err(|problem| error(key, &text, problem))?;
@@ -77,17 +66,15 @@ fn read_table(table: &toml::Table, origin: &str, number: usize) -> Result<Vec<Li
     if let Some((key, value, problem)) = conflict(&listener) {
         return Err(error(key, value, problem));
     }
-    if size.is_some() && !matches!(listener.kind, ListenerKind::Tls | ListenerKind::SecureWebSocket) {
+    if listener.tls_record_size_max.is_some() && !listener.has_records() {
         let problem = format!("only kinds tls and wss support this, not {}", listener.kind.name());
         return Err(error("tls_record_size_max", "", problem));
     }
-    if is_per_packet && listener.kind != ListenerKind::Tls {
+    if listener.tls_record_per_packet && listener.kind != ListenerKind::Tls {
         let problem = format!("only kind tls supports this, not {}", listener.kind.name());
         return Err(error("tls_record_per_packet", "true", problem));
     }
-    let table =
-        |address| ListenerTable { listener: Listener { address, ..listener.clone() }, size, is_per_packet };
-    Ok(addresses.into_iter().map(table).collect())
+    Ok(addresses.into_iter().map(|address| Listener { address, ..listener.clone() }).collect())
 }
 
 /// Returns a key that does not fit the listener's other keys, with its value and the problem.

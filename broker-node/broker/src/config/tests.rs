@@ -3,7 +3,7 @@ use std::io::Write as _;
 use super::*;
 
 fn load(arguments: &[&str]) -> Result<Config, Error> {
-    Config::from_command_line([&["revoq-broker"], arguments].concat())
+    Ok(CommandLine::load([&["revoq-broker"], arguments].concat())?.config)
 }
 
 fn token() -> String {
@@ -195,12 +195,18 @@ fn a_listener_can_have_its_own_record_size() {
         table("quic", ""),
     ];
     let text = format!("tls_listen = '127.0.0.1:0'\ntls_record_size_max = 4096\n{}", tables.concat());
-    let mut config = ExtendedConfig::default();
+    let mut config = Config::default();
     config.read(file(&text).path()).expect("a valid config");
-    assert_eq!(config.record_sizes(), [Some(4096), Some(1024), None, Some(4096), None]);
-    assert_eq!(config.records_per_packet(), [false, false, false, true, false]);
+    let listeners = config.all_listeners();
+    assert_eq!(
+        Vec::from_iter(listeners.iter().map(|listener| config.record_size_max(listener))),
+        [Some(4096), Some(1024), None, Some(4096), None]
+    );
+    assert_eq!(
+        Vec::from_iter(listeners.iter().map(|listener| listener.tls_record_per_packet)),
+        [false, false, false, true, false]
+    );
     for (text, problem) in [
-        (text, "must use `ExtendedConfig`"),
         (table("quic", "tls_record_size_max = 1024"), "only kinds tls and wss"),
         (table("wss", "tls_record_per_packet = true"), "only kind tls"),
         (table("tls", "tls_record_size_max = 100"), "512 to 16384"),

@@ -7,7 +7,7 @@ use revoq_credentials::limits::JWT_BYTES_MAX;
 use revoq_credentials::login::jwt::{InvalidJwt, UnverifiedJwt, VerifiedJwt};
 use revoq_credentials::{AnonymousClientPolicy, Principal, QualifiedDevice, TenantName};
 use revoq_mqtt::ReasonCode;
-use revoq_proto::current::jwt_login_response::Missing;
+use revoq_proto::v1::jwt_login_response::Missing;
 use revoq_session::ConnectRequest;
 
 use super::MqttServer;

@@ -19,8 +19,8 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use prometheus_client::metrics::counter::Counter;
 use revoq_credentials::{DeviceName, TenantName};
-use revoq_proto::current as v1;
 use revoq_proto::diagnostics::ClientKey;
+use revoq_proto::v1;
 
 use crate::config::TopicToken;
 pub(crate) use closed::ClosedConnection;

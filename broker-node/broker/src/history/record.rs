@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 
 use prost::Message as _;
 use revoq_proto::cause::Cause;
-use revoq_proto::current as v1;
+use revoq_proto::v1;
 
 use super::Explanation;
 use super::closed::ClosedConnections;

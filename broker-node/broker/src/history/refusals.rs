@@ -10,8 +10,8 @@ use parking_lot::Mutex;
 use revoq_credentials::{Fingerprint, Millis, QualifiedDevice, TenantName};
 use revoq_mqtt::ClientId;
 use revoq_proto::cause::CauseCode;
-use revoq_proto::current as v1;
 use revoq_proto::diagnostics::ClientKey;
+use revoq_proto::v1;
 
 use super::{ClientEvent, ClientHistory, ClientIdentity, EventKind, Explanation};
 

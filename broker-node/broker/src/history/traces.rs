@@ -6,8 +6,8 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use bytes::Bytes;
 use parking_lot::Mutex;
 use revoq_credentials::policy::AddressRange;
-use revoq_proto::current as v1;
 use revoq_proto::diagnostics::ClientKey;
+use revoq_proto::v1;
 
 use super::ClientIdentity;
 use super::record::clip;

@@ -145,19 +145,12 @@ async fn join(
         }
         _ => Ok(()),
     };
-    let mut response = send_join(&channel, &request).await?;
+    let response = send_join(&channel, &request).await?;
     // Write the proof before the node exists, so that no crash can leave a node without a proof.
     deposit(&response)?;
-    if !response.offer.is_empty() {
-        request.prepare = false;
-        request.offer = response.offer;
-        let offered = response.certificates;
-        response = send_join(&channel, &request).await?;
-        // A replica of an earlier release ignores the offer and issues another certificate.
-        if response.certificates != offered {
-            deposit(&response)?;
-        }
-    }
+    request.prepare = false;
+    request.offer = response.offer;
+    let response = send_join(&channel, &request).await?;
     if response.cluster_authority[..] != token.authority_der[..] {
         let problem = "the cluster's CA certificate differs from the one in the token; create a new one with \
                        `revoqctl cluster join`";

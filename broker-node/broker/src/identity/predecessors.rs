@@ -78,10 +78,6 @@ async fn handle(
             Err(status) if status.code() == Code::InvalidArgument => {
                 tracing::warn!(%file, reason = status.message(), "discarding a damaged exit proof");
             }
-            Err(status) if status.code() == Code::Unimplemented => {
-                channel.failed(channel.current().0);
-                return Err(io::Error::other("the replica does not accept exit proofs; upgrade it"));
-            }
             Err(status) => return Err(io::Error::other(status.message())),
         },
     }

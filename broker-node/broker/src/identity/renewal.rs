@@ -36,7 +36,7 @@ impl IdentityRenewal {
             let call = |channel| async {
                 NodeRenewalClient::new(channel).issuers(v1::ClusterIssuersRequest {}).await
             };
-            // The watch stream reports an unreachable control plane, and earlier releases lack the service.
+            // The watch stream reports an unreachable control plane.
             let Ok(issuers) = self.channel.call(PERSISTENCE, call).await else { continue };
             let issuers = issuers.into_inner();
             // A lagging replica must not bring back a retired authority.

@@ -163,7 +163,7 @@ impl LogClient {
             let next = v1::ResumeRequest { messages, ..request.clone() };
             let page = Box::pin(self.read_session_page(next)).await?;
             if page.messages.is_empty() {
-                return Err(Status::unavailable("the replica runs an earlier release without paged reads"));
+                return Err(Status::unavailable("the replica returned an empty page"));
             }
             for stored in page.messages {
                 let Some((_, slot)) = omitted.pop_front() else { break };
@@ -195,7 +195,6 @@ impl LogClient {
         let mut leader = client(ReceiveProgress::default().channel(self.leader.current().1));
         match timeout(STATISTICS_TIMEOUT, leader.statistics(request)).await {
             Ok(Ok(reply)) => reply.into_inner().tenants,
-            // A replica of an earlier release does not have this call.
             Ok(Err(_)) | Err(_) => Vec::new(),
         }
     }

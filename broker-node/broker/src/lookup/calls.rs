@@ -1,21 +1,15 @@
-//! Sends lookups to the control plane in batches, or singly to replicas of release 0.3.0 and earlier.
+//! Sends lookups to the control plane in batches.
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::future::join_all;
-use parking_lot::Mutex;
 use prometheus_client::metrics::counter::Counter;
 use revoq_overload::{Request, Share, Step};
 use revoq_proto::client::{ControlChannel, Persistence};
-use revoq_proto::current::credential_query::Query;
-use revoq_proto::current::jwt_login_client::JwtLoginClient;
-use revoq_proto::current::jwt_login_response::Missing;
-use revoq_proto::current::lookup_result::Found;
-use revoq_proto::current::lookups_client::LookupsClient;
-use revoq_proto::current::node_client::NodeClient;
-use revoq_proto::{GRPC_PAGE_MAX, current as v1};
-use tokio::time::{Instant, timeout};
+use revoq_proto::v1::lookup_result::Found;
+use revoq_proto::v1::lookups_client::LookupsClient;
+use revoq_proto::{GRPC_PAGE_MAX, v1};
+use tokio::time::timeout;
 use tonic::transport::Channel;
 use tonic::{Code, Response, Status, async_trait};
 
@@ -28,8 +22,6 @@ const CALL_BYTES_MAX: usize = 256 * 1024;
 /// A lookup may wait for the previous call, and then for its own.
 const RESULT_TIMEOUT: Duration = Duration::from_secs(10);
 pub(super) const CALL_TIMEOUT: Duration = Duration::from_secs(5);
-/// How long to send lookups singly before trying a batch again.
-const UNBATCHED_PERIOD: Duration = Duration::from_secs(10);
 
 type BatchResponse = Result<Response<v1::LookupResults>, Status>;
 
@@ -41,8 +33,6 @@ pub(super) trait LookupRequest: prost::Message + Clone + 'static {
     const CALLS_MAX: usize;
 
     async fn send_batch(client: LookupsClient<Channel>, batch: Vec<Self>) -> BatchResponse;
-
-    async fn send_alone(self, channel: Channel) -> Result<Found, Status>;
 }
 
 /// The lookups of one kind. Kinds do not share calls or permits, so reads never wait for commits.
@@ -68,10 +58,8 @@ impl<Q: LookupRequest> LookupQueue<Q> {
     ) -> LookupQueue<Q> {
         let limits =
             BatchLimits { calls: Q::CALLS_MAX, requests: LOOKUPS_PER_CALL_MAX, bytes: CALL_BYTES_MAX };
-        let unbatched_until = Arc::new(Mutex::new(Instant::now()));
-        let batcher = Batcher::new(limits, Some(shedder.clone()), move |batch: Vec<Q>| {
-            send(channel.clone(), unbatched_until.clone(), batch)
-        });
+        let batcher =
+            Batcher::new(limits, Some(shedder.clone()), move |batch: Vec<Q>| send(channel.clone(), batch));
         LookupQueue { batcher, shedder, refused }
     }
 
@@ -113,23 +101,14 @@ impl<Q: LookupRequest> LookupQueue<Q> {
     }
 }
 
-async fn send<Q: LookupRequest>(
-    channel: ControlChannel,
-    unbatched_until: Arc<Mutex<Instant>>,
-    batch: Vec<Q>,
-) -> Vec<Result<Found, CallFailure>> {
-    if *unbatched_until.lock() <= Instant::now() {
-        let called = call(&channel, |replica| {
-            Q::send_batch(LookupsClient::new(replica).max_decoding_message_size(GRPC_PAGE_MAX), batch.clone())
-        });
-        match called.await {
-            Ok(response) => return unpack(&channel, response.into_inner()),
-            Err(Code::Unimplemented) => *unbatched_until.lock() = Instant::now() + UNBATCHED_PERIOD,
-            Err(code) => return vec![Err(CallFailure::Final(code)); batch.len()],
-        }
+async fn send<Q: LookupRequest>(channel: ControlChannel, batch: Vec<Q>) -> Vec<Result<Found, CallFailure>> {
+    let called = call(&channel, |replica| {
+        Q::send_batch(LookupsClient::new(replica).max_decoding_message_size(GRPC_PAGE_MAX), batch.clone())
+    });
+    match called.await {
+        Ok(response) => unpack(&channel, response.into_inner()),
+        Err(code) => vec![Err(CallFailure::Final(code)); batch.len()],
     }
-    let results = join_all(batch.into_iter().map(|request| call_alone(channel.clone(), request))).await;
-    results.into_iter().map(|result| result.map_err(CallFailure::Final)).collect()
 }
 
 fn unpack(channel: &ControlChannel, response: v1::LookupResults) -> Vec<Result<Found, CallFailure>> {
@@ -147,10 +126,6 @@ fn unpack(channel: &ControlChannel, response: v1::LookupResults) -> Vec<Result<F
         })
     };
     response.results.into_iter().map(unpack).collect()
-}
-
-pub(super) async fn call_alone<Q: LookupRequest>(channel: ControlChannel, request: Q) -> Result<Found, Code> {
-    call(&channel, |replica| request.clone().send_alone(replica)).await
 }
 
 /// Makes an idempotent call, with failover.
@@ -173,18 +148,6 @@ impl LookupRequest for v1::CredentialQuery {
     async fn send_batch(mut client: LookupsClient<Channel>, queries: Vec<Self>) -> BatchResponse {
         client.find(v1::FindCredentialsRequest { queries }).await
     }
-
-    async fn send_alone(self, channel: Channel) -> Result<Found, Status> {
-        let mut client = NodeClient::new(channel);
-        Ok(match self.query.ok_or_else(|| Status::invalid_argument("the query is empty"))? {
-            Query::Certificate(request) => {
-                Found::Certificate(v1::recode(client.look_up(request).await?.get_ref()))
-            }
-            Query::Password(request) => Found::Password(client.look_up_password(request).await?.into_inner()),
-            Query::User(request) => Found::User(client.look_up_user(request).await?.into_inner()),
-            Query::Details(request) => Found::Details(client.look_up_details(request).await?.into_inner()),
-        })
-    }
 }
 
 #[async_trait]
@@ -196,10 +159,6 @@ impl LookupRequest for v1::FirstUseRequest {
     async fn send_batch(mut client: LookupsClient<Channel>, chains: Vec<Self>) -> BatchResponse {
         client.register(v1::FirstUsesRequest { chains }).await
     }
-
-    async fn send_alone(self, channel: Channel) -> Result<Found, Status> {
-        Ok(Found::Certificate(v1::recode(NodeClient::new(channel).first_use(self).await?.get_ref())))
-    }
 }
 
 #[async_trait]
@@ -209,17 +168,5 @@ impl LookupRequest for v1::JwtLoginRequest {
 
     async fn send_batch(mut client: LookupsClient<Channel>, logins: Vec<Self>) -> BatchResponse {
         client.verify_jwts(v1::JwtLoginsRequest { logins }).await
-    }
-
-    async fn send_alone(self, channel: Channel) -> Result<Found, Status> {
-        Ok(Found::Jwt(match JwtLoginClient::new(channel).verify(self).await {
-            // A replica of release 0.2.0 or earlier, so no tenant can have an issuer.
-            Err(status) if status.code() == Code::Unimplemented => v1::JwtLoginResponse {
-                refusal: "the control plane does not support JWTs".to_owned(),
-                missing: Missing::Issuer.into(),
-                ..Default::default()
-            },
-            verified => verified?.into_inner(),
-        }))
     }
 }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use revoq_credentials::{Fingerprint, LabelChange, Labels, Principal};
 use revoq_overload::Share;
 use revoq_proto::convert::labels;
-use revoq_proto::current as v1;
+use revoq_proto::v1;
 
 use super::label_changes::LabelRevision;
 use super::{CACHE_TTL_MS, CredentialLookupClient, Found, LookupError, Query};

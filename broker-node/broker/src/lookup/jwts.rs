@@ -8,12 +8,12 @@ use revoq_credentials::login::jwt::{JwtBasis, VerifiedJwt};
 use revoq_credentials::{DeviceName, Fingerprint, Millis, TenantName, View};
 use revoq_overload::Share;
 use revoq_proto::cause::CauseCode;
-use revoq_proto::current as v1;
-use revoq_proto::current::jwt_login_response::Missing;
-use revoq_proto::released_text;
+use revoq_proto::v1;
+use revoq_proto::v1::jwt_login_client::JwtLoginClient;
+use revoq_proto::v1::jwt_login_response::Missing;
 use tokio::time::timeout;
 
-use super::calls::{CALL_TIMEOUT, call_alone};
+use super::calls::{CALL_TIMEOUT, call};
 use super::{CACHE_TTL_MS, CredentialLookupClient, Found, LookupError};
 use crate::history::Explanation;
 
@@ -114,11 +114,16 @@ impl CredentialLookupClient {
         };
         let channel = self.channel.clone();
         // The call has its own task, so that a client that leaves resets no stream.
-        let call = tokio::spawn(async move {
+        let verifying = tokio::spawn(async move {
             let _permit = permit;
-            call_alone(channel, v1::JwtLoginRequest { refreshes_keys: true, ..request }).await
+            let request = &v1::JwtLoginRequest { refreshes_keys: true, ..request };
+            call(
+                &channel,
+                |replica| async move { JwtLoginClient::new(replica).verify(request.clone()).await },
+            )
+            .await
         });
-        Ok(call.await.ok().and_then(Result::ok))
+        Ok(verifying.await.ok().and_then(Result::ok).map(|response| Found::Jwt(response.into_inner())))
     }
 }
 
@@ -128,7 +133,7 @@ fn decode(tenant: &TenantName, found: Found) -> Option<JwtLookupResult> {
     let missing = response.missing();
     let device = response.device.parse().ok();
     let Some(accepted) = response.accepted else {
-        let cause = response.typed_cause.unwrap_or_else(|| released_text::refusal(&response.refusal));
+        let cause = response.typed_cause?;
         return Some(JwtLookupResult::Rejected {
             why: Explanation::new(cause, response.refusal),
             device,

@@ -20,11 +20,10 @@ use revoq_credentials::{
 };
 use revoq_overload::Share;
 use revoq_proto::client::ControlChannel;
-use revoq_proto::current as v1;
-use revoq_proto::current::credential_query::Query;
-use revoq_proto::current::lookup_result::Found;
-use revoq_proto::current::lookups_client::LookupsClient;
-use revoq_proto::released_text;
+use revoq_proto::v1;
+use revoq_proto::v1::credential_query::Query;
+use revoq_proto::v1::lookup_result::Found;
+use revoq_proto::v1::lookups_client::LookupsClient;
 use tonic::Code;
 
 use crate::cache::SharedCache;
@@ -216,7 +215,7 @@ impl CredentialLookupClient {
         };
         let found = queue.request(request, share, decode).await?;
         if let CertificateLookupResult::Registered(principal) = &found {
-            let until = now.saturating_add(ttl_ms(principal));
+            let until = now.saturating_add(CACHE_TTL_MS);
             self.cache.insert(fingerprint, Share::of(&principal.tenant), found.clone(), until, accepted);
         } else {
             self.rejections.insert_negative(fingerprint, share, found.clone(), now, rejected);
@@ -275,14 +274,6 @@ impl CredentialLookupClient {
         self.users.invalidate_all();
         self.jwts.invalidate_all();
         self.details.invalidate_all();
-    }
-}
-
-fn ttl_ms(principal: &Principal) -> u64 {
-    match &principal.credential {
-        // Retry soon: an upgraded replica returns the full chain.
-        TransportCredential::Certificate { chain: Some(chain), .. } if chain.is_partial => NEGATIVE_TTL_MS,
-        _ => CACHE_TTL_MS,
     }
 }
 
@@ -355,7 +346,7 @@ fn decode(
         }
         let device = response.refused_device;
         let device = device.and_then(|of| qualified_device(&of.tenant, &of.name));
-        let cause = response.typed_cause.unwrap_or_else(|| released_text::first_use(&response.refusal));
+        let cause = response.typed_cause?;
         let why = Box::new(Explanation::with_text(cause, response.refusal));
         return Some(CertificateLookupResult::Rejected { why, device });
     };
@@ -382,7 +373,7 @@ fn decode(
             };
             let not_before = Millis(certificate.not_before_ms);
             let not_after = Millis(certificate.not_after_ms);
-            let chain = Some(Arc::new(chain(&certificate.der, response.path, shared)?));
+            let chain = Some(Arc::new(chain(&certificate.der, &response.path?, shared)?));
             let credential = TransportCredential::Certificate {
                 fingerprint,
                 twin: None,
@@ -404,12 +395,9 @@ fn qualified_device(tenant: &str, name: &str) -> Option<QualifiedDevice> {
 
 fn chain(
     leaf: &[u8],
-    path: Option<v1::look_up_response::Path>,
+    path: &v1::look_up_response::Path,
     shared: &IntermediateCache,
 ) -> Option<CertificateChain> {
-    let Some(path) = path else {
-        return Some(CertificateChain { is_partial: true, ..CertificateChain::of_leaf(leaf) });
-    };
     let intermediate = |der: &[u8]| {
         let fingerprint = Fingerprint::of(der);
         shared.find(&fingerprint).or_else(|| {
@@ -441,7 +429,13 @@ mod tests {
         };
         let certificate = Some(certificate);
         let effective = state.into();
-        v1::LookUpResponse { certificate, effective, revision: 7, ..Default::default() }
+        v1::LookUpResponse {
+            certificate,
+            effective,
+            revision: 7,
+            path: Some(Default::default()),
+            ..Default::default()
+        }
     }
 
     #[test]
@@ -452,7 +446,7 @@ mod tests {
             panic!("an inactive certificate authenticates");
         };
         assert_eq!(principal.tenant.as_ref(), "t");
-        let chain = Some(Arc::new(CertificateChain { is_partial: true, ..CertificateChain::default() }));
+        let chain = Some(Arc::new(CertificateChain::default()));
         let not_before = Millis(0);
         let not_after = Millis(9);
         assert_eq!(
@@ -470,8 +464,13 @@ mod tests {
         let suspended = decode(ONE, response(v1::State::Suspended));
         assert!(matches!(suspended, Some(CertificateLookupResult::Denied(State::Suspended, Some(_)))));
         assert_eq!(decode(ONE, v1::LookUpResponse::default()), Some(CertificateLookupResult::Unknown));
-        let refused = v1::LookUpResponse { refusal: "no; because".into(), ..Default::default() };
-        let why = Box::new(Explanation::new(revoq_proto::cause::CauseCode::Other, "no").detailed("because"));
+        let cause = revoq_proto::cause::Cause::from(&NotTaken::NotRegistered);
+        let refused = v1::LookUpResponse {
+            refusal: "no; because".into(),
+            typed_cause: Some(cause.clone()),
+            ..Default::default()
+        };
+        let why = Box::new(Explanation::with_text(cause, "no; because".into()));
         assert_eq!(decode(ONE, refused), Some(CertificateLookupResult::Rejected { why, device: None }));
         let mut waiting = v1::LookUpResponse { awaits_approval: true, ..response(v1::State::Suspended) };
         assert_eq!(decode(ONE, waiting.clone()), None, "the certificate has no id");

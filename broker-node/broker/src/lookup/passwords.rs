@@ -6,7 +6,7 @@ use aws_lc_rs::digest::{SHA256, digest};
 use revoq_credentials::limits::{ITERATIONS_DEFAULT, SALT_BYTES_DEFAULT};
 use revoq_credentials::{DeviceName, Fingerprint, Password, QualifiedDevice, TenantName, Username, Verifier};
 use revoq_overload::Share;
-use revoq_proto::current as v1;
+use revoq_proto::v1;
 
 use super::{CACHE_TTL_MS, CredentialLookupClient, Found, LookupError, Query};
 

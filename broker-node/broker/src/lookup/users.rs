@@ -6,7 +6,7 @@ use std::sync::atomic::Ordering;
 use revoq_credentials::{DeviceName, Fingerprint, Millis, Password, QualifiedDevice, TenantName, Username};
 use revoq_overload::Share;
 use revoq_proto::convert::values::optional_time;
-use revoq_proto::current as v1;
+use revoq_proto::v1;
 
 use super::passwords::stored_password;
 use super::{CACHE_TTL_MS, CredentialLookupClient, Found, LookupError, Query, StoredPassword};

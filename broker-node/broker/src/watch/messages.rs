@@ -1,8 +1,6 @@
-//! Control plane requests about messages: taps, which copy published messages to the control plane, and
-//! publishing on behalf of administrators.
+//! Taps, which copy published messages to the control plane.
 
 use std::collections::HashMap;
-use std::sync::Arc;
 use std::time::Duration;
 
 use revoq_credentials::TenantName;
@@ -10,12 +8,11 @@ use revoq_proto::v1;
 use tokio::runtime::Handle;
 use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, sleep_until};
-use v1::broker_message::{Message as Outbound, Published, Tapped};
-use v1::control_message::{Publish, Tap};
+use v1::broker_message::{Message as Outbound, Tapped};
+use v1::control_message::Tap;
 use v1::follow_request::Of;
-use v1::relayed_result::Result as Relayed;
 
-use super::{WatchContext, publishing};
+use super::WatchContext;
 use crate::router::taps::{self, PAYLOAD_PREVIEW_BYTES, TapHandle, TappedMessage};
 
 /// A tap is closed if it is not renewed within this time.
@@ -111,26 +108,10 @@ fn to_wire(copied: TappedMessage) -> v1::FollowedMessage {
     }
 }
 
-/// Publishes a message that arrived on the watch stream, as those of release 0.5.0 do, and reports the outcome.
-pub(super) async fn publish(
-    context: Arc<WatchContext>,
-    request: Publish,
-    out: mpsc::Sender<v1::BrokerMessage>,
-) {
-    let (response, problem) =
-        match publishing::publish(&context, request.message.unwrap_or_default().into()).await {
-            Some(Relayed::Response(response)) => (Some(response.into()), String::new()),
-            Some(Relayed::Unavailable(problem) | Relayed::Rejected(problem)) => (None, problem),
-            None => (None, "the message log is not responding".to_owned()),
-        };
-    let published = Published { publish: request.publish, response, problem };
-    // If the stream has closed, the administrator is told that the outcome is unknown.
-    let _ = out.send(v1::BrokerMessage { message: Some(Outbound::Published(published)) }).await;
-}
-
 #[cfg(test)]
 mod tests {
     use std::pin::pin;
+    use std::sync::Arc;
 
     use futures_util::poll;
     use revoq_mqtt::{PublishProperties, QoS};

@@ -13,7 +13,7 @@ use tokio::sync::watch;
 
 use crate::log_client::LogClient;
 
-/// The delay after a failed request doubles from the minimum to the maximum. Replicas of release 0.6.0 reject all.
+/// The delay after a failed request doubles from the minimum to the maximum.
 const RETRY_DELAY_MIN: Duration = Duration::from_millis(100);
 const RETRY_DELAY_MAX: Duration = Duration::from_secs(2);
 

@@ -66,7 +66,7 @@ async fn serve_stream(context: Arc<WatchContext>, replica: Channel) -> Result<()
 }
 
 /// Returns `None` if the outcome is unknown.
-pub(super) async fn publish(context: &WatchContext, request: v1::PublishMessageRequest) -> Option<Relayed> {
+async fn publish(context: &WatchContext, request: v1::PublishMessageRequest) -> Option<Relayed> {
     if let Some(why) = context.access.not_ready_reason() {
         return Some(Relayed::Unavailable(why.to_owned()));
     }

@@ -5,9 +5,6 @@ use std::sync::Arc;
 
 use revoq_credentials::{Fingerprint, Principal, RevokedSerial, SecretKind, TransportCredential, View};
 use revoq_mqtt::{ClientId, Version};
-use revoq_proto::current;
-use revoq_proto::session_cursor::SessionCursor;
-use revoq_proto::session_search::{SessionOrder, SessionSearch};
 use revoq_proto::v1;
 use tokio::sync::mpsc;
 use tokio::task::spawn_blocking;
@@ -32,6 +29,10 @@ pub(super) async fn respond(
     out: mpsc::Sender<v1::BrokerMessage>,
 ) {
     let filter = query.filter.as_ref().and_then(|filter| filter.filter.as_ref());
+    // No client ID has U+0000 [MQTT-1.5.4-2]. Without a reply, the replica reports this node as missing.
+    if matches!(filter, Some(Filter::TenantClient(wanted)) if wanted.client_id.contains('\0')) {
+        return;
+    }
     if let Some(reply) = single_reply(&context, &query, filter).await {
         // The stream may have closed.
         let _ = out.send(v1::BrokerMessage { message: Some(Message::Sessions(reply)) }).await;
@@ -48,13 +49,13 @@ pub(super) async fn respond(
         Action::Count => count_offline(&context, filter),
         _ => OfflineSessionTotals::default(),
     };
-    let count = match query.action() {
+    let mut count = match query.action() {
         Action::Disconnect => found.iter().filter(|entry| disconnect(&context, entry)).count(),
         _ => found.len(),
     };
-    if let Some(cursor) = filter.and_then(SessionCursor::of) {
-        found.retain(|entry| entry.id >= cursor.connection);
-        found.sort_unstable_by_key(|entry| entry.id);
+    if let Some(page) = query.page.clone() {
+        let Some(selected) = select_page(&context, found, page, query.limit as usize).await else { return };
+        (found, count) = selected;
     }
     let listed = match query.action() {
         Action::List => found.len().min(usize::try_from(query.limit).unwrap_or(usize::MAX)),
@@ -71,11 +72,7 @@ pub(super) async fn respond(
             more: !rest.is_empty(),
             away: offline.sessions,
             waiting: offline.messages,
-            listeners: match query.action() {
-                Action::Listeners if query.limit > 0 => token_patterns(&context),
-                Action::Listeners => context.listeners.describe(),
-                _ => Vec::new(),
-            },
+            is_paged: query.page.is_some(),
             ..SessionsReply::default()
         };
         let message = v1::BrokerMessage { message: Some(Message::Sessions(reply)) };
@@ -95,23 +92,23 @@ async fn single_reply(
     let mut reply = SessionsReply { query: query.query, ..SessionsReply::default() };
     let limit = query.limit as usize;
     match (query.action(), filter) {
-        (Action::Refused, _) => reply.refusals = refusals(context, filter, limit),
+        (Action::Listeners, _) => {
+            reply.listeners = context.listeners.describe();
+            reply.token_patterns =
+                context.access.history.token_patterns.load().iter().map(ToString::to_string).collect();
+        }
         (Action::Traffic, Some(Filter::Tenant(tenant))) => {
             reply.traffic = context.router.traffic.samples(Some(tenant));
         }
         (Action::Traffic, _) => reply.traffic = context.router.traffic.samples(None),
         (Action::Inspect, _) => {
-            let found = if let Some(search) = filter.and_then(SessionSearch::of) {
-                let context = context.clone();
-                let (page, count) =
-                    spawn_blocking(move || search_page(&context, &search, limit)).await.ok()?;
-                reply.count = count as u64;
-                page
-            } else {
-                let found = find(context, filter);
-                reply.count = found.len() as u64;
-                found
-            };
+            let page = query.page.clone().unwrap_or_else(|| v1::SessionPageQuery {
+                order: v1::SessionOrder::Queue.into(),
+                ..Default::default()
+            });
+            let (found, count) = select_page(context, find(context, filter), page, limit).await?;
+            reply.count = count as u64;
+            reply.is_paged = true;
             for (entry, activity) in
                 inspection::slowest(&context.access.history, &found, limit.min(SESSIONS_MAX)).await
             {
@@ -123,23 +120,8 @@ async fn single_reply(
     Some(reply)
 }
 
-/// Returns only the `topic_token` patterns that this node masks, from any listener or from the setting.
-fn token_patterns(context: &WatchContext) -> Vec<v1::MqttListener> {
-    let patterns = context.access.history.token_patterns.load();
-    patterns
-        .iter()
-        .map(|pattern| v1::MqttListener { topic_token: pattern.to_string(), ..Default::default() })
-        .collect()
-}
-
-/// Returns the most recently rejected clients, without their typed causes.
-fn refusals(context: &WatchContext, filter: Option<&Filter>, count: usize) -> Vec<v1::Refusal> {
-    let tenant = if let Some(Filter::Tenant(tenant)) = filter { tenant.as_str() } else { "" };
-    latest_refusals(context, tenant, count).iter().map(current::recode).collect()
-}
-
 /// Returns the most recently rejected clients of a tenant, or all if it is empty.
-pub(super) fn latest_refusals(context: &WatchContext, tenant: &str, count: usize) -> Vec<current::Refusal> {
+pub(super) fn latest_refusals(context: &WatchContext, tenant: &str, count: usize) -> Vec<v1::Refusal> {
     let refusals = &context.access.refusals;
     let count = count.min(SESSIONS_MAX);
     let last = if tenant.is_empty() { refusals.last(count) } else { refusals.last_of(tenant, count) };
@@ -183,27 +165,36 @@ fn find(context: &WatchContext, filter: Option<&Filter>) -> Vec<Arc<ConnectionEn
 
 /// Returns the candidates for a page in any order, and the number of matches on all pages. It compares the sessions
 /// as they are described, because the replica merges the nodes' pages by those descriptions.
-fn search_page(
-    context: &WatchContext,
-    search: &SessionSearch,
+async fn select_page(
+    context: &Arc<WatchContext>,
+    entries: Vec<Arc<ConnectionEntry>>,
+    page: v1::SessionPageQuery,
     limit: usize,
-) -> (Vec<Arc<ConnectionEntry>>, usize) {
-    let scope =
-        if search.tenant.is_empty() { Filter::All(true) } else { Filter::Tenant(search.tenant.clone()) };
-    let mut found = Vec::new();
-    for entry in find(context, Some(&scope)) {
-        let session = describe(context, &entry);
-        if search.matches(&session) {
-            found.push((search.order.position(&session), entry));
+) -> Option<(Vec<Arc<ConnectionEntry>>, usize)> {
+    let context = context.clone();
+    let order = page.order();
+    let needs_names =
+        !page.text.is_empty() || !matches!(order, v1::SessionOrder::Connection | v1::SessionOrder::Queue);
+    let select = move || {
+        let mut found = Vec::new();
+        for entry in entries {
+            let session = match needs_names {
+                true => describe(&context, &entry),
+                false => v1::Session { node: context.node.0, connection: entry.id, ..Default::default() },
+            };
+            if page.matches(&session) {
+                found.push((order.position(&session), entry));
+            }
         }
-    }
-    let count = found.len();
-    found.retain(|(position, _)| *position > search.after);
-    if search.order != SessionOrder::Queue && found.len() > limit {
-        found.select_nth_unstable_by(limit, |a, b| a.0.cmp(&b.0));
-        found.truncate(limit);
-    }
-    (found.into_iter().map(|(_, entry)| entry).collect(), count)
+        let count = found.len();
+        found.retain(|(position, _)| position[..] > page.after[..]);
+        if order != v1::SessionOrder::Queue && found.len() > limit {
+            found.select_nth_unstable_by(limit, |a, b| a.0.cmp(&b.0));
+            found.truncate(limit);
+        }
+        (found.into_iter().map(|(_, entry)| entry).collect(), count)
+    };
+    spawn_blocking(select).await.ok()
 }
 
 /// Counts the sessions of offline clients, and their queued messages.
@@ -236,9 +227,6 @@ fn count_offline(context: &WatchContext, filter: Option<&Filter>) -> OfflineSess
 
 fn matches(view: &View, filter: &Filter, principal: &Principal, client_ids: &[&ClientId]) -> bool {
     let is_named = |wanted: &str| client_ids.iter().any(|id| id.as_bytes() == wanted.as_bytes());
-    if let Some(SessionCursor { tenant, .. }) = SessionCursor::of(filter) {
-        return tenant.is_empty() || tenant == principal.tenant.as_str();
-    }
     match filter {
         Filter::All(all) => *all,
         // Only a connected client's own task knows its subscriptions.

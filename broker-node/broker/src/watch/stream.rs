@@ -202,7 +202,7 @@ impl WatchStream<'_> {
         self.last_received = Instant::now();
         self.renewed = tokio::time::Instant::now();
         self.renew_at = tokio::time::Instant::now();
-        let mut reporting = Box::pin(usage::report(&context.access, self.out.clone()));
+        let mut reporting = Box::pin(usage::report(&context.access));
         let removal = loop {
             tokio::select! {
                 biased;
@@ -221,7 +221,7 @@ impl WatchStream<'_> {
                     self.renew_at = self.renewed + self.lease() / RENEWALS;
                 }
                 Ok(()) = self.state.overdue.changed() => self.handle_notice()?,
-                () = &mut reporting => return Err(Status::unavailable("the replica is not accepting messages")),
+                _ = &mut reporting => {}
                 () = self.driver.farewell.cancelled() => {
                     drop(reporting);
                     return self.send_farewell(inbound).await;
@@ -347,10 +347,6 @@ impl WatchStream<'_> {
             }
             Some(Inbound::Tap(request)) => {
                 self.taps.open_or_renew(context, request, &self.out, &self.driver.workers);
-                Ok(())
-            }
-            Some(Inbound::Publish(request)) => {
-                self.driver.workers.spawn(messages::publish(context.clone(), request, self.out.clone()));
                 Ok(())
             }
             // An unknown message from a newer control plane.

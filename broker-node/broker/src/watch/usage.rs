@@ -6,7 +6,6 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use revoq_credentials::UnregisteredCertificate;
 use revoq_proto::v1;
-use tokio::sync::mpsc;
 use tonic::Code;
 use v1::broker_message::{Message, Usage};
 
@@ -17,21 +16,16 @@ use crate::clock;
 const INTERVAL: Duration = Duration::from_secs(1);
 /// The size of a report. A suspension may wait for one to be applied.
 const REPORT_MAX: usize = 256;
-/// The size of a report on the watch stream. Replicas of release 0.3.0 commit this many per second.
+/// The size of a report on the watch stream, which an exiting node sends.
 pub(super) const STREAMED_MAX: usize = 1_000;
 
-/// Sends reports until the watch stream's queue `out` is closed. Cancelling this loses nothing.
-pub(super) async fn report(access: &AccessControl, out: mpsc::Sender<v1::BrokerMessage>) {
+/// Sends reports. Cancelling this loses nothing.
+pub(super) async fn report(access: &AccessControl) -> ! {
     loop {
         access.usage.until_pending().await;
         tokio::time::sleep(INTERVAL).await;
-        if commit_pending(access).await == Err(Code::Unimplemented) {
-            let Ok(slot) = out.reserve().await else { return };
-            if let Some(report) = access.usage.take(STREAMED_MAX) {
-                slot.send(v1::BrokerMessage { message: Some(streamed(report.encode())) });
-                report.confirm();
-            }
-        }
+        // A report that fails stays pending.
+        let _ = commit_pending(access).await;
     }
 }
 

@@ -8,7 +8,6 @@ use revoq_credentials::{DeviceName, pem, x509};
 use revoq_proto::v1;
 use revoq_proto::v1::bridges_client::BridgesClient;
 use revoq_proto::v1::declaration::Object;
-use revoq_proto::v1::forwarding_client::ForwardingClient;
 
 use super::changed;
 use super::logins::password;
@@ -197,15 +196,13 @@ pub async fn run(app: &mut CommandContext<'_>, command: BridgeCommand) -> Result
             (api.change(request, rpc!(BridgesClient::delete)).await?, format!("deleted bridge {name}"), wait)
         }
         BridgeCommand::List => {
-            let request = v1::ListBridgesRequest { tenant: tenant.clone() };
-            let found = api.read(request, rpc!(BridgesClient::list)).await?;
-            let details = queue::details(&api, &tenant).await?;
-            let items: Vec<_> = found.bridges.into_iter().map(|one| Bridge::new(one, &details)).collect();
-            return app.output.list(&List::<Bridge>::new(found.revision, items));
+            api.check_version().await?;
+            let found = api.read(v1::ListBridgesRequest { tenant }, rpc!(BridgesClient::list)).await?;
+            return app.output.list(&List::<Bridge>::new(found.revision, found.bridges));
         }
         BridgeCommand::Show { name } => {
-            let found = api.read(named(&name), rpc!(BridgesClient::show)).await?;
-            return app.output.one(&Bridge::new(found, &queue::details(&api, &tenant).await?));
+            api.check_version().await?;
+            return app.output.one(&Bridge::from(api.read(named(&name), rpc!(BridgesClient::show)).await?));
         }
         BridgeCommand::Queue(command) => return queue::run(app, QueueOwner::Bridge, command).await,
     };
@@ -213,23 +210,21 @@ pub async fn run(app: &mut CommandContext<'_>, command: BridgeCommand) -> Result
     changed::show(app, &api, response.into(), wait, text).await
 }
 
-/// Creates or updates a bridge. Without options, calls the service that replicas of 0.4.0 have too.
+/// Creates or updates a bridge.
 pub(super) async fn configure(
     api: &ControlPlaneClient,
     is_new: bool,
     bridge: v1::ConfigureBridgeRequest,
     options: v1::BridgeOptions,
 ) -> Result<v1::ChangeResponse, Error> {
-    if options == v1::BridgeOptions::default() {
-        return match is_new {
-            true => api.long_change(bridge, rpc!(BridgesClient::create)).await,
-            false => api.long_change(bridge, rpc!(BridgesClient::update)).await,
-        };
+    let options = (options != v1::BridgeOptions::default()).then_some(options);
+    if options.is_some() {
+        api.check_version().await?;
     }
-    let request = v1::BridgeWithOptions { bridge: Some(bridge), options: Some(options) };
+    let request = v1::ConfigureBridgeRequest { options, ..bridge };
     match is_new {
-        true => api.long_change(request, rpc!(ForwardingClient::create_bridge)).await,
-        false => api.long_change(request, rpc!(ForwardingClient::update_bridge)).await,
+        true => api.long_change(request, rpc!(BridgesClient::create)).await,
+        false => api.long_change(request, rpc!(BridgesClient::update)).await,
     }
 }
 
@@ -294,6 +289,7 @@ impl BridgeArgs {
             certificate: self.certificate.as_deref().map(read_certificates).transpose()?,
             key: self.key.as_deref().map(files::read_private_key).transpose()?,
             ca: self.ca.as_deref().map(read_certificates).transpose()?,
+            ..Default::default()
         })
     }
 }

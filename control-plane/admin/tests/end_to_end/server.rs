@@ -172,6 +172,10 @@ impl Credentials for MockServices {
 
 #[tonic::async_trait]
 impl Certificates for MockServices {
+    async fn explain_first_use(&self, _: Request<v1::FirstUseRequest>) -> Reply<v1::ExplainResponse> {
+        Err(Status::unimplemented("not used by these tests"))
+    }
+
     async fn issue(&self, _: Request<v1::IssueCertificateRequest>) -> Reply<v1::IssueCertificateResponse> {
         self.script.issued.clone().map(Response::new)
     }
@@ -241,6 +245,10 @@ impl Authorities for MockServices {
 
 #[tonic::async_trait]
 impl Passwords for MockServices {
+    async fn salt(&self, _: Request<v1::PasswordName>) -> Reply<v1::PasswordSalt> {
+        Err(Status::not_found("no stored salt"))
+    }
+
     async fn set(&self, request: Request<v1::SetPasswordRequest>) -> Reply<v1::SetPasswordResponse> {
         let request = request.into_inner();
         if request.username == self.script.refused {

@@ -5,7 +5,7 @@ use revoq_proto::v1;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-use super::forwarding::{QueueStatus, details_of, queue_status};
+use super::forwarding::{QueueStatus, queue_status};
 use super::{Tabular, Timestamp, fields, from_wire, non_empty};
 
 /// Exchanges messages with another MQTT broker, the peer.
@@ -89,13 +89,10 @@ impl fmt::Display for PossibleLoss {
     }
 }
 
-impl Bridge {
-    /// Converts a response.
-    #[must_use]
-    pub fn new(wire: v1::Bridge, details: &v1::ForwardingDetails) -> Bridge {
-        let details = details_of(&details.bridges, &wire.name);
-        let queue = queue_status!(wire, details);
-        let options = details.options.unwrap_or_default();
+impl From<v1::Bridge> for Bridge {
+    fn from(wire: v1::Bridge) -> Bridge {
+        let queue = queue_status!(wire);
+        let options = wire.options.unwrap_or_default();
         from_wire!(wire => Bridge {
             tenant, name, url, protocol, client_id, has_password, ca_certificates, received, inbound_skipped,
             unretained;
@@ -112,7 +109,7 @@ impl Bridge {
             alpn: options.alpn,
             state_topic: options.state_topic,
             offline_queue: options.offline_queue.unwrap_or_else(|| "all".to_owned()),
-            possible_losses: details.possible_losses.into_iter().map(Into::into).collect(),
+            possible_losses: wire.possible_losses.into_iter().map(Into::into).collect(),
         })
     }
 }

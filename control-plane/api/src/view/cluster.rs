@@ -35,12 +35,12 @@ pub struct ClusterStatusView {
     /// Warnings, each with the command that resolves it.
     pub warnings: Vec<String>,
     pub nodes: Vec<ClusterNodeView>,
-    /// The Raft groups. Replicas before 0.3.0 report none.
+    /// The Raft groups.
     pub groups: Vec<RaftGroup>,
-    /// Whether any one replica can stop now without an outage. Replicas before 0.3.0 do not report it.
+    /// Whether any one replica can stop now without an outage.
     pub safe_to_stop: Option<bool>,
     pub unsafe_to_stop_because: Vec<String>,
-    /// One summary per kind of certificate. Replicas before 0.3.0 report none.
+    /// One summary per kind of certificate.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub expiry: Vec<CertificateExpiry>,
     /// The continuous archive, if there is one.
@@ -163,7 +163,7 @@ impl Tabular for ClusterStatusView {
             "denied credentials" => self.denied,
             "reported by" => format!("node {}", self.node),
         };
-        if !self.features.is_empty() {
+        if !self.features.iter().any(|name| name == revoq_credentials::Feature::LATEST.name()) {
             fields.push(("features in use", self.features.join(", ")));
         }
         let behind = self.nodes.iter().filter(|node| !node.lacks.is_empty());

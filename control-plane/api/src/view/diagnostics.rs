@@ -1,7 +1,7 @@
 //! The diagnosis of one client, and the lists that show which clients need attention.
 use std::collections::BTreeMap;
 
-use revoq_proto::current as v1;
+use revoq_proto::v1;
 use serde::Serialize;
 use utoipa::ToSchema;
 

@@ -3,7 +3,7 @@
 use std::collections::HashMap;
 
 use revoq_proto::cause::{Cause, CauseField};
-use revoq_proto::current as v1;
+use revoq_proto::v1;
 
 /// The most findings that one request returns.
 pub const FINDINGS_MAX: u32 = 1_000;

@@ -42,13 +42,11 @@ pub struct QueueStatus {
     pub next_attempt: Timestamp,
 }
 
-/// Builds a [`QueueStatus`] from a `v1::Bridge` or a `v1::Webhook`, and its `v1::ForwarderDetails`.
+/// Builds a [`QueueStatus`] from a `v1::Bridge` or a `v1::Webhook`.
 macro_rules! queue_status {
-    ($wire:ident, $details:ident) => {
+    ($wire:ident) => {
         from_wire!($wire => QueueStatus {
-            state, backlog, backlog_bytes, delivered, skipped, dropped, rejected;
-            set_aside: $details.set_aside,
-            set_aside_evicted: $details.set_aside_evicted,
+            state, backlog, backlog_bytes, delivered, skipped, dropped, rejected, set_aside, set_aside_evicted;
             reason: non_empty($wire.reason),
             oldest: $wire.oldest_ms.into(),
             last_delivery: $wire.last_delivery_ms.into(),
@@ -67,11 +65,6 @@ impl QueueStatus {
             set_aside_evicted, dropped, rejected, last_delivery, [last_error], last_error_time, failing_since,
             next_attempt)
     }
-}
-
-/// Returns the details of one bridge or webhook. A replica of an earlier release has none.
-pub(super) fn details_of(all: &[v1::ForwarderDetails], name: &str) -> v1::ForwarderDetails {
-    all.iter().find(|details| details.name == name).cloned().unwrap_or_default()
 }
 
 /// Messages that a peer or a receiver has refused.

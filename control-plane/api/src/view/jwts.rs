@@ -1,5 +1,4 @@
 //! JWT issuers, their keys and their revocations.
-use revoq_credentials::login::jwt::JwtVariant;
 use revoq_credentials::{RevocationReason, State};
 use revoq_proto::convert::values;
 use revoq_proto::v1;
@@ -52,27 +51,12 @@ pub struct JwtIssuer {
     pub revision: u64,
 }
 
-impl From<v1::JwtIssuerDescription> for JwtIssuer {
-    fn from(wire: v1::JwtIssuerDescription) -> JwtIssuer {
-        JwtIssuer {
-            audience_claim: wire.audience_claim,
-            device_format: wire.device_format,
-            has_authorization: wire.has_authorization,
-            ..JwtIssuer::from(wire.issuer.unwrap_or_default())
-        }
-    }
-}
-
 impl From<v1::JwtIssuer> for JwtIssuer {
     fn from(wire: v1::JwtIssuer) -> JwtIssuer {
         let key = |key: v1::JwtSigningKey| from_wire!(key => JwtSigningKey { thumbprint, algorithms; id: non_empty(key.id), });
-        let variant = JwtVariant::default();
         from_wire!(wire => JwtIssuer {
             tenant, name, problems, issuer, audiences, algorithms, device_claim, create_devices, removed_keys,
-            revision;
-            audience_claim: variant.audience_claim,
-            device_format: variant.device_format.to_string(),
-            has_authorization: false,
+            revision, audience_claim, device_format, has_authorization;
             state: state(wire.state),
             error: non_empty(wire.error),
             jwks_url: non_empty(wire.jwks_url),

@@ -1,7 +1,7 @@
 //! The key-encryption keys and shared secrets of the replicas.
 use std::collections::BTreeMap;
 
-use revoq_proto::current as v1;
+use revoq_proto::v1;
 use serde::Serialize;
 use utoipa::ToSchema;
 

@@ -146,20 +146,13 @@ impl RetainedList {
     /// Converts a page.
     #[must_use]
     pub fn new(tenant: &str, wire: v1::ListRetainedResponse) -> RetainedList {
-        let v1::ListRetainedResponse { messages, next, time_ms } = wire;
-        let items =
-            messages.into_iter().map(|message| RetainedMessage::new(tenant.to_owned(), message, time_ms));
-        RetainedList { next: non_empty(next), items: items.collect(), unrecorded: None }
-    }
-
-    /// Converts a page of a selection by publisher.
-    #[must_use]
-    pub fn by_publisher(tenant: &str, wire: v1::ListRetainedByPublisherResponse) -> RetainedList {
-        let mut list = RetainedList::new(tenant, wire.page.unwrap_or_default());
-        for (message, publisher) in list.items.iter_mut().zip(wire.publishers) {
-            message.publisher = Some(publisher.into());
-        }
-        RetainedList { unrecorded: Some(wire.unrecorded), ..list }
+        let v1::ListRetainedResponse { messages, next, time_ms, publishers, unrecorded } = wire;
+        let mut publishers = publishers.into_iter().map(Into::into);
+        let item = |message| RetainedMessage {
+            publisher: publishers.next(),
+            ..RetainedMessage::new(tenant.to_owned(), message, time_ms)
+        };
+        RetainedList { next: non_empty(next), items: messages.into_iter().map(item).collect(), unrecorded }
     }
 }
 

@@ -1,5 +1,5 @@
 //! Live sessions.
-use revoq_proto::current as v1;
+use revoq_proto::v1;
 use serde::Serialize;
 use utoipa::ToSchema;
 

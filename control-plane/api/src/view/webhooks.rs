@@ -3,7 +3,7 @@ use revoq_proto::v1;
 use serde::Serialize;
 use utoipa::ToSchema;
 
-use super::forwarding::{QueueStatus, details_of, queue_status};
+use super::forwarding::{QueueStatus, queue_status};
 use super::retained::{base64, first_bytes};
 use super::{Tabular, Timestamp, fields, from_wire, non_empty};
 
@@ -27,14 +27,10 @@ pub struct Webhook {
     pub queue: QueueStatus,
 }
 
-impl Webhook {
-    /// Converts a response. `authorized` names the webhooks that have an `Authorization` header.
-    #[must_use]
-    pub fn new(wire: v1::Webhook, authorized: &[String], details: &v1::ForwardingDetails) -> Webhook {
-        let has_authorization = authorized.contains(&wire.name);
-        let details = details_of(&details.webhooks, &wire.name);
-        let queue = queue_status!(wire, details);
-        from_wire!(wire => Webhook { tenant, name, filter, url, batch_size; has_authorization, queue, })
+impl From<v1::Webhook> for Webhook {
+    fn from(wire: v1::Webhook) -> Webhook {
+        let queue = queue_status!(wire);
+        from_wire!(wire => Webhook { tenant, name, filter, url, batch_size, has_authorization; queue, })
     }
 }
 

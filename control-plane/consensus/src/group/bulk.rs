@@ -77,7 +77,7 @@ impl BulkTurn {
         self.group.config().heartbeat / 4
     }
 
-    /// Asks a replica to respond once it has applied `index`. One of release 0.6.0 responds at once.
+    /// Asks a replica to respond once it has applied `index`.
     fn request_progress(&self, member: Member, index: u64, deadline: Instant) -> JoinHandle<bool> {
         let channels = Arc::clone(&self.group.inner.channels);
         let timeout = self.group.config().response_timeout();

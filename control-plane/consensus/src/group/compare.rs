@@ -143,7 +143,6 @@ async fn fetch_digests(
         let response = channels
             .call(&other.address, other.node, TrafficClass::Log, Kind::Digest, payload, REQUEST_TIMEOUT)
             .await;
-        // Earlier releases do not support this request.
         let response =
             response.inspect_err(|error| tracing::debug!(%error, node = other.node, "no digest to compare"));
         let known = decode::<Option<(u64, Digest)>>(&response.ok()?).ok()??;

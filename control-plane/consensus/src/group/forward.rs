@@ -194,10 +194,6 @@ impl Group {
         tokio::select! {
             biased;
             reply = &mut reply => match reply {
-                // Release 0.6.0 accepts only commands without a term.
-                Err(CallError::Rejected(_)) => {
-                    self.forward(leader.clone(), Kind::Propose, proposal.command.to_vec(), PROPOSE_TIMEOUT).await
-                }
                 Err(error @ CallError::Broken(_)) => match timeout(3 * self.config().election_max, is_lost).await {
                     Ok(true) => Err(Error::NoLeader),
                     Ok(false) | Err(_) => parse_reply(Err(error)),

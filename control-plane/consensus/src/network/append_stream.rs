@@ -3,7 +3,6 @@
 //! A stream stays open between append requests, which saves the headers, tasks and extra packets of a call per
 //! request. One request is in flight at a time, so the entries that are proposed meanwhile share the next one.
 use std::sync::Arc;
-use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use futures_util::FutureExt as _;
@@ -11,13 +10,11 @@ use revoq_proto::v1::raft_call::Kind;
 use revoq_proto::v1::{RaftCall, RaftReply};
 use tokio::sync::mpsc::{UnboundedSender, unbounded_channel};
 use tokio_stream::wrappers::UnboundedReceiverStream;
-use tonic::{Code, Streaming};
+use tonic::Streaming;
 
 use super::channels::{CallError, ReplicaChannels, TrafficClass};
 use crate::config::APPEND_BYTES_MAX;
 
-/// How long a replica without `Raft.Append` is sent single calls, before checking whether it was upgraded.
-const UPGRADE_CHECK_INTERVAL: Duration = Duration::from_secs(10);
 /// A stream's buffers never shrink, so the stream is closed after a request of more than this many bytes.
 const REUSE_BYTES_MAX: usize = 2 * APPEND_BYTES_MAX;
 
@@ -29,8 +26,6 @@ pub(crate) struct AppendStream {
     class: TrafficClass,
     /// Taken during a request, so that the reply to a cancelled request is never mistaken for a later one.
     idle: Option<OpenStream>,
-    /// When the replica last rejected `Raft.Append` as unknown.
-    unsupported_at: Option<Instant>,
 }
 
 struct OpenStream {
@@ -46,7 +41,7 @@ impl AppendStream {
         target: u64,
         class: TrafficClass,
     ) -> Self {
-        Self { channels, address, target, class, idle: None, unsupported_at: None }
+        Self { channels, address, target, class, idle: None }
     }
 
     /// Sends an encoded request and returns the response. It is safe to cancel.
@@ -55,10 +50,7 @@ impl AppendStream {
         let call = self.channels.request(self.target, Kind::Append, payload);
         let mut stream = match self.idle.take().and_then(OpenStream::unless_ended) {
             Some(stream) => stream.calls.send(call).map(|()| stream).map_err(|_| ended())?,
-            None => match Box::pin(self.open(&call)).await? {
-                Some(stream) => stream,
-                None => return Box::pin(self.channels.send(&self.address, self.class, call)).await,
-            },
+            None => Box::pin(self.open(call)).await?,
         };
         loop {
             let RaftReply { payload } = stream.replies.message().await?.ok_or_else(ended)?;
@@ -79,22 +71,13 @@ impl AppendStream {
         }
     }
 
-    /// Opens a stream that begins with `first`. Returns `None` if the replica's release has no such streams.
-    async fn open(&mut self, first: &RaftCall) -> Result<Option<OpenStream>, CallError> {
-        if self.unsupported_at.is_some_and(|at| at.elapsed() < UPGRADE_CHECK_INTERVAL) {
-            return Ok(None);
-        }
+    /// Opens a stream that begins with `first`.
+    async fn open(&mut self, first: RaftCall) -> Result<OpenStream, CallError> {
         let mut client = self.channels.client(&self.address, self.class)?;
         let (calls, unsent) = unbounded_channel();
-        calls.send(first.clone()).map_err(|_| ended())?;
-        match client.append(UnboundedReceiverStream::new(unsent)).await {
-            Ok(replies) => Ok(Some(OpenStream { calls, replies: replies.into_inner() })),
-            Err(status) if status.code() == Code::Unimplemented => {
-                self.unsupported_at = Some(Instant::now());
-                Ok(None)
-            }
-            Err(status) => Err(status.into()),
-        }
+        calls.send(first).map_err(|_| ended())?;
+        let replies = client.append(UnboundedReceiverStream::new(unsent)).await?.into_inner();
+        Ok(OpenStream { calls, replies })
     }
 }
 

@@ -13,7 +13,7 @@ pub const ENVIRONMENT_PREFIX: &str = "REVOQ_CONTROL_";
 /// environment variable with the prefix `REVOQ_CONTROL_`, and each except --config and --log has a key in the
 /// configuration file.
 #[derive(clap::Parser, Clone, Debug, Default)]
-#[command(name = "revoq-control", version)]
+#[command(name = "revoq-control", version, after_long_help = super::layers::help_without_flags())]
 pub struct Args {
     /// Configuration file (TOML).
     #[arg(long, value_name = "FILE", env = "REVOQ_CONTROL_CONFIG")]
@@ -69,19 +69,6 @@ pub struct Args {
     /// names it, as in `info,openraft=warn`.
     #[arg(long, value_name = "FILTER")]
     pub log: Option<String>,
-}
-
-/// The complete command line: [`Args`], and the flags that were added after 0.3.0.
-#[derive(clap::Parser, Clone, Debug, Default)]
-#[command(name = "revoq-control", version)]
-#[command(about = <Args as clap::CommandFactory>::command().get_about().cloned().unwrap_or_default())]
-#[command(long_about = <Args as clap::CommandFactory>::command().get_long_about().cloned().unwrap_or_default())]
-#[command(after_long_help = super::layers::help_without_flags())]
-#[non_exhaustive]
-pub struct ExtendedArgs {
-    /// The flags of release 0.3.0.
-    #[command(flatten)]
-    pub base: Args,
     /// Archive every change to this directory, which all replicas share, or to `s3://BUCKET/PREFIX`; needs
     /// `secret`.
     #[arg(long, value_name = "LOCATION")]
@@ -102,19 +89,6 @@ pub struct ExtendedArgs {
     pub drop_later_denials: bool,
 }
 
-impl ExtendedArgs {
-    /// Returns the value of the flag for a configuration key.
-    pub(super) fn flag(&self, key: &str) -> Option<&String> {
-        if key == "archive" { self.archive.as_ref() } else { self.base.flag(key) }
-    }
-}
-
-impl From<Args> for ExtendedArgs {
-    fn from(base: Args) -> ExtendedArgs {
-        ExtendedArgs { base, ..ExtendedArgs::default() }
-    }
-}
-
 impl Args {
     /// Returns the log filter from the flag, else from the environment, else the default.
     pub fn log_filter(&self) -> String {
@@ -125,7 +99,8 @@ impl Args {
             .unwrap_or_else(|| revoq_process::logging::DEFAULT_FILTER.to_owned())
     }
 
-    fn flag(&self, key: &str) -> Option<&String> {
+    /// Returns the value of the flag for a configuration key.
+    pub(super) fn flag(&self, key: &str) -> Option<&String> {
         match key {
             "name" => self.name.as_ref(),
             "data" => self.data.as_ref(),
@@ -139,6 +114,7 @@ impl Args {
             "console_hosts" => self.console_hosts.as_ref(),
             "cluster" => self.cluster.as_ref(),
             "replicas" => self.replicas.as_ref(),
+            "archive" => self.archive.as_ref(),
             "restore" => self.restore.as_ref(),
             "join.token" => self.join_token.as_ref(),
             "join.endpoints" => self.join_endpoints.as_ref(),

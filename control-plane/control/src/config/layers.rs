@@ -13,12 +13,12 @@ use super::values::{
     archive, boolean, cluster, count, directory, endpoints, file, host_port, hosts, interval, node_name,
     size, socket, time, token,
 };
-use super::{Config, ENVIRONMENT_PREFIX, Error, ExtendedArgs, ExtendedConfig, Roster};
+use super::{Args, Config, ENVIRONMENT_PREFIX, Error, Roster};
 
-const LOADER: Loader<ExtendedConfig> =
+const LOADER: Loader<Config> =
     Loader { prefix: ENVIRONMENT_PREFIX, keys: &[KEYS], table_array: None, plain_values_only: false };
 
-const KEYS: &[Key<ExtendedConfig>] = &[
+const KEYS: &[Key<Config>] = &[
     key("name", |c, text| node_name(text).map(|()| c.name = text.to_owned())),
     key("data", |c, text| directory(text).map(|path| c.data = path)),
     key("listen", |c, text| socket(text).map(|address| c.listen = address)),
@@ -143,7 +143,7 @@ const KEYS: &[Key<ExtendedConfig>] = &[
          cluster. Set it to more than their shutdown takes [default: none]",
     ),
     without_flag(
-        key("timings.quorum_wait", |c, text| interval(text).map(|time| c.quorum_wait = Some(time))),
+        key("timings.quorum_wait", |c, text| interval(text).map(|time| c.timings.quorum_wait = Some(time))),
         "Longest time to keep serving after SIGTERM while the other replicas would have no quorum, from 1s to \
          365d. If all running replicas are stopping, they wait at most 30s [default: none]",
     ),
@@ -172,7 +172,7 @@ const KEYS: &[Key<ExtendedConfig>] = &[
          replica [default: 2MiB to 64MiB, by disk size]",
     ),
     without_flag(
-        key("limits.journal_bytes", |c, text| size(text, 1).map(|n| c.journal_bytes = Some(n as u64))),
+        key("limits.journal_bytes", |c, text| size(text, 1).map(|n| c.limits.journal_bytes = Some(n as u64))),
         "Size of the journal of recent changes, at least 1MiB. If changes are dropped from it before they \
          are archived, a base backup follows [default: 2MiB to 128MiB, by disk size]",
     ),
@@ -195,7 +195,7 @@ const KEYS: &[Key<ExtendedConfig>] = &[
 /// This key is read only from the environment. After a rollback, the previous release ignores an unknown
 /// variable, but would not start with an unknown flag or key in its file.
 const UPGRADE_HOLD: &str = "upgrade_hold";
-const KEYS_WITH_HOLD: &[&[Key<ExtendedConfig>]] = &[KEYS, &[key(UPGRADE_HOLD, |_, _| Ok(()))]];
+const KEYS_WITH_HOLD: &[&[Key<Config>]] = &[KEYS, &[key(UPGRADE_HOLD, |_, _| Ok(()))]];
 
 /// Returns whether the features of a new release wait until an administrator finalizes the upgrade.
 pub(crate) fn upgrade_hold(environment: impl Fn(&str) -> Option<OsString>) -> Result<bool, Error> {
@@ -210,16 +210,16 @@ pub(crate) fn upgrade_hold(environment: impl Fn(&str) -> Option<OsString>) -> Re
     })
 }
 
-const fn key(name: &'static str, set: Setter<ExtendedConfig>) -> Key<ExtendedConfig> {
+const fn key(name: &'static str, set: Setter<Config>) -> Key<Config> {
     Key { name, help: "", secret: false, set }
 }
 
-const fn secret(name: &'static str, set: Setter<ExtendedConfig>) -> Key<ExtendedConfig> {
+const fn secret(name: &'static str, set: Setter<Config>) -> Key<Config> {
     Key { secret: true, ..key(name, set) }
 }
 
 /// A key without a flag has its own help text.
-const fn without_flag(mut key: Key<ExtendedConfig>, help: &'static str) -> Key<ExtendedConfig> {
+const fn without_flag(mut key: Key<Config>, help: &'static str) -> Key<Config> {
     key.help = help;
     key
 }
@@ -232,14 +232,11 @@ pub(super) fn help_without_flags() -> String {
 }
 
 /// Applies the file, environment and flags to the defaults, and validates the result.
-pub(super) fn load(
-    args: &ExtendedArgs,
-    environment: impl Fn(&str) -> Option<OsString>,
-) -> Result<ExtendedConfig, Error> {
+pub(super) fn load(args: &Args, environment: impl Fn(&str) -> Option<OsString>) -> Result<Config, Error> {
     let config = merge(args, environment)?;
     let missing = |key: &str, remedy: &str| {
         let origin =
-            args.base.config.as_ref().map_or("configuration".to_owned(), |path| path.display().to_string());
+            args.config.as_ref().map_or("configuration".to_owned(), |path| path.display().to_string());
         let key = key.to_owned();
         let remedy = remedy.to_owned();
         Err(Error::Config { origin, key, value: String::new(), remedy })
@@ -258,14 +255,11 @@ pub(super) fn load(
 }
 
 /// Like [`load`], but requires no key.
-pub(super) fn merge(
-    args: &ExtendedArgs,
-    environment: impl Fn(&str) -> Option<OsString>,
-) -> Result<ExtendedConfig, Error> {
+pub(super) fn merge(args: &Args, environment: impl Fn(&str) -> Option<OsString>) -> Result<Config, Error> {
     Loader { keys: KEYS_WITH_HOLD, ..LOADER }.warn_of_unknown_variables();
     upgrade_hold(&environment)?;
-    let mut config = ExtendedConfig::from(Config::new(String::new(), PathBuf::new()));
-    if let Some(path) = &args.base.config {
+    let mut config = Config::new(String::new(), PathBuf::new());
+    if let Some(path) = &args.config {
         read_file(&mut config, path)?;
     }
     LOADER.apply_overrides(&mut config, |key| args.flag(key), &environment).map_err(convert)?;
@@ -277,7 +271,7 @@ pub(super) fn merge(
     Ok(config)
 }
 
-pub(super) fn read_file(config: &mut ExtendedConfig, path: &Path) -> Result<(), Error> {
+pub(super) fn read_file(config: &mut Config, path: &Path) -> Result<(), Error> {
     config::read(path).and_then(|table| LOADER.apply_file(config, path, &table)).map_err(convert)?;
     config.secret_source = absolute(path).ok().filter(|_| config.secret.is_some()).map(SecretSource::Config);
     Ok(())

@@ -1,7 +1,7 @@
 //! The configuration of a replica: defaults, then a TOML file, then environment variables, then flags.
 
+mod archive;
 mod args;
-mod extended;
 mod layers;
 mod secrets;
 mod signer;
@@ -12,14 +12,14 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use revoq_credentials::NodeName;
+use revoq_proto::key_file::SecretSource;
 use revoq_proto::listen::everywhere;
 use revoq_proto::secret::Secret;
 use revoq_replica::Error;
 use revoq_replica::cluster::bootstrap::Roster;
 use revoq_replica::cluster::join::Join;
 
-pub use args::{Args, ENVIRONMENT_PREFIX, ExtendedArgs};
-pub use extended::ExtendedConfig;
+pub use args::{Args, ENVIRONMENT_PREFIX};
 pub(crate) use layers::upgrade_hold;
 pub use signer::SignerConfig;
 
@@ -69,6 +69,20 @@ pub struct Config {
     pub restore_secret: Option<Secret>,
     /// The backup or archive to restore if this replica bootstraps the cluster.
     pub restore: Option<PathBuf>,
+    /// Whether `restore` creates a drill, which never writes an archive or uses a bridge or webhook.
+    pub drill: bool,
+    /// Whether `restore` drops the denials after its revision or time, which broker nodes would otherwise repeat.
+    pub drop_later_denials: bool,
+    /// The directory or `s3://BUCKET/PREFIX` to which the leader archives every change. Needs `secret`.
+    pub archive: Option<String>,
+    /// The number of base backups that the archive retains.
+    pub archive_keep: usize,
+    /// The interval between base backups.
+    pub archive_every: Duration,
+    /// The signer that holds the external keys of authorities.
+    pub signer: SignerConfig,
+    /// The file that gives `secret`, if one does.
+    pub secret_source: Option<SecretSource>,
     /// How to join an existing cluster; read only at the first start. `None` bootstraps a new cluster.
     pub join: Option<Join>,
     /// Intervals and timeouts.
@@ -112,6 +126,8 @@ pub struct Timings {
     pub drain: Duration,
     /// How long `revoq-control` keeps serving after SIGTERM while broker nodes shut down too. None by default.
     pub broker_wait: Option<Duration>,
+    /// How long `revoq-control` keeps serving after SIGTERM while a quorum depends on it. None by default.
+    pub quorum_wait: Option<Duration>,
 }
 
 impl Default for Timings {
@@ -124,6 +140,7 @@ impl Default for Timings {
             handshake_timeout: Duration::from_secs(5),
             drain: Duration::from_millis(500),
             broker_wait: None,
+            quorum_wait: None,
         }
     }
 }
@@ -141,6 +158,8 @@ pub struct Limits {
     pub memory: Option<usize>,
     /// Bytes of Raft log between two compactions. `None` derives it from the size of the disk.
     pub log_bytes: Option<u64>,
+    /// The size limit of the journal in bytes. `None` derives it from the size of the disk.
+    pub journal_bytes: Option<u64>,
     /// Raft log entries between two compactions.
     pub snapshot_logs: u64,
     /// The number of change rows retained for watchers that resume.
@@ -157,6 +176,7 @@ impl Default for Limits {
             revocation_requests: 500,
             memory: None,
             log_bytes: None,
+            journal_bytes: None,
             snapshot_logs: 20_000,
             changes_kept: 100_000,
             changes_in_memory: 16_384,
@@ -186,6 +206,13 @@ impl Config {
             previous_broker_secret: None,
             restore_secret: None,
             restore: None,
+            drill: false,
+            drop_later_denials: false,
+            archive: None,
+            archive_keep: 7,
+            archive_every: Duration::from_hours(24),
+            signer: SignerConfig::default(),
+            secret_source: None,
             join: None,
             timings: Timings::default(),
             limits: Limits::default(),
@@ -194,19 +221,23 @@ impl Config {
 
     /// Reads file, environment and flags.
     pub fn load(args: &Args) -> Result<Config, Error> {
-        ExtendedConfig::load(&args.clone().into())?.into_base()
+        layers::load(args, |name| std::env::var_os(name))
+    }
+
+    /// Like [`Config::load`], but requires no key and checks no constraint between values.
+    pub fn load_partial(args: &Args) -> Result<Config, Error> {
+        layers::merge(args, |name| std::env::var_os(name))
     }
 
     /// Applies a file, which may be partial. Call [`Config::check`] afterwards to validate the result.
     pub fn read(&mut self, file: &Path) -> Result<(), Error> {
-        let mut extended = ExtendedConfig::from(self.clone());
-        extended.read(file)?;
-        *self = extended.into_base()?;
-        Ok(())
+        layers::read_file(self, file)
     }
 
     /// Checks the constraints between values.
     pub fn check(&self) -> Result<(), Error> {
+        self.check_archive()?;
+        self.signer.open()?;
         if self.name.parse::<NodeName>().is_err() {
             let remedy = "give the replica a name of 1 to 64 letters, digits and . _ : @ -";
             return wrong("name", &self.name, remedy);

@@ -19,13 +19,13 @@ fn args() -> Args {
     }
 }
 
-fn load(file: impl AsRef<[u8]>, environment: &[(&str, &str)], args: Args) -> Result<ExtendedConfig, String> {
+fn load(file: impl AsRef<[u8]>, environment: &[(&str, &str)], args: Args) -> Result<Config, String> {
     let mut path = tempfile::NamedTempFile::new().expect("a temporary file");
     path.write_all(file.as_ref()).expect("written");
     let args = Args { config: Some(path.path().to_owned()), ..args };
     let variable = |name: &str| environment.iter().find(|(n, _)| *n == name).map(|(_, v)| OsString::from(v));
     let shown = path.path().display().to_string();
-    layers::load(&args.into(), variable).map_err(|error| error.to_string().replace(&shown, "FILE"))
+    layers::load(&args, variable).map_err(|error| error.to_string().replace(&shown, "FILE"))
 }
 
 #[test]
@@ -44,7 +44,7 @@ fn layers_override_each_other() {
     assert_eq!(config.timings.heartbeat, Duration::from_millis(100));
     assert_eq!(config.limits.connections, 5);
     assert_eq!((config.limits.memory, config.limits.log_bytes), (Some(1 << 30), Some(2_000_000)));
-    assert_eq!(config.base.join.expect("join").endpoints, ["a:1", "b:2"]);
+    assert_eq!(config.join.expect("join").endpoints, ["a:1", "b:2"]);
 }
 
 #[test]
@@ -126,7 +126,7 @@ fn errors_name_origins_other_than_the_file() {
     let error = load("", &[], Args { listen: Some("0.0.0.0:1".into()), ..args() }).expect_err("advertise");
     assert!(error.contains("listen = \"0.0.0.0:1\": set advertise"), "{error}");
     let missing = Args { config: Some("/does/not/exist".into()), ..args() };
-    let error = layers::load(&missing.into(), |_| None).expect_err("no file").to_string();
+    let error = layers::load(&missing, |_| None).expect_err("no file").to_string();
     assert!(error.starts_with("/does/not/exist: "), "{error}");
 }
 
@@ -170,7 +170,7 @@ fn a_misspelled_key_does_not_reveal_its_value() {
 #[test]
 fn a_variable_that_is_not_utf_8_is_an_error() {
     let environment = |name: &str| (name == "REVOQ_CONTROL_RESTORE").then(|| OsString::from_vec(vec![0xe4]));
-    let error = layers::load(&args().into(), environment).expect_err("not UTF-8").to_string();
+    let error = layers::load(&args(), environment).expect_err("not UTF-8").to_string();
     assert!(error.contains("REVOQ_CONTROL_RESTORE") && error.contains("expected UTF-8"), "{error}");
 }
 

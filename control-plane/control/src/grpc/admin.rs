@@ -3,14 +3,14 @@
 use futures_util::TryStreamExt as _;
 use futures_util::stream::BoxStream;
 use revoq_api::{AdminAction, Api, ApiError, AuthenticatedCaller, IDEMPOTENCY_KEY, ResponseStream};
-use revoq_proto::{
-    CRL_BYTES_MAX, EXPECTED_COUNT, GRPC_MESSAGE_MAX, GRPC_PAGE_MAX, WATCH_REVISION, current as v1,
-};
+use revoq_credentials::Feature;
+use revoq_proto::{CRL_BYTES_MAX, EXPECTED_COUNT, GRPC_MESSAGE_MAX, GRPC_PAGE_MAX, WATCH_REVISION, v1};
 use revoq_replica::peers::caller;
 use tonic::metadata::{MetadataMap, MetadataValue};
 use tonic::service::Routes;
 use tonic::{Request, Response, Status};
 
+use super::new_fields::has_new_field;
 use super::uploads::UploadService;
 
 /// Response metadata: an earlier call had the same idempotency key.
@@ -22,6 +22,11 @@ pub(super) type GrpcStream<T> = BoxStream<'static, Result<T, Status>>;
 struct AdminService(Api);
 
 impl AdminService {
+    async fn require_final_upgrade(&self, caller: &AuthenticatedCaller) -> Result<(), ApiError> {
+        let request = v1::CheckUpgradeRequest { feature: Feature::Format8.to_string(), needs_final: true };
+        self.0.check_upgrade(caller.clone(), request).await.map(drop)
+    }
+
     /// Returns the operations with the call's idempotency key, if it has one.
     fn api(&self, caller: &AuthenticatedCaller, metadata: &MetadataMap) -> Result<Api, ApiError> {
         match metadata.get(IDEMPOTENCY_KEY) {
@@ -74,6 +79,9 @@ macro_rules! service {
                 -> Result<Response<v1::$Response>, Status>
             {
                 let caller = caller(&request);
+                if has_new_field(request.get_ref()) {
+                    self.require_final_upgrade(&caller).await?;
+                }
                 let api = self.api(&caller, request.metadata())?;
                 let api = with_expected_count(api, AdminAction::$Action, request.metadata())?;
                 let mut response = Response::new(api.[<$Action:snake>](caller, request.into_inner()).await?);

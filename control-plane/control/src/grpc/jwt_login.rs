@@ -1,8 +1,8 @@
 //! The `JwtLogin` service, which verifies JWTs for broker nodes.
 
 use revoq_operations::NodeOperations;
-use revoq_proto::current as v1;
-use revoq_proto::current::jwt_login_server::JwtLogin;
+use revoq_proto::v1;
+use revoq_proto::v1::jwt_login_server::JwtLogin;
 use revoq_replica::peers::caller;
 use tonic::{Request, Response, Status, async_trait};
 

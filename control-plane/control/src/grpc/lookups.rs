@@ -1,9 +1,9 @@
 //! The `Lookups` service: batched credential lookups and usage reports of broker nodes.
 
 use revoq_operations::NodeOperations;
-use revoq_proto::current as v1;
-use revoq_proto::current::lookup_result::Found;
-use revoq_proto::current::lookups_server::Lookups;
+use revoq_proto::v1;
+use revoq_proto::v1::lookup_result::Found;
+use revoq_proto::v1::lookups_server::Lookups;
 use revoq_replica::Error;
 use revoq_replica::peers::caller;
 use tonic::{Request, Response, Status, async_trait};

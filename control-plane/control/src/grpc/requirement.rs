@@ -18,8 +18,7 @@ use CallerRequirement::{Anyone, Broker, Replica};
 /// The methods that are not in the table of operations.
 const TABLE: &[(&str, CallerRequirement, &[&str])] = &[
     ("revoq.v1.Node", Anyone, &["Join"]),
-    ("revoq.v1.Node", Broker, &["Watch", "FirstUse", "IssueServerCertificate", "Leave", "ReportExit"]),
-    ("revoq.v1.Node", Broker, &["LookUp", "LookUpPassword", "LookUpUser", "LookUpDetails"]),
+    ("revoq.v1.Node", Broker, &["Watch", "IssueServerCertificate", "Leave", "ReportExit"]),
     ("revoq.v1.NodeRenewal", Broker, &["Issuers", "Renew", "Confirm"]),
     ("revoq.v1.Lookups", Broker, &["Find", "Register", "VerifyJwts", "RecordUsage"]),
     ("revoq.v1.JwtLogin", Broker, &["Verify"]),
@@ -35,7 +34,7 @@ const TABLE: &[(&str, CallerRequirement, &[&str])] = &[
     ("revoq.v1.Backups", Anyone, &["TakeBySecret", "AuditBySecret"]),
     ("revoq.v1.Segments", Anyone, &["TakeBySecret"]),
     ("revoq.v1.Raft", Replica, &["Call", "Append", "Snapshot"]),
-    ("revoq.v1.Peer", Replica, &["Liaise", "Fence", "Sessions", "RecoverMessages", "Tap", "Publish"]),
+    ("revoq.v1.Peer", Replica, &["Liaise", "Fence", "Sessions", "RecoverMessages", "Tap"]),
     ("revoq.v1.Peer", Replica, &["Progress", "Brokers", "Features", "Clock", "Disk"]),
     ("revoq.v1.PeerKeys", Replica, &["Store", "Fetch", "Inventory"]),
     ("revoq.v1.ExpiryReports", Broker, &["Report"]),

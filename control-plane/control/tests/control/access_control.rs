@@ -3,6 +3,7 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
+use crate::lookups::SingleLookups;
 use crate::support::{
     TENANT, TestCluster, administrator, expect_error, tenant_administrator, transition_request, until,
 };
@@ -115,7 +116,7 @@ async fn brokers_join_look_up_and_get_server_certificates() -> Result<()> {
     let broker = replicas.channel_as(0, &broker)?;
     let mut node = NodeClient::new(broker.clone());
     let unknown = v1::LookUpRequest { fingerprint: vec![7; 32].into() };
-    ensure!(node.look_up(unknown).await?.into_inner().certificate.is_none());
+    ensure!(SingleLookups(broker.clone()).look_up(unknown).await?.into_inner().certificate.is_none());
     let leaf = CertificateParams::default()
         .self_signed(&KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?)?
         .der()
@@ -132,8 +133,10 @@ async fn brokers_join_look_up_and_get_server_certificates() -> Result<()> {
     let registered =
         certificates.register(register.clone()).await?.into_inner().certificate.context("a leaf")?;
     expect_error(certificates.register(register).await, Code::AlreadyExists, &["odd"])?;
-    let found =
-        node.look_up(v1::LookUpRequest { fingerprint: registered.fingerprint.clone() }).await?.into_inner();
+    let found = SingleLookups(broker.clone())
+        .look_up(v1::LookUpRequest { fingerprint: registered.fingerprint.clone() })
+        .await?
+        .into_inner();
     ensure!(found.certificate.is_some_and(|found| found.id == registered.id));
     ensure!(found.effective == i32::from(v1::State::Inactive));
 
@@ -147,12 +150,12 @@ async fn brokers_join_look_up_and_get_server_certificates() -> Result<()> {
     expect_error(refusal, Code::InvalidArgument, &["control-plane.revoq", "reserved for replicas"])?;
     let listing = SettingsClient::new(broker).list(v1::ListSettingsRequest {}).await;
     expect_error(listing, Code::PermissionDenied, &["broker-1", "a broker node"])?;
-    let mut as_administrator = NodeClient::new(replicas.channel(0)?);
+    let as_administrator = SingleLookups(replicas.channel(0)?);
     let look_up = v1::LookUpRequest { fingerprint: registered.fingerprint };
     expect_error(
         as_administrator.look_up(look_up).await,
         Code::PermissionDenied,
-        &["Node.LookUp", "a broker node"],
+        &["Lookups.Find", "a broker node"],
     )?;
     replicas.stop().await;
     Ok(())

@@ -115,7 +115,7 @@ fn handle_message(
             let reply = SessionsReply { query: query.query, count: 1, sessions, ..Default::default() };
             return Some(Message::Sessions(reply));
         }
-        Sent::Tap(_) | Sent::Publish(_) => return None,
+        Sent::Tap(_) => return None,
     }
     Some(Message::Ack(Ack { revision: *revision, cuts }))
 }

@@ -13,11 +13,11 @@ use revoq_proto::v1::devices_client::DevicesClient;
 use revoq_proto::v1::jwts_client::JwtsClient;
 use revoq_proto::v1::lookup_result::Found;
 use revoq_proto::v1::lookups_client::LookupsClient;
-use revoq_proto::v1::node_client::NodeClient;
 use revoq_proto::v1::tenants_client::TenantsClient;
 use tonic::Code;
 use tonic::transport::Channel;
 
+use crate::lookups::SingleLookups;
 use crate::support::{TENANT, TestCluster, administrator, expect_error, tenant_administrator};
 
 const DAY_MS: u64 = 86_400_000;
@@ -69,8 +69,8 @@ async fn concurrent_first_use_registers_a_certificate_once() -> Result<()> {
     let one = replicas.join_broker("broker-1").await?;
     let other = replicas.join_broker("broker-2").await?;
     replicas.catch_up().await?;
-    let mut one = NodeClient::new(replicas.channel_as(0, &one)?);
-    let mut other = NodeClient::new(replicas.channel_as(1, &other)?);
+    let one = SingleLookups(replicas.channel_as(0, &one)?);
+    let other = SingleLookups(replicas.channel_as(1, &other)?);
     for number in 0..5 {
         let request = factory.first_use_request(&format!("pump {number}"))?;
         let (first, second) = tokio::join!(one.first_use(request.clone()), other.first_use(request));
@@ -140,11 +140,11 @@ async fn first_use_rules_require_an_administrator_of_the_tenant() -> Result<()> 
 
     // The tenant's rule applies on any broker node.
     let broker = replicas.join_broker("broker-1").await?;
-    let mut node = NodeClient::new(replicas.channel_as(0, &broker)?);
+    let node = SingleLookups(replicas.channel_as(0, &broker)?);
     let answer = node.first_use(factory.first_use_request("pump")?).await?.into_inner();
     ensure!(answer.refusal.contains("the certificate has no ${san.dns}"), "{answer:?}");
-    let refusal = NodeClient::new(channel).first_use(factory.first_use_request("pump")?).await;
-    expect_error(refusal, Code::PermissionDenied, &["Node.FirstUse", "a broker node"])?;
+    let refusal = SingleLookups(channel).first_use(factory.first_use_request("pump")?).await;
+    expect_error(refusal, Code::PermissionDenied, &["Lookups.Register", "a broker node"])?;
     replicas.stop().await;
     Ok(())
 }

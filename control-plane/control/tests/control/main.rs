@@ -7,6 +7,7 @@ mod fatal_errors;
 mod fences;
 mod first_use;
 mod log_leader;
+mod lookups;
 mod mesh;
 mod messages;
 mod policies;

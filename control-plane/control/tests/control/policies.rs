@@ -3,7 +3,6 @@
 use anyhow::{Context, Result, ensure};
 use revoq_proto::v1::certificates_client::CertificatesClient;
 use revoq_proto::v1::devices_client::DevicesClient;
-use revoq_proto::v1::node_client::NodeClient;
 use revoq_proto::v1::passwords_client::PasswordsClient;
 use revoq_proto::v1::policies_client::PoliciesClient;
 use revoq_proto::v1::policy_clients::{All, Clients, WithLabel};
@@ -13,6 +12,7 @@ use revoq_proto::v1::{self, PolicyAction};
 use tonic::transport::Channel;
 use tonic::{Code, Status};
 
+use crate::lookups::SingleLookups;
 use crate::support::{TENANT, TestCluster, administrator, expect_error, tenant_administrator};
 
 fn clients(clients: Clients) -> Option<v1::PolicyClients> {
@@ -76,6 +76,7 @@ async fn pump(channel: &Channel) -> Result<(v1::Certificate, v1::Password)> {
         device: "pump".into(),
         verifier: Some(verifier),
         client_id: String::new(),
+        ..Default::default()
     };
     let set = PasswordsClient::new(channel.clone()).set(set).await?.into_inner();
     Ok((issued.certificate.context("a certificate")?, set.password.context("a password")?))
@@ -89,7 +90,7 @@ async fn brokers_look_up_client_attributes() -> Result<()> {
     let token = v1::CreateTokenRequest { tenant: TENANT.into(), device: "pump".into(), ..Default::default() };
     let token = TokensClient::new(channel.clone()).create(token).await?.into_inner();
     let broker = replicas.join_broker("broker-1").await?;
-    let mut node = NodeClient::new(replicas.channel_as(0, &broker)?);
+    let node = SingleLookups(replicas.channel_as(0, &broker)?);
     for (fingerprint, expected) in [
         (certificate.fingerprint, ["north", "", "Pump 7", "urn:revoq:default:pump"]),
         (password.fingerprint, ["north", "pump-user", "", ""]),
@@ -104,8 +105,8 @@ async fn brokers_look_up_client_attributes() -> Result<()> {
     let short = v1::LookUpDetailsRequest { fingerprint: vec![7; 3].into() };
     expect_error(node.look_up_details(short).await, Code::InvalidArgument, &["fingerprint", "32 bytes"])?;
     let look_up = v1::LookUpDetailsRequest { fingerprint: vec![7; 32].into() };
-    let refusal = NodeClient::new(channel).look_up_details(look_up).await;
-    expect_error(refusal, Code::PermissionDenied, &["Node.LookUpDetails", "a broker node"])?;
+    let refusal = SingleLookups(channel).look_up_details(look_up).await;
+    expect_error(refusal, Code::PermissionDenied, &["Lookups.Find", "a broker node"])?;
     replicas.stop().await;
     Ok(())
 }

@@ -39,7 +39,7 @@ pub enum PathDenial {
         /// `None` if the list has a CA certificate on hold.
         lockout: Option<LockoutCause>,
     },
-    /// The chain is [partial](CertificateChain::is_partial) or has no leaf, and an authority or serial number
+    /// The chain has no leaf, and an authority or serial number
     /// that may be on the path is denied.
     Undecided,
 }
@@ -177,7 +177,6 @@ impl AuthorityHierarchy {
         let chain = chain.unwrap_or(&empty);
         let is_undecided = || match chain {
             _ if is_issued_here => false,
-            CertificateChain { is_partial: true, .. } => self.has_unlisted_denial(Revision(0)),
             CertificateChain { leaf: None, registered, .. } => self.has_unlisted_denial(*registered),
             _ => false,
         };

@@ -142,9 +142,6 @@ pub struct CertificateChain {
     pub registered: Revision,
     /// The leaf's key, if broker nodes cannot verify its signatures.
     pub unusable_key: Option<PublicKeyType>,
-    /// Whether the lookup response came from a release that omits intermediates and links. If so, any
-    /// authority may be on the path.
-    pub is_partial: bool,
 }
 
 impl CertificateChain {

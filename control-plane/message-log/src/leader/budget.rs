@@ -36,7 +36,7 @@ const ROUND_TRIP_DIVISOR: u32 = 16;
 
 #[derive(Debug, Default)]
 pub(super) struct CommandBudget {
-    /// The nodes that pace their commands. Those of release 0.5.0 limit their own.
+    /// The nodes that pace their commands.
     nodes: BTreeMap<u64, NodeShare>,
     /// When each entry in flight was submitted, and the number of its commands.
     in_flight: VecDeque<(MonotonicTime, u64)>,

@@ -17,7 +17,7 @@ use revoq_state::bridges::{Bridge, BridgeConfig, BridgeOperation, BridgeStep};
 use revoq_state::{Operation, query};
 use tokio::time::timeout;
 
-use super::outbound_queues::{NEEDS_LOG, until_subscribed};
+use super::outbound_queues::{NEEDS_LOG, details, until_subscribed};
 use super::{AdminOperations, changed, ensure_tenant_exists};
 use crate::access::AuthorizationProof;
 
@@ -40,26 +40,13 @@ impl BridgeTarget<'_> {
 }
 
 impl AdminOperations {
+    /// Succeeds only once every broker node queues the outbound messages. The peer need not be reachable.
     pub(super) async fn create_bridge(
         &self,
         caller: &AuthenticatedCaller,
-        request: v1::ConfigureBridgeRequest,
+        mut request: v1::ConfigureBridgeRequest,
     ) -> Result<v1::ChangeResponse, Error> {
-        self.create_bridge_with_options(
-            caller,
-            v1::BridgeWithOptions { bridge: Some(request), options: None },
-        )
-        .await
-    }
-
-    /// Succeeds only once every broker node queues the outbound messages. The peer need not be reachable.
-    pub(super) async fn create_bridge_with_options(
-        &self,
-        caller: &AuthenticatedCaller,
-        request: v1::BridgeWithOptions,
-    ) -> Result<v1::ChangeResponse, Error> {
-        let options = request.options.unwrap_or_default();
-        let request = request.bridge.unwrap_or_default();
+        let options = request.options.take().unwrap_or_default();
         let target = self.bridge_target(caller, AdminAction::CreateBridge, &request.tenant, &request.name)?;
         let settings = query::settings(&self.read(target.permit).await?)?;
         if settings.sessions != SessionStorageMode::Replicated {
@@ -77,22 +64,9 @@ impl AdminOperations {
     pub(super) async fn update_bridge(
         &self,
         caller: &AuthenticatedCaller,
-        request: v1::ConfigureBridgeRequest,
+        mut request: v1::ConfigureBridgeRequest,
     ) -> Result<v1::ChangeResponse, Error> {
-        self.update_bridge_with_options(
-            caller,
-            v1::BridgeWithOptions { bridge: Some(request), options: None },
-        )
-        .await
-    }
-
-    pub(super) async fn update_bridge_with_options(
-        &self,
-        caller: &AuthenticatedCaller,
-        request: v1::BridgeWithOptions,
-    ) -> Result<v1::ChangeResponse, Error> {
-        let options = request.options.unwrap_or_default();
-        let request = request.bridge.unwrap_or_default();
+        let options = request.options.take().unwrap_or_default();
         let target = self.bridge_target(caller, AdminAction::UpdateBridge, &request.tenant, &request.name)?;
         let reader = self.read(target.permit).await?;
         let stored = target.read(&reader)?;
@@ -142,7 +116,7 @@ impl AdminOperations {
         let states = self.read_messages(target.permit, NEEDS_LOG).await?;
         let (set_aside, bridge) = run_blocking(move || {
             let status = BridgeStatus::read(&states.credentials, &states.messages, &stored)?;
-            Ok((status.backlog.set_aside.messages, to_wire(stored, status)))
+            Ok((status.backlog.set_aside.messages, to_wire(stored, status, (0, 0))))
         })
         .await?;
         if bridge.backlog > 0 {
@@ -289,7 +263,9 @@ impl AdminOperations {
         let describe = move |mut bridge: Bridge| -> Result<v1::Bridge, Error> {
             let status = BridgeStatus::read(&states.credentials, &states.messages, &bridge)?;
             bridge.config.username.take_if(|_| !shows_username);
-            Ok(to_wire(bridge, status))
+            let set_aside =
+                details::set_aside(&states.messages, &bridge.tenant, status.subscription.as_ref())?;
+            Ok(to_wire(bridge, status, set_aside))
         };
         run_blocking(move || bridges.into_iter().map(describe).collect()).await
     }
@@ -330,7 +306,11 @@ fn credential_warnings(config: &BridgeConfig, now: Millis) -> Vec<String> {
     warnings
 }
 
-fn to_wire(Bridge { tenant, name, config, device, .. }: Bridge, status: BridgeStatus) -> v1::Bridge {
+fn to_wire(
+    Bridge { tenant, name, config, device, .. }: Bridge,
+    status: BridgeStatus,
+    (set_aside, set_aside_evicted): (u64, u64),
+) -> v1::Bridge {
     let BridgeStatus { state, reason, subscription, backlog, .. } = status;
     let progress = subscription.map_or_default(|subscription| subscription.progress);
     let (last_error_ms, last_error) = progress.last_error.unwrap_or_default();
@@ -366,5 +346,9 @@ fn to_wire(Bridge { tenant, name, config, device, .. }: Bridge, status: BridgeSt
         last_receipt_ms: link.received_at.unwrap_or(0),
         inbound_skipped: link.inbound_skipped,
         unretained: link.unretained,
+        options: Some(details::options_to_wire(config.options.unwrap_or_default())),
+        set_aside,
+        set_aside_evicted,
+        possible_losses: link.possible_losses.into_iter().flatten().map(details::loss_to_wire).collect(),
     }
 }

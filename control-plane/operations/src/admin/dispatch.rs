@@ -5,7 +5,7 @@ use std::sync::Arc;
 use futures_util::TryFutureExt as _;
 use prost::Message;
 use revoq_api::{AdminAction, Api, ApiError, ApiFuture, AuthenticatedCaller, Operations, TenantField as _};
-use revoq_proto::current as v1;
+use revoq_proto::v1;
 use revoq_replica::request_threads::RequestClass;
 
 use super::AdminOperations;
@@ -46,7 +46,7 @@ macro_rules! dispatch {
             {
                 $(
                     let mut request = request;
-                    request.$field.default_to(caller.scope());
+                    request.$field.default_to(caller.scope(), AdminAction::$Action.needs_tenant());
                 )?
                 honour_key!($kind self $Action [<$Action:snake>] caller request);
                 let threads = self.threads.budget(RequestClass {

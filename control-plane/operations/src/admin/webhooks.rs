@@ -14,7 +14,7 @@ use revoq_rows::Reader;
 use revoq_state::webhooks::{Webhook, WebhookOperation, WebhookOptions, WebhookStep};
 use revoq_state::{Operation, query};
 
-use super::outbound_queues::{NEEDS_LOG, until_subscribed};
+use super::outbound_queues::{NEEDS_LOG, details, until_subscribed};
 use super::{AdminOperations, changed, ensure_tenant_exists};
 use crate::access::AuthorizationProof;
 
@@ -39,24 +39,14 @@ impl WebhookTarget<'_> {
 }
 
 impl AdminOperations {
+    /// Succeeds only once every broker node queues the matching messages.
     pub(super) async fn create_webhook(
         &self,
         caller: &AuthenticatedCaller,
         request: v1::CreateWebhookRequest,
     ) -> Result<v1::WebhookChange, Error> {
-        let request = v1::CreateAuthorizedWebhookRequest { webhook: Some(request), authorization: None };
-        self.create_authorized_webhook(caller, request).await
-    }
-
-    /// Succeeds only once every broker node queues the matching messages.
-    pub(super) async fn create_authorized_webhook(
-        &self,
-        caller: &AuthenticatedCaller,
-        request: v1::CreateAuthorizedWebhookRequest,
-    ) -> Result<v1::WebhookChange, Error> {
-        let authorization = request.authorization;
-        let request = request.webhook.unwrap_or_default();
-        let v1::CreateWebhookRequest { tenant, name, filter, url, secret, batch_size } = request;
+        let v1::CreateWebhookRequest { tenant, name, filter, url, secret, batch_size, authorization } =
+            request;
         let target = self.webhook_target(caller, AdminAction::CreateWebhook, &tenant, &name)?;
         check_filter(&filter)?;
         let reader = self.read(target.permit).await?;
@@ -69,11 +59,17 @@ impl AdminOperations {
         self.check_free_shapes(&target.tenant, usize::from(!exists)).await?;
         let rotate_secret = secret.is_none();
         let batch_size = batch_size.or(Some(BATCH_SIZE_DEFAULT));
-        let fields =
-            v1::UpdateWebhookRequest { tenant, name, url: Some(url), secret, rotate_secret, batch_size };
-        let change = self
-            .store_webhook(&target, fields, authorization, |options| WebhookStep::Create(filter, options))
-            .await?;
+        let fields = v1::UpdateWebhookRequest {
+            tenant,
+            name,
+            url: Some(url),
+            secret,
+            rotate_secret,
+            batch_size,
+            authorization,
+        };
+        let change =
+            self.store_webhook(&target, fields, |options| WebhookStep::Create(filter, options)).await?;
         let check = || self.check_subscribed(&target, change.revision);
         if let Err(cause) = until_subscribed(settings.lease, check).await {
             self.change(target.permit, target.operation(WebhookStep::Delete)).await?;
@@ -101,20 +97,9 @@ impl AdminOperations {
         caller: &AuthenticatedCaller,
         request: v1::UpdateWebhookRequest,
     ) -> Result<v1::WebhookChange, Error> {
-        let request = v1::UpdateAuthorizedWebhookRequest { webhook: Some(request), authorization: None };
-        self.update_authorized_webhook(caller, request).await
-    }
-
-    pub(super) async fn update_authorized_webhook(
-        &self,
-        caller: &AuthenticatedCaller,
-        request: v1::UpdateAuthorizedWebhookRequest,
-    ) -> Result<v1::WebhookChange, Error> {
-        let authorization = request.authorization;
-        let request = request.webhook.unwrap_or_default();
         let target =
             self.webhook_target(caller, AdminAction::UpdateWebhook, &request.tenant, &request.name)?;
-        self.store_webhook(&target, request, authorization, WebhookStep::Update).await
+        self.store_webhook(&target, request, WebhookStep::Update).await
     }
 
     pub(super) async fn delete_webhook(
@@ -152,20 +137,6 @@ impl AdminOperations {
         Ok(v1::ListWebhooksResponse { webhooks, revision: reader.applied() })
     }
 
-    pub(super) async fn list_authorized_webhooks(
-        &self,
-        caller: &AuthenticatedCaller,
-        request: v1::ListWebhooksRequest,
-    ) -> Result<v1::ListAuthorizedWebhooksResponse, Error> {
-        let tenant = parse("tenant", &request.tenant)?;
-        let reader = self.read_existing_tenant(caller, AdminAction::ListAuthorizedWebhooks, &tenant).await?;
-        let all = query::webhooks(&reader, Some(&tenant))?;
-        let authorized = all.iter().filter(|webhook| webhook.sealed_authorization.is_some());
-        Ok(v1::ListAuthorizedWebhooksResponse {
-            names: authorized.map(|webhook| webhook.name.to_string()).collect(),
-        })
-    }
-
     fn webhook_target<'a>(
         &self,
         caller: &'a AuthenticatedCaller,
@@ -182,10 +153,9 @@ impl AdminOperations {
         &self,
         target: &WebhookTarget<'_>,
         request: v1::UpdateWebhookRequest,
-        authorization: Option<String>,
         step: impl FnOnce(WebhookOptions) -> WebhookStep,
     ) -> Result<v1::WebhookChange, Error> {
-        let v1::UpdateWebhookRequest { url, secret, rotate_secret, batch_size, .. } = request;
+        let v1::UpdateWebhookRequest { url, secret, rotate_secret, batch_size, authorization, .. } = request;
         let url = url.map(|url| parse_url(&url).map(String::from)).transpose();
         let url = url.map_err(|error| Error::invalid("url", "(hidden)", error.to_string()))?;
         let secret = match (secret, rotate_secret) {
@@ -271,7 +241,9 @@ impl AdminOperations {
         let describe = move |webhook: Webhook| -> Result<v1::Webhook, Error> {
             let status = WebhookStatus::read(&states.credentials, &states.messages, &webhook)?;
             let url = if shows_path { webhook.url.clone() } else { webhook.origin().to_owned() };
-            Ok(to_wire(Webhook { url, ..webhook }, status))
+            let set_aside =
+                details::set_aside(&states.messages, &webhook.tenant, status.subscription.as_ref())?;
+            Ok(to_wire(Webhook { url, ..webhook }, status, set_aside))
         };
         run_blocking(move || webhooks.into_iter().map(describe).collect()).await
     }
@@ -290,7 +262,11 @@ pub(super) fn check_filter(text: &str) -> Result<(), Error> {
     Ok(())
 }
 
-fn to_wire(webhook: Webhook, status: WebhookStatus) -> v1::Webhook {
+fn to_wire(
+    webhook: Webhook,
+    status: WebhookStatus,
+    (set_aside, set_aside_evicted): (u64, u64),
+) -> v1::Webhook {
     let WebhookStatus { state, reason, subscription, backlog, .. } = status;
     let progress = subscription.map_or_default(|subscription| subscription.progress);
     let (last_error_ms, last_error) = progress.last_error.unwrap_or_default();
@@ -300,6 +276,9 @@ fn to_wire(webhook: Webhook, status: WebhookStatus) -> v1::Webhook {
         filter: webhook.filter,
         url: webhook.url,
         batch_size: webhook.batch_size,
+        has_authorization: webhook.sealed_authorization.is_some(),
+        set_aside,
+        set_aside_evicted,
         state: state.name().to_owned(),
         reason: reason.to_owned(),
         backlog: backlog.messages,

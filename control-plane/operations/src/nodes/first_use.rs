@@ -6,7 +6,7 @@ use revoq_api::AuthenticatedCaller;
 use revoq_credentials::{DeviceName, Fingerprint, Millis, Revision, TenantName, UnregisteredCertificate};
 use revoq_pki::signer::device;
 use revoq_proto::cause::{Cause, CauseField};
-use revoq_proto::current as v1;
+use revoq_proto::v1;
 use revoq_replica::Error;
 use revoq_replica::cluster::ACTOR;
 use revoq_replica::diagnostics::unrecorded;

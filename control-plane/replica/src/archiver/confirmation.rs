@@ -17,7 +17,7 @@ use revoq_proto::v1::peer_archive_client::PeerArchiveClient;
 use revoq_proto::v1::peer_archive_server::PeerArchive;
 use revoq_state::query;
 use tokio::time::timeout;
-use tonic::{Code, Request, Response, Status};
+use tonic::{Request, Response, Status};
 
 use super::Archiver;
 use crate::error::Error;
@@ -146,11 +146,7 @@ impl Archiver {
             response = timeout(limit, leader.progress(v1::WaitArchivedRequest { revision })) => response.ok()?,
             () = self.state.group.until_succeeded(leadership.term) => return None,
         };
-        match response {
-            Ok(progress) => Some(progress.into_inner()),
-            // Earlier releases have no archive.
-            Err(status) => (status.code() == Code::Unimplemented).then(v1::ArchiveProgress::default),
-        }
+        Some(response.ok()?.into_inner())
     }
 
     async fn progress_as_leader(&self, revision: u64) -> Option<v1::ArchiveProgress> {
@@ -181,10 +177,7 @@ impl Archiver {
 
     async fn find_at(&self, address: &str, files: &[String]) -> Option<Outcome> {
         let mut peer = PeerArchiveClient::new(self.state.peers.channel(address).ok()?);
-        match peer.find(v1::FindArchiveFilesRequest { files: files.to_vec() }).await {
-            Ok(response) => Some(response.get_ref().outcome()),
-            Err(status) => (status.code() == Code::Unimplemented).then_some(Outcome::NoArchive),
-        }
+        Some(peer.find(v1::FindArchiveFilesRequest { files: files.to_vec() }).await.ok()?.get_ref().outcome())
     }
 
     async fn find_locally(&self, files: &[String]) -> Outcome {

@@ -9,11 +9,10 @@ use futures_util::stream::{self, BoxStream};
 use futures_util::{FutureExt as _, StreamExt as _, TryStreamExt as _};
 use parking_lot::Mutex;
 use revoq_api::AuthenticatedCaller;
-use revoq_proto::current::inquiries_client::InquiriesClient;
-use revoq_proto::current::inquiries_server::{Inquiries, InquiriesServer};
-use revoq_proto::current::inquiry::Query;
-use revoq_proto::released_text;
-use revoq_proto::{GRPC_PAGE_MAX, current as v1};
+use revoq_proto::v1::inquiries_client::InquiriesClient;
+use revoq_proto::v1::inquiries_server::{Inquiries, InquiriesServer};
+use revoq_proto::v1::inquiry::Query;
+use revoq_proto::{GRPC_PAGE_MAX, v1};
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::timeout;
 use tokio_stream::wrappers::ReceiverStream;
@@ -47,13 +46,7 @@ impl BrokerNodes {
             None => self.inquire_locally(&query).boxed(),
         };
         let is_repeatable = !matches!(query, Query::Census(_) | Query::Conclusions(_) | Query::Trace(_));
-        let mut replies =
-            self.gather(NodeQuery { send: &send, node: |reply| reply.node, is_repeatable }).await;
-        for reply in &mut replies.items {
-            reply.reports.iter_mut().for_each(released_text::complete_report);
-            reply.findings.iter_mut().for_each(released_text::complete_finding);
-        }
-        replies
+        self.gather(NodeQuery { send: &send, node: |reply| reply.node, is_repeatable }).await
     }
 
     async fn inquire_through(&self, address: String, query: &Query) -> Option<Vec<v1::InquiryReply>> {

@@ -7,15 +7,12 @@ use async_recursion::async_recursion as boxed;
 use futures_util::FutureExt as _;
 use futures_util::future::join_all;
 use prost::Message as _;
-use revoq_credentials::{AuthorityName, Feature, Fingerprint, NodeKind, TenantName, TopicMap};
+use revoq_credentials::{AuthorityName, Fingerprint, NodeKind, TenantName, TopicMap};
 use revoq_proto::convert::policies::to_topic_map;
-use revoq_proto::current::{self, inquiry};
-use revoq_proto::released_text;
-use revoq_proto::session_cursor::SessionCursor;
-use revoq_proto::session_search::{SessionOrder, SessionSearch};
 use revoq_proto::v1;
 use revoq_proto::v1::PeerSessionsReply;
 use revoq_proto::v1::control_message::{Action, SessionsQuery};
+use revoq_proto::v1::inquiry;
 use revoq_proto::v1::session_filter::{Filter, Fingerprints, TenantClient};
 use revoq_state::query;
 use tokio::time::timeout;
@@ -37,23 +34,18 @@ pub(super) const REPLICA_TIMEOUT: Duration = Duration::from_millis(2_500);
 /// The maximum encoded size of the sessions in one message between replicas, unless a single one is larger.
 const PART_BYTES_MAX: usize = 256 * 1024;
 
-/// How many sessions to request from a broker node that cannot start at a position.
-const UNORDERED_MAX: u32 = 10_000;
-
 /// Selects live sessions by criteria that a broker node can evaluate locally.
 #[derive(Clone)]
 pub enum SessionFilter {
     All,
     Tenant(TenantName),
     Authority(TenantName, AuthorityName),
-    /// Needs [`Feature::DurableRevocation`].
     Serial(revoq_credentials::RevokedSerial),
     /// Sessions that authenticated with one of these credentials.
     Credentials(Vec<Fingerprint>),
     /// Sessions whose certificate has one of these sorted lineages.
     Lineages(TenantName, Vec<revoq_credentials::lineage::LineageId>),
     ClientId(String),
-    /// Needs [`Feature::TenantScope`].
     TenantClient(TenantName, String),
     WithoutCertificate,
     /// Anonymous sessions.
@@ -69,57 +61,58 @@ pub struct BrokerResponses<T> {
     pub missing: Vec<String>,
 }
 
-/// A position in the list of live sessions, which is ordered by connection ID and then by node.
-#[derive(Debug, Clone, Copy, Default)]
-pub struct SessionPosition {
-    /// The connection ID.
-    pub connection: u64,
-    /// The number of the broker node.
-    pub node: u64,
-}
-
 impl BrokerNodes {
-    /// Returns at most `limit` live sessions, and their total number.
-    #[boxed]
-    pub async fn list_sessions(&self, filter: SessionFilter, limit: u32) -> v1::ListSessionsResponse {
-        let (replies, missing) = self.query_brokers(filter, Action::List, limit).await;
-        let total = replies.iter().map(|reply| reply.count).sum();
-        let sessions = replies.into_iter().flat_map(|reply| reply.sessions);
-        let sessions = sessions.take(usize::try_from(limit).unwrap_or(usize::MAX)).collect();
-        v1::ListSessionsResponse { sessions, total, missing }
-    }
-
-    /// Returns at most `limit` live sessions after a position.
+    /// Returns the next `limit` live sessions, and the number of matches on all pages.
     #[boxed]
     pub async fn session_page(
         &self,
         filter: SessionFilter,
-        after: SessionPosition,
+        page: v1::SessionPageQuery,
         limit: u32,
     ) -> v1::ListSessionsResponse {
-        let tenant = match &filter {
-            _ if !self.state.is_in_use(Feature::Format6) => None,
-            SessionFilter::All => Some(String::new()),
-            SessionFilter::Tenant(tenant) => Some(tenant.to_string()),
-            _ => None,
-        };
-        let (replies, mut missing) = match &tenant {
-            Some(tenant) => {
-                let filter = Some(SessionCursor { tenant, connection: after.connection }.to_filter());
-                // A node's first session may be at the position itself.
-                self.query_brokers(v1::SessionFilter { filter }, Action::List, limit + 1).await
+        self.page(filter, Action::List, page, limit).await
+    }
+
+    /// Like [`BrokerNodes::session_page`], with the activity of each session.
+    #[boxed]
+    pub async fn inspect_sessions(
+        &self,
+        filter: SessionFilter,
+        page: v1::SessionPageQuery,
+        limit: u32,
+    ) -> v1::ListSessionsResponse {
+        self.page(filter, Action::Inspect, page, limit).await
+    }
+
+    async fn page(
+        &self,
+        filter: SessionFilter,
+        action: Action,
+        page: v1::SessionPageQuery,
+        limit: u32,
+    ) -> v1::ListSessionsResponse {
+        let order = page.order();
+        let query = SessionsQuery { page: Some(page.clone()), ..session_query(filter, action, limit) };
+        let BrokerResponses { items, missing } = self.send_query(&query).await;
+        let mut found = v1::ListSessionsResponse { missing, ..Default::default() };
+        for mut reply in items {
+            // A node or replica of release 0.7.0 lists any sessions of the filter.
+            if !reply.is_paged {
+                found.missing.extend((reply.count > reply.sessions.len() as u64).then_some(reply.node_name));
+                reply.count = reply.count.saturating_sub(
+                    reply.sessions.extract_if(.., |session| !page.matches(session)).count() as u64,
+                );
+                reply.sessions.retain(|session| order.position(session)[..] > page.after[..]);
             }
-            None => self.query_brokers(filter, Action::List, UNORDERED_MAX).await,
-        };
-        let partial =
-            replies.iter().filter(|reply| tenant.is_none() && reply.count > reply.sessions.len() as u64);
-        missing.extend(partial.map(|reply| reply.node_name.clone()));
-        let total = replies.iter().map(|reply| reply.count).sum();
-        let mut sessions: Vec<_> = replies.into_iter().flat_map(|reply| reply.sessions).collect();
-        sessions.retain(|session| (session.connection, session.node) > (after.connection, after.node));
-        sessions.sort_unstable_by_key(|session| (session.connection, session.node));
-        sessions.truncate(limit as usize);
-        v1::ListSessionsResponse { sessions, total, missing }
+            found.total += reply.count;
+            found.sessions.extend(reply.sessions);
+        }
+        found.sessions.sort_by_cached_key(|session| {
+            let activity = session.activity.as_ref().filter(|_| order == v1::SessionOrder::Queue);
+            (Reverse(activity.map(|of| (of.queued, of.dropped))), order.position(session))
+        });
+        found.sessions.truncate(limit as usize);
+        found
     }
 
     /// The most recently refused clients of one tenant, or of all; at most `limit` per broker node.
@@ -128,15 +121,12 @@ impl BrokerNodes {
         &self,
         tenant: Option<&TenantName>,
         limit: u32,
-    ) -> BrokerResponses<current::Refusal> {
-        if !self.state.is_in_use(Feature::Format7) {
-            return self.refused_clients_as_text(tenant, limit).await;
-        }
+    ) -> BrokerResponses<v1::Refusal> {
         let query = inquiry::Refusals { tenant: tenant.map_or_default(ToString::to_string), limit };
         let BrokerResponses { items, missing } = self.inquire(inquiry::Query::Refusals(query)).await;
         let refusals =
-            items.into_iter().flat_map(|current::InquiryReply { node, node_name, refusals, .. }| {
-                refusals.into_iter().map(move |refusal| current::Refusal {
+            items.into_iter().flat_map(|v1::InquiryReply { node, node_name, refusals, .. }| {
+                refusals.into_iter().map(move |refusal| v1::Refusal {
                     node,
                     node_name: node_name.clone(),
                     ..refusal
@@ -145,27 +135,9 @@ impl BrokerNodes {
         BrokerResponses { items: refusals.collect(), missing }
     }
 
-    /// Uses the query that broker nodes of release 0.6.0 know.
-    async fn refused_clients_as_text(
-        &self,
-        tenant: Option<&TenantName>,
-        limit: u32,
-    ) -> BrokerResponses<current::Refusal> {
-        let filter = tenant.cloned().map_or(SessionFilter::All, SessionFilter::Tenant);
-        let (replies, missing) = self.query_brokers(filter, Action::Refused, limit).await;
-        let refusals = replies.into_iter().flat_map(|reply| reply.refusals);
-        // Broker nodes of earlier releases ignore the filter.
-        let refusals =
-            refusals.filter(|refusal| tenant.is_none_or(|tenant| tenant.as_str() == refusal.tenant));
-        let mut items: Vec<_> = refusals.map(|refusal| current::recode(&refusal)).collect();
-        items.iter_mut().for_each(released_text::complete_refusal);
-        BrokerResponses { items, missing }
-    }
-
     /// Returns the TCP and TLS listeners of the broker nodes that respond, in the order of the nodes' ids.
     #[boxed]
     pub async fn listeners(&self) -> Vec<v1::MqttListener> {
-        // Older nodes ignore the action and evaluate the filter, so it must be cheap.
         let nothing = SessionFilter::Credentials(Vec::new());
         let (replies, _) = self.query_brokers(nothing, Action::Listeners, 0).await;
         replies.into_iter().flat_map(|reply| reply.listeners).collect()
@@ -174,43 +146,14 @@ impl BrokerNodes {
     /// Returns the `topic_token` patterns of the broker nodes that respond, or `None` if none does.
     #[boxed]
     pub async fn token_patterns(&self) -> Option<Vec<String>> {
-        // With a limit, a node reports the patterns of all transports. Older nodes report their TCP and TLS listeners.
+        // If there is a limit, a node of release 0.7.0 reports each pattern as a listener.
         let (replies, _) =
             self.query_brokers(SessionFilter::Credentials(Vec::new()), Action::Listeners, 1).await;
         let has_replies = !replies.is_empty();
-        let patterns =
-            replies.into_iter().flat_map(|reply| reply.listeners).map(|listener| listener.topic_token);
-        has_replies.then(|| patterns.filter(|pattern| !pattern.is_empty()).collect())
-    }
-
-    /// Returns the `limit` live sessions with the largest queues, with their activity, and the total number.
-    #[boxed]
-    pub async fn inspect_sessions(&self, filter: SessionFilter, limit: u32) -> v1::ListSessionsResponse {
-        self.inspect(filter.into(), SessionOrder::Queue, limit).await
-    }
-
-    /// Returns the next `limit` matching sessions, with their activity, and the number of matches on all pages. Needs
-    /// [`Feature::Format6`].
-    #[boxed]
-    pub async fn search_sessions(&self, search: SessionSearch, limit: u32) -> v1::ListSessionsResponse {
-        self.inspect(v1::SessionFilter { filter: Some(search.to_filter()) }, search.order, limit).await
-    }
-
-    async fn inspect(
-        &self,
-        filter: v1::SessionFilter,
-        order: SessionOrder,
-        limit: u32,
-    ) -> v1::ListSessionsResponse {
-        let (replies, missing) = self.query_brokers(filter, Action::Inspect, limit).await;
-        let total = replies.iter().map(|reply| reply.count).sum();
-        let mut sessions: Vec<_> = replies.into_iter().flat_map(|reply| reply.sessions).collect();
-        sessions.sort_by_cached_key(|session| {
-            let activity = session.activity.as_ref().filter(|_| order == SessionOrder::Queue);
-            (Reverse(activity.map(|of| (of.queued, of.dropped))), order.position(session))
+        let patterns = replies.into_iter().flat_map(|reply| {
+            reply.listeners.into_iter().map(|listener| listener.topic_token).chain(reply.token_patterns)
         });
-        sessions.truncate(limit as usize);
-        v1::ListSessionsResponse { sessions, total, missing }
+        has_replies.then(|| patterns.filter(|pattern| !pattern.is_empty()).collect())
     }
 
     /// Returns the recent traffic of one tenant, or of all, newest first. The nodes' samples are matched by
@@ -249,45 +192,34 @@ impl BrokerNodes {
     /// Returns one response per node, and the names of the nodes that may have sessions but did not respond.
     async fn query_brokers(
         &self,
-        filter: impl Into<v1::SessionFilter>,
+        filter: SessionFilter,
         action: Action,
         limit: u32,
     ) -> (Vec<PeerSessionsReply>, Vec<String>) {
-        let filter: v1::SessionFilter = filter.into();
-        let send = |replica| match replica {
-            Some(address) => self.remote_sessions(address, &filter, action, limit).boxed(),
-            None => self.local_sessions(filter.clone(), action, limit).boxed(),
-        };
-        let query =
-            NodeQuery { send: &send, node: |reply| reply.node, is_repeatable: action != Action::Disconnect };
-        let BrokerResponses { items, missing } = self.gather(query).await;
+        let BrokerResponses { items, missing } = self.send_query(&session_query(filter, action, limit)).await;
         (items, missing)
     }
 
+    async fn send_query(&self, query: &SessionsQuery) -> BrokerResponses<PeerSessionsReply> {
+        let send = |replica| match replica {
+            Some(address) => self.remote_sessions(address, query).boxed(),
+            None => self.local_sessions(query).boxed(),
+        };
+        let is_repeatable = query.action() != Action::Disconnect;
+        self.gather(NodeQuery { send: &send, node: |reply| reply.node, is_repeatable }).await
+    }
+
     /// Queries the brokers that this replica serves.
-    pub(crate) async fn local_sessions(
-        &self,
-        filter: v1::SessionFilter,
-        action: Action,
-        limit: u32,
-    ) -> Vec<PeerSessionsReply> {
+    pub(crate) async fn local_sessions(&self, query: &SessionsQuery) -> Vec<PeerSessionsReply> {
         let names = self.broker_names();
-        let query = SessionsQuery { query: 0, filter: Some(filter), action: action.into(), limit };
         let watchers = self.fencing.watchers.all();
-        let answers =
-            watchers.iter().map(|watcher| query_broker(watcher, &query, &names, &self.state.counts));
+        let answers = watchers.iter().map(|watcher| query_broker(watcher, query, &names, &self.state.counts));
         join_all(answers).await.into_iter().flatten().collect()
     }
 
-    async fn remote_sessions(
-        &self,
-        address: String,
-        filter: &v1::SessionFilter,
-        action: Action,
-        limit: u32,
-    ) -> Vec<PeerSessionsReply> {
-        let action = u32::try_from(i32::from(action)).unwrap_or_default();
-        let request = v1::PeerSessionsRequest { filter: Some(filter.clone()), action, limit };
+    async fn remote_sessions(&self, address: String, query: &SessionsQuery) -> Vec<PeerSessionsReply> {
+        let SessionsQuery { filter, action, limit, page, .. } = query.clone();
+        let request = v1::PeerSessionsRequest { filter, action: action.cast_unsigned(), limit, page };
         let gathered = timeout(REPLICA_TIMEOUT, self.query_replica(&address, request)).await;
         let failed = |status: &Status| debug!(address, reason = status.message(), "cannot query a replica");
         let late = |_| Status::deadline_exceeded("the request timed out");
@@ -321,6 +253,10 @@ impl BrokerNodes {
     }
 }
 
+fn session_query(filter: SessionFilter, action: Action, limit: u32) -> SessionsQuery {
+    SessionsQuery { filter: Some(filter.into()), action: action.into(), limit, ..Default::default() }
+}
+
 async fn query_broker(
     watcher: &BrokerWatcher,
     query: &SessionsQuery,
@@ -338,11 +274,6 @@ async fn query_broker(
         session.node = node;
         session.node_name.clone_from(&name);
     }
-    let mut refusals = answer.refusals;
-    for refusal in &mut refusals {
-        refusal.node = node;
-        refusal.node_name.clone_from(&name);
-    }
     Some(PeerSessionsReply {
         node,
         node_name: name,
@@ -352,7 +283,8 @@ async fn query_broker(
         waiting: answer.queued_messages,
         traffic: answer.traffic,
         listeners: answer.listeners,
-        refusals,
+        is_paged: answer.is_paged,
+        token_patterns: answer.token_patterns,
     })
 }
 
@@ -394,7 +326,7 @@ fn count(reply: PeerSessionsReply) -> v1::SessionCount {
 pub(crate) fn split_reply(reply: PeerSessionsReply) -> Vec<PeerSessionsReply> {
     let PeerSessionsReply { sessions, .. } = reply;
     let first = PeerSessionsReply { sessions: Vec::new(), ..reply };
-    let empty = PeerSessionsReply { refusals: Vec::new(), ..first.clone() };
+    let empty = first.clone();
     let mut parts = vec![first];
     let mut bytes = 0;
     for session in sessions {

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use async_recursion::async_recursion as boxed;
 use revoq_consensus::{Error as ConsensusError, StateReader};
-use revoq_credentials::{Feature, Outcome, Refusal, Revision};
+use revoq_credentials::{Outcome, Refusal, Revision};
 use revoq_state::crl_import::{CrlImport, CrlImportReport, due_rematches};
 use revoq_state::{Operation, RevisionTime, plan};
 use tokio::time::sleep;
@@ -99,9 +99,7 @@ impl Cluster {
     }
 
     async fn propose_due_crl_operations(&self) -> Result<CrlWork, Error> {
-        if !self.state.group.leadership().borrow().is_leader
-            || !self.state.is_in_use(Feature::RevocationLists)
-        {
+        if !self.state.group.leadership().borrow().is_leader {
             return Ok(CrlWork::AfterChange);
         }
         let reader = self.state.stale_read()?;

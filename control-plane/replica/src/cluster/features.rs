@@ -107,7 +107,7 @@ impl Cluster {
                 let brokers = reply.brokers.into_iter().map(|broker| (broker.node, broker.features));
                 Some(brokers.chain([(member.node, reply.features)]).collect())
             }
-            // The first release does not have this call.
+            // A replica of the first release must prevent the migration of its data.
             Err(status) if status.code() == Code::Unimplemented => Some(vec![(member.node, Vec::new())]),
             Err(_) => None,
         }
@@ -127,6 +127,18 @@ impl Cluster {
     pub(super) async fn require_support(&self, feature: Feature, known: &NodeFeatures) -> Result<(), Error> {
         let mut behind = self.unreported_nodes(known).await?;
         behind.extend(known.without(feature));
+        reject_unsupported(feature, &behind, &query::nodes(&self.state.stale_read()?)?)
+    }
+
+    /// Fails unless every replica supports a feature.
+    #[boxed]
+    pub async fn require_of_replicas(&self, feature: Feature) -> Result<(), Error> {
+        if self.state.is_in_use(feature) {
+            return Ok(());
+        }
+        let support = self.node_features().await.support_for(feature.name());
+        let members = self.state.group.status().members.into_iter().map(|member| member.node);
+        let behind = members.filter(|node| support.get(node) != Some(&true)).collect();
         reject_unsupported(feature, &behind, &query::nodes(&self.state.stale_read()?)?)
     }
 

@@ -54,7 +54,7 @@ pub async fn run(cluster: Arc<Cluster>, stop: CancellationToken) {
 /// Returns whether there was something to do.
 async fn step(cluster: &Cluster) -> Result<bool, Error> {
     if !cluster.state.group.leadership().borrow().is_leader
-        || !query::has_format_4(&cluster.state.stale_read()?)?
+        || query::precedes_format_7(&cluster.state.stale_read()?)?
     {
         return Ok(false);
     }
@@ -71,11 +71,7 @@ async fn step(cluster: &Cluster) -> Result<bool, Error> {
     let Some(authority) = query::next_to_link(&cluster.state.stale_read()?, None)? else {
         return Ok(cluster.index_expiry().await? || cluster.finalize_if_due().await?);
     };
-    if query::has_alias_update(&cluster.state.stale_read()?, &authority)? {
-        cluster.apply_templates(&authority).await?;
-    } else {
-        cluster.link(ACTOR, &authority, usize::MAX).await?;
-    }
+    cluster.link(ACTOR, &authority, usize::MAX).await?;
     Ok(true)
 }
 

@@ -110,8 +110,8 @@ impl Cluster {
         if let Some(unchanged) = self.check_room(&command).await? {
             return Ok(unchanged);
         }
-        if let Some(format) = command.features().filter(|feature| *feature >= Feature::Format5).max() {
-            self.require_format(format).await?;
+        if command.features().any(|feature| feature == Feature::LATEST) {
+            self.require_upgrade().await?;
         }
         let encoded = command.encode();
         // In the log, a command that does not survive its encoding would stop every replica.

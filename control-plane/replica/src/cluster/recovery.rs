@@ -7,7 +7,7 @@ use futures_util::future::try_join_all;
 use revoq_api::AuthenticatedCaller;
 use revoq_consensus::{Config, Group, StateReader, Store, Survivor, force_single_member};
 use revoq_credentials::audit::is_broker_node;
-use revoq_credentials::{Change, Feature, Millis, Revision};
+use revoq_credentials::{Change, Millis, Revision};
 use revoq_state::recovery::reports::{ChangesSinceRecovery, STEPS_PER_DENIAL_MAX};
 use revoq_state::recovery::{RecoveryStep, epoch};
 use revoq_state::{Command, Operation};
@@ -130,7 +130,7 @@ impl Cluster {
             let count = |wanted| results.iter().filter(|result| **result == wanted).count() as u64;
             let repeated = count(Repetition::Done);
             let failed = count(Repetition::Failed);
-            if repeated + failed > 0 && self.state.is_in_use(Feature::DerivedDenials) {
+            if repeated + failed > 0 {
                 self.propose(ACTOR, RecoveryStep::NoteReport { repeated, failed }.into()).await??;
             }
         }

@@ -29,8 +29,7 @@ pub(crate) async fn run(cluster: Arc<Cluster>, stop: CancellationToken) {
     let mut leadership = cluster.state.group.leadership();
     let keeping = async {
         while leadership.wait_for(|now| now.is_leader).await.is_ok() {
-            // Without the feature, stored fences are not guaranteed, and older replicas would reject the
-            // command.
+            // Without the feature, stored fences are not guaranteed.
             if cluster.state.is_in_use(Feature::Access)
                 && let Err(error) = store_fences(&cluster).await
             {

@@ -2,7 +2,7 @@
 
 use async_recursion::async_recursion as boxed;
 use futures_util::future::join_all;
-use revoq_credentials::{Feature, Fingerprint};
+use revoq_credentials::Fingerprint;
 use revoq_state::plan;
 
 use super::{ACTOR, Cluster};
@@ -17,9 +17,6 @@ impl Cluster {
     /// A refusal is returned after all others have been superseded.
     #[boxed]
     pub async fn supersede_predecessors(&self, used: Vec<Fingerprint>) -> Result<(), Error> {
-        if !self.state.is_in_use(Feature::Renewal) {
-            return Ok(());
-        }
         let reader = self.state.read().await?;
         let due = run_blocking(move || {
             let each = used.iter().map(|fingerprint| plan::supersessions(&reader, fingerprint));

@@ -74,12 +74,6 @@ impl Cluster {
         }))
     }
 
-    /// Fails unless a release's feature is in use, or the upgrade that brings it may become final.
-    #[boxed]
-    pub async fn require_format(&self, format: Feature) -> Result<(), Error> {
-        if self.state.is_in_use(format) { Ok(()) } else { self.require_upgrade().await }
-    }
-
     /// Fails unless the upgrade is final, or may become final without an administrator.
     #[boxed]
     pub async fn require_upgrade(&self) -> Result<(), Error> {
@@ -113,10 +107,6 @@ impl Cluster {
         self.state.read().await?;
         if self.is_final() {
             return Ok(false);
-        }
-        let next_update = || Ok::<_, Error>(query::next_alias_update(&self.state.stale_read()?, None)?);
-        while let Some(authority) = next_update()? {
-            self.apply_templates(&authority).await?;
         }
         self.require_support(Feature::LATEST, &self.node_features().await).await?;
         self.change_format(Operation::UseFeature { name: Feature::LATEST.name().to_owned() }).await?;

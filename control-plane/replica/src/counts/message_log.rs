@@ -17,7 +17,6 @@ pub struct MessageLogMetrics {
     pub entries: Counter<u64, AtomicU64>,
     pub commands: Counter<u64, AtomicU64>,
     pub(crate) streams: Gauge<i64, AtomicI64>,
-    pub(crate) held_fences: Gauge<i64, AtomicI64>,
     pub(crate) full_transfers: Counter<u64, AtomicU64>,
     pub(crate) takeover_timeouts: Counter<u64, AtomicU64>,
     pub evicted: Counter<u64, AtomicU64>,
@@ -73,11 +72,6 @@ impl MessageLogMetrics {
             "messages_takeover_timeouts",
             "Session takeovers that this leader ended without a report from the previous node",
             self.takeover_timeouts.clone(),
-        );
-        registry.register(
-            "messages_held_fence_events",
-            "Always 0. It is exported for compatibility",
-            self.held_fences.clone(),
         );
         registry.register("messages_entries", "Message log entries applied as leader", entries.clone());
         registry.register(

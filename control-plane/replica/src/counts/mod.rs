@@ -130,8 +130,6 @@ pub struct ReplicaCounters {
 
 impl ReplicaCounters {
     pub fn register(&self, registry: &mut Registry) {
-        // This series is released, although nothing counts in it.
-        self.named_limit("fence_checks", 0);
         let ReplicaCounters {
             bridges,
             webhooks,

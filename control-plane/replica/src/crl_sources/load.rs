@@ -10,7 +10,7 @@ use revoq_consensus::Error as ConsensusError;
 use revoq_credentials::limits::AUDIT_TEXT_BYTES_MAX;
 use revoq_credentials::settings::table::OUTBOUND_ALLOW;
 use revoq_credentials::x509::CrlScope;
-use revoq_credentials::{Change, CrlSourceName, Feature, Millis, Refusal, Revision, TenantName};
+use revoq_credentials::{Change, CrlSourceName, Millis, Refusal, Revision, TenantName};
 use revoq_integrations::outbound::{HttpClient, HttpError};
 use revoq_pki::crl::{self, CrlError, UnverifiedCrl, VerifiedCrl};
 use revoq_proto::CRL_BYTES_MAX;
@@ -254,7 +254,7 @@ impl CrlLoader {
 
     async fn store_scope(&self, job: &CrlJob, scope: Option<CrlScope>) -> Result<(), Error> {
         let state = &self.cluster.state;
-        let Some(scope) = scope.filter(|_| state.is_in_use(Feature::DerivedDenials)) else { return Ok(()) };
+        let Some(scope) = scope else { return Ok(()) };
         let source = query::crls::source(&state.read().await?, &job.tenant, &job.name)?;
         if source.is_some_and(|source| source.lacks_scope(&scope)) {
             self.cluster

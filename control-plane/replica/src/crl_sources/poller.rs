@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use futures_util::future::BoxFuture;
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt as _, StreamExt as _};
-use revoq_credentials::{Feature, Millis, Revision, State};
+use revoq_credentials::{Millis, Revision, State};
 use revoq_state::revocation::crl::{CrlSource, CrlSourceConfig};
 use revoq_state::{plan, query};
 use tokio::time::sleep;
@@ -107,9 +107,6 @@ fn is_polled(source: &CrlSource, now: Millis) -> bool {
 
 /// Omits the sources of tenants that are revoked or deleted.
 async fn read_sources(state: &CredentialState) -> Result<Vec<CrlSource>, Error> {
-    if !state.is_in_use(Feature::RevocationLists) {
-        return Ok(Vec::new());
-    }
     let reader = state.stale_read()?;
     run_blocking(move || {
         let mut sources = Vec::new();

@@ -8,13 +8,13 @@ use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use revoq_credentials::{Feature, Labels};
+use revoq_credentials::Labels;
 use revoq_message_log::events::{EVENTS_MAX, EventBody, RaisedFinding, TenantEvent};
 use revoq_message_log::findings::StoredFinding;
 use revoq_message_log::{LogCommand, MAINTENANCE_BATCH_MAX, UpgradeRule, query as log};
-use revoq_proto::current as v1;
-use revoq_proto::current::inquiry::{self, Conclusions, Query};
 use revoq_proto::diagnostics::{ALL_FINDING_KINDS, ClientKey};
+use revoq_proto::v1;
+use revoq_proto::v1::inquiry::{self, Conclusions, Query};
 use revoq_state::query;
 use tokio::time::timeout;
 use tracing::{debug, info};
@@ -223,7 +223,7 @@ impl Census {
     fn has_events(&self, tenant: &str) -> Option<bool> {
         let since =
             query::events_since(&self.cluster.state.stale_read().ok()?, Some(&tenant.parse().ok()?)).ok()?;
-        Some(since.is_some() && self.cluster.state.is_in_use(Feature::Format5))
+        Some(since.is_some())
     }
 
     fn raise(&mut self, client: &v1::ClientName, kind: &'static str, evidence: &str, time: u64) {

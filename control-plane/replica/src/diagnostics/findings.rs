@@ -5,10 +5,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use revoq_api::shortened;
 use revoq_credentials::Labels;
 use revoq_proto::cause::{Cause, CauseField};
-use revoq_proto::current as v1;
 use revoq_proto::diagnostics::{
     DISMISS_ALWAYS, DISMISS_PREFIX, FINDING_KINDS, NEWEST_CLOSED, OLDEST_OPEN, SHARED_LOGIN, network_id,
 };
+use revoq_proto::v1;
 
 use super::reports::ip;
 

@@ -6,9 +6,9 @@ use std::collections::{HashMap, HashSet};
 use std::net::{IpAddr, SocketAddr};
 
 use async_recursion::async_recursion as boxed;
-use revoq_proto::current as v1;
-use revoq_proto::current::inquiry::{Query, Report};
 use revoq_proto::diagnostics::ClientKey;
+use revoq_proto::v1;
+use revoq_proto::v1::inquiry::{Query, Report};
 
 use crate::brokers::BrokerNodes;
 use crate::brokers::sessions::BrokerResponses;

@@ -7,8 +7,8 @@ use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
-use revoq_proto::current as v1;
 use revoq_proto::diagnostics::{NEWEST_CLOSED, OLDEST_OPEN, network_id};
+use revoq_proto::v1;
 
 use super::findings::{CLONED, CONFLICT, confirm, suspected};
 use super::reports::merge;

@@ -2,9 +2,9 @@
 
 use revoq_message_log::findings::{LIFETIME_MS, StoredFinding};
 use revoq_message_log::{Client, query};
-use revoq_proto::current as v1;
 use revoq_proto::diagnostics::FINDING_KINDS;
 use revoq_proto::released_text;
+use revoq_proto::v1;
 use revoq_rows::{ReadError, Reader};
 
 /// Returns up to `limit` findings of each kind, for one tenant or for all.

@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use futures_util::{Stream, StreamExt as _, stream};
 use revoq_credentials::TenantName;
-use revoq_proto::current as v1;
-use revoq_proto::current::inquiry::{Query, Trace};
+use revoq_proto::v1;
+use revoq_proto::v1::inquiry::{Query, Trace};
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, sleep};
 use tokio_stream::wrappers::ReceiverStream;

@@ -249,8 +249,8 @@ fn is_disk_error(error: &io::Error) -> bool {
 }
 
 impl From<PemError> for Error {
-    fn from(PemError { what, reason }: PemError) -> Error {
-        Error::Shared(revoq_proto::Error::Pem { what, reason })
+    fn from(error: PemError) -> Error {
+        Error::Shared(error.into())
     }
 }
 

@@ -3,8 +3,8 @@
 use std::collections::HashSet;
 use std::time::Duration;
 
+use revoq_credentials::State;
 use revoq_credentials::login::jwt::JwtIssuer;
-use revoq_credentials::{Feature, State};
 use revoq_state::query;
 use tokio::time::Instant;
 use tracing::debug;
@@ -70,9 +70,6 @@ impl JwksFetcher {
     /// Omits the issuers of tenants that are revoked. A restored cluster polls none until its replay is
     /// complete, because the replay would replace the fetched keys with earlier ones.
     async fn read_issuers(&self) -> Result<Vec<JwtIssuer>, Error> {
-        if !self.cluster.state.is_in_use(Feature::Jwt) {
-            return Ok(Vec::new());
-        }
         let reader = self.cluster.state.stale_read()?;
         if query::restored(&reader)?.is_some() {
             return Ok(Vec::new());

@@ -37,14 +37,14 @@ pub const AWAITS_REPLAY: &str = "the cluster was restored from a backup, and acc
      with a replica's data directory as the context, run `revoqctl cluster open`, or `revoqctl audit replay` if \
      the backup had no segments";
 
-/// Why a cluster with the data of release 0.3.0 or earlier does not serve yet.
+/// Why a cluster with the data of release 0.6.0 or earlier does not serve yet.
 pub const AWAITS_MIGRATION: &str = "the cluster is migrating the data of an earlier release";
 
 /// Returns why a cluster may neither serve devices nor contact other systems.
 pub(crate) fn why_closed(state: &StateReader) -> Result<Option<&'static str>, Error> {
     Ok(query::restored(state)?
         .map(|_| AWAITS_REPLAY)
-        .or(query::needs_migration(state)?.then_some(AWAITS_MIGRATION)))
+        .or(query::precedes_format_7(state)?.then_some(AWAITS_MIGRATION)))
 }
 
 /// Reads the credential state and cluster time.

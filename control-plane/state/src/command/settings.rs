@@ -10,18 +10,14 @@ use crate::cluster::{
 };
 
 impl Operation {
-    /// Returns the operation that sets a value of the cluster, in the form of [`SettingChange::oldest_operation`].
+    /// Returns the operation that sets a value of the cluster in any format, as a replay of an old audit log must.
     pub fn set_setting(key: String, value: Option<String>, before: Option<String>) -> Operation {
-        SettingChange { tenant: None, key, value, before }.oldest_operation()
+        let change = SettingChange { tenant: None, key, value, before };
+        change.released_operation().unwrap_or(Operation::ChangeSetting(change))
     }
 }
 
 impl SettingChange {
-    /// The operation that works with the oldest release, and therefore also before an upgrade is final.
-    pub fn oldest_operation(self) -> Operation {
-        self.released_operation().unwrap_or(Operation::ChangeSetting(self))
-    }
-
     /// The operation of release 0.6.0 with the same effect. `None` if that release lacks the setting.
     pub(crate) fn released_operation(&self) -> Option<Operation> {
         let SettingChange { tenant, key, value, before } = self.clone();

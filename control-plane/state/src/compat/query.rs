@@ -1,12 +1,12 @@
 //! The work that older formats have left to do.
 
-use revoq_credentials::{Authority, Millis, TenantName};
+use revoq_credentials::{Authority, Feature, Millis, TenantName};
 use revoq_rows::{ReadError, Reader};
 
 use super::keys;
 use crate::authorities::query::queued_for_linking;
 use crate::cluster::query::cluster;
-use crate::format::{has_format_4, is_migrated};
+use crate::format::{has_format_4, is_in_use, is_migrated};
 use crate::logins::query::jwt;
 use crate::read::row;
 use crate::revocation::query::horizon;
@@ -17,9 +17,14 @@ pub fn needs_repair(reader: &dyn Reader, now: Millis) -> Result<bool, ReadError>
     Ok(!is_migrated(reader)? || horizon(reader)? > now || jwt::next_removal(reader)?.is_some())
 }
 
-/// Whether the state is older than format 4, so that the cluster must migrate it before it serves.
+/// Whether the state is older than format 4, so that the cluster must migrate it before any other change.
 pub fn needs_migration(reader: &dyn Reader) -> Result<bool, ReadError> {
     Ok(!has_format_4(reader)? && cluster(reader)?.is_some())
+}
+
+/// Whether the state is older than format 7, so that the cluster must not serve devices yet.
+pub fn precedes_format_7(reader: &dyn Reader) -> Result<bool, ReadError> {
+    Ok(!is_in_use(reader, Feature::Format7)? && cluster(reader)?.is_some())
 }
 
 /// The number of names, labels and times that are kept because a lost registration may have had them.

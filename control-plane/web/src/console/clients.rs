@@ -4,8 +4,8 @@ use std::cmp::Reverse;
 
 use maud::{Html, html};
 use revoq_api::{ApiError, InspectedClients};
-use revoq_proto::session_search::SessionOrder;
 use revoq_proto::v1;
+use revoq_proto::v1::SessionOrder;
 use serde::Deserialize;
 
 use super::client::{self, ClientBacklog};
@@ -42,7 +42,7 @@ pub(super) async fn page(
     let caller = browser.caller_in(&tenant)?;
     let text = query.text.trim();
     let sort = if query.sort.is_empty() { ORDERS[0].0 } else { query.sort.as_str() };
-    let order = SessionOrder::named(sort)
+    let order = SessionOrder::from_str_name(&format!("SESSION_ORDER_{}", sort.to_uppercase()))
         .ok_or_else(|| ApiError::invalid("sort", sort, "select an order from the list"))?;
     let (found, queues) = tokio::join!(
         browser.api().search_clients(&caller, text, order, &query.cursor),
@@ -64,9 +64,6 @@ pub(super) async fn page(
             label { "Client, device or address" input name="text" value=(text) maxlength="256"; }
             label { "Sort by" select name="sort" { (parts::options(ORDERS, sort)) } }
             button { "Show" }
-        }
-        @if found.is_search_limited {
-            p .warning { "Until the upgrade is finalized, this list has one page, is sorted by queue, and finds only whole client identifiers." }
         }
         (client::gaps(&found))
         @if found.total == 0 { (parts::empty(absence, "")) } @else { (connected(&browser, &found)) }

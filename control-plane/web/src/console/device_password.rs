@@ -65,8 +65,14 @@ pub(super) async fn set(
         Err(error) => return Err(error.into()),
     };
     let v1::PasswordName { tenant, username } = name;
-    let request =
-        v1::SetPasswordRequest { tenant, username, device, verifier: Some((&verifier).into()), client_id };
+    let request = v1::SetPasswordRequest {
+        tenant,
+        username,
+        device,
+        verifier: Some((&verifier).into()),
+        client_id,
+        ..Default::default()
+    };
     let done = api.set_password(browser.caller(), request).await?;
     let stored = done.password.unwrap_or_default();
     let password = generated.as_deref().unwrap_or("PASSWORD");

@@ -5,7 +5,7 @@ use axum::routing::{get, post};
 
 use super::{
     WebConsoleState, authorities, device_password, device_token, dismissal, expiring, import, labels,
-    new_device, prerequisites, register, selection, suspensions,
+    new_device, register, selection, suspensions,
 };
 
 pub(super) fn router() -> Router<WebConsoleState> {
@@ -16,7 +16,6 @@ pub(super) fn router() -> Router<WebConsoleState> {
         .route("/password/{tenant}/{name}", get(device_password::page).post(device_password::set))
         .route("/dismiss/{tenant}/{name}", post(dismissal::dismiss))
         .route("/import", get(import::page).post(import::import))
-        .route("/accept-tokens", post(prerequisites::accept_tokens))
         .route("/register", get(register::page_for_any_device))
         .route("/register/{tenant}/{name}", get(register::page).post(register::register))
         .route("/selection", get(selection::preview).post(selection::preview))

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 use revoq_api::{ApiError, DeviceCriteria, Total};
-use revoq_proto::current as v1;
+use revoq_proto::v1;
 
 use super::signed_in::ConsoleSession;
 

@@ -7,7 +7,7 @@ use maud::{Html, html};
 use revoq_api::view::Device;
 use revoq_api::{AdminAction, ApiError, DeviceCriteria, Total};
 use revoq_credentials::{DeviceName, State};
-use revoq_proto::current as v1;
+use revoq_proto::v1;
 use serde::Deserialize;
 
 use super::badge::Tone;

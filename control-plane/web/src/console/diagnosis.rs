@@ -4,7 +4,7 @@ use maud::{Html, html};
 use revoq_api::AdminAction;
 use revoq_api::view::time_span;
 use revoq_credentials::Millis;
-use revoq_proto::current as v1;
+use revoq_proto::v1;
 use serde::Deserialize;
 
 use super::client::ClientBacklog;

@@ -79,11 +79,15 @@ async fn list(
     loop {
         let tenant = tenant.to_owned();
         let page_token = found.next_page_token;
-        let list =
-            Some(v1::ListCertificatesRequest { tenant, page_size: ROWS, page_token, ..Default::default() });
-        let message =
-            v1::ListExpiringRequest { list, within_ms: u64::from(days) * DAY_MS, needs_renewal: days == 0 };
-        let page = browser.api().list_expiring(browser.caller(), message).await?;
+        let message = v1::ListCertificatesRequest {
+            tenant,
+            page_size: ROWS,
+            page_token,
+            expires_within_ms: Some(u64::from(days) * DAY_MS),
+            needs_renewal: days == 0,
+            ..Default::default()
+        };
+        let page = browser.api().list_certificates(browser.caller(), message).await?;
         found.certificates.extend(page.certificates);
         found.next_page_token = page.next_page_token;
         if found.next_page_token.is_empty()

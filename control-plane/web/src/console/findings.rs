@@ -7,8 +7,8 @@ use maud::{Html, html};
 use revoq_api::view::{FINDINGS_MAX, findings_by_cause, select_findings};
 use revoq_api::{AdminAction, ApiError};
 use revoq_credentials::DeviceName;
-use revoq_proto::current as v1;
 use revoq_proto::diagnostics::{ALL_FINDING_KINDS, UNRECORDED_CERTIFICATE};
+use revoq_proto::v1;
 use serde::Deserialize;
 
 use super::change::{CredentialTransitionKind, TransitionTargetKind};

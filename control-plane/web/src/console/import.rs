@@ -101,7 +101,12 @@ impl Bundle {
                 names.push(&issuer.parsed.issuer);
             }
         }
-        Ok(Entry { certificate: leaf.der.clone(), intermediates, device: String::new() })
+        Ok(Entry {
+            certificate: leaf.der.clone(),
+            intermediates,
+            device: String::new(),
+            ..Default::default()
+        })
     }
 }
 

@@ -7,7 +7,7 @@ use maud::{Html, html};
 use revoq_api::AdminAction;
 use revoq_api::view::{ArchiveStatus, AuditEntry, NodeState, UsageReport, plural, size, time_span};
 use revoq_credentials::{Event, NodeKind};
-use revoq_proto::current as v1;
+use revoq_proto::v1;
 
 use super::layout::MenuItem;
 use super::response::HtmlResult;

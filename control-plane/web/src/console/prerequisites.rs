@@ -2,15 +2,13 @@
 
 use std::time::Duration;
 
-use axum::http::{HeaderMap, StatusCode};
 use futures_util::StreamExt as _;
 use maud::{Html, html};
 use revoq_api::view::Fence;
 use revoq_proto::v1;
 
-use super::response::HtmlResult;
 use super::signed_in::ConsoleSession;
-use super::{Problem, device_form, fence, link};
+use super::{Problem, fence, link};
 
 /// How long a response waits for broker nodes to confirm a change.
 const FENCE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -133,25 +131,6 @@ pub(super) async fn for_outbound(browser: &ConsoleSession, back: &str) -> Result
             }
         }
     })
-}
-
-/// Makes client certificates optional, in an order that never admits anonymous clients. Only the pages of release 0.6.0 link
-/// to this route, which has no preview.
-pub(super) async fn accept_tokens(browser: ConsoleSession, headers: HeaderMap) -> HtmlResult {
-    let settings = browser.settings().await?;
-    if !is(&settings, "client_certificate", "required") || is(&settings, "anonymous", "unchecked") {
-        let text = "The settings have changed since this page was loaded. Check them under Settings.";
-        return Err(Problem::new(StatusCode::CONFLICT, text));
-    }
-    let mut revision = 0;
-    for (key, value) in [("anonymous", "refuse"), ("client_certificate", "optional")] {
-        let before = settings.iter().find(|setting| setting.key == key).map(|setting| setting.value.clone());
-        let message = v1::SetSettingRequest { key: key.to_owned(), value: value.to_owned(), before };
-        revision = browser.api().set_setting(browser.caller(), message).await?.revision;
-    }
-    let pending = await_fence(&browser, revision).await;
-    let content = html! { p .why .on { "Devices can connect with a token or password." } (pending) };
-    device_form::result(&browser, &headers, "Settings changed", content)
 }
 
 /// Waits briefly until every broker node has applied a change. Renders a warning if one has not.

@@ -7,7 +7,7 @@ use std::net::{IpAddr, SocketAddr};
 use maud::{Html, html};
 use revoq_api::AdminAction;
 use revoq_proto::cause::{CauseCode, CauseField};
-use revoq_proto::current::{ClientName, Refusal};
+use revoq_proto::v1::{ClientName, Refusal};
 
 use super::signed_in::ConsoleSession;
 use super::{parts, remedy, selection};

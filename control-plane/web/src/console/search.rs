@@ -5,8 +5,8 @@ use maud::{Html, html};
 use revoq_api::view::{AuditEntry, Device, SessionList};
 use revoq_credentials::ids::IdentifierQuery;
 use revoq_credentials::{DeviceCredential, DeviceName};
-use revoq_proto::session_search::SessionOrder;
 use revoq_proto::v1;
+use revoq_proto::v1::SessionOrder;
 use serde::Deserialize;
 
 use super::layout::MenuItem;
@@ -145,7 +145,13 @@ async fn sessions(browser: &ConsoleSession, text: &str) -> Result<SessionList, P
     }
     let found = browser.api().search_clients(&browser.caller(), text, SessionOrder::Client, "").await?;
     let sessions = found.clients.into_iter().take(SESSIONS_SHOWN).map(|(session, _)| session).collect();
-    Ok(v1::ListSessionsResponse { sessions, total: found.total, missing: found.missing }.into())
+    Ok(v1::ListSessionsResponse {
+        sessions,
+        total: found.total,
+        missing: found.missing,
+        ..Default::default()
+    }
+    .into())
 }
 
 fn results(

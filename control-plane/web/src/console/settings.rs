@@ -78,8 +78,9 @@ pub(super) async fn preview(
     let message = v1::RehearseSettingRequest { key: key.clone(), value: value.clone(), limit: CLIENTS_SHOWN };
     let caller = caller_for(&browser, &key);
     let tenant = caller.scope().map_or_default(ToString::to_string);
-    let (cut, cut_off) = crate::rehearsal::rehearse(browser.api(), caller.clone(), message).await?;
-    let SessionList { total, missing, items: sessions } = cut;
+    let mut cut = browser.api().rehearse_setting(caller.clone(), message).await?;
+    let cut_off = std::mem::take(&mut cut.warnings);
+    let SessionList { total, missing, items: sessions } = cut.into();
     let warning = anonymous_warning(&browser.broker_settings().await?, &key, &value);
     let has_warning = warning.is_some() || !cut_off.is_empty();
     let settings = browser.api().list_settings(caller, v1::ListSettingsRequest {}).await?.settings;

@@ -48,7 +48,7 @@ pub(crate) enum Role {
     /// Manages credentials and sessions.
     Operator = v1::Role::Operator as isize,
     /// Read-only access, and publishes and follows messages.
-    Messenger = v1::AdditionalRole::Messenger as isize,
+    Messenger = v1::Role::Messenger as isize,
     /// Read-only access.
     Auditor = v1::Role::Auditor as isize,
 }

@@ -41,16 +41,9 @@ pub(super) async fn create_authority(
         ttl: Ttl(ttl_ms),
         key,
     } = new;
-    let created = match key {
-        Some(key) => {
-            let message = v1::CreateAuthorityWithKeyRequest { tenant, name, common_name, ttl_ms, key };
-            api.create_authority_with_key(caller, message).await?
-        }
-        None => {
-            api.create_authority(caller, v1::CreateAuthorityRequest { tenant, name, common_name, ttl_ms })
-                .await?
-        }
-    };
+    let created = api
+        .create_authority(caller, v1::CreateAuthorityRequest { tenant, name, common_name, ttl_ms, key })
+        .await?;
     AuthorityCreated::new(created).map(Created).ok_or_else(Problem::gone)
 }
 

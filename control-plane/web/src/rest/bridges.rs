@@ -16,10 +16,8 @@ use super::{JsonResult, Problem};
 /// List a tenant's bridges, with their status.
 #[utoipa::path(get, path = AdminAction::ListBridges.path(), params(TenantParameter), responses((status = 200, body = List<Bridge>)))]
 pub(super) async fn bridges(ApiClient { api, caller, tenant }: ApiClient) -> JsonResult<List<Bridge>> {
-    let found = api.list_bridges(caller.clone(), v1::ListBridgesRequest { tenant: tenant.clone() }).await?;
-    let details = api.describe_forwarding(caller, v1::DescribeForwardingRequest { tenant }).await?;
-    let items: Vec<_> = found.bridges.into_iter().map(|one| Bridge::new(one, &details)).collect();
-    Ok(Json(List::new(found.revision, items)))
+    let found = api.list_bridges(caller, v1::ListBridgesRequest { tenant }).await?;
+    Ok(Json(List::new(found.revision, found.bridges)))
 }
 
 /// Show a bridge, with its backlog and its last error.
@@ -28,9 +26,7 @@ pub(super) async fn bridge(
     ApiClient { api, caller, tenant }: ApiClient,
     RestPathExtractor(name): RestPathExtractor<String>,
 ) -> JsonResult<Bridge> {
-    let found = api.show_bridge(caller.clone(), v1::BridgeName { tenant: tenant.clone(), name }).await?;
-    let details = api.describe_forwarding(caller, v1::DescribeForwardingRequest { tenant }).await?;
-    Ok(Json(Bridge::new(found, &details)))
+    Ok(Json(api.show_bridge(caller, v1::BridgeName { tenant, name }).await?.into()))
 }
 
 /// A new bridge needs `name`, `url` and `rules`. In an update, absent fields keep their values, and an empty
@@ -72,7 +68,7 @@ pub(super) struct BridgeSettings {
 }
 
 impl BridgeSettings {
-    fn into_request(self, tenant: &str, name: String) -> Result<v1::BridgeWithOptions, Problem> {
+    fn into_request(self, tenant: &str, name: String) -> Result<v1::ConfigureBridgeRequest, Problem> {
         if self.name.is_some_and(|NameText(given)| given != name) {
             return Err(Problem::invalid_field("name", "omit it, because a bridge cannot be renamed"));
         }
@@ -87,7 +83,7 @@ impl BridgeSettings {
             state_topic: self.state_topic,
             offline_queue: self.offline_queue,
         };
-        let bridge = v1::ConfigureBridgeRequest {
+        Ok(v1::ConfigureBridgeRequest {
             tenant: tenant.to_owned(),
             name,
             url: self.url,
@@ -100,8 +96,8 @@ impl BridgeSettings {
             certificate: self.certificate,
             key: self.key,
             ca: self.ca,
-        };
-        Ok(v1::BridgeWithOptions { bridge: Some(bridge), options: Some(options) })
+            options: Some(options),
+        })
     }
 }
 
@@ -113,7 +109,7 @@ pub(super) async fn create_bridge(
 ) -> Result<Created<CommittedChange>, Problem> {
     let name = settings.name.take().map_or_default(|NameText(name)| name);
     let message = settings.into_request(&tenant, name)?;
-    Ok(Created(api.create_bridge_with_options(caller, message).await?.into()))
+    Ok(Created(api.create_bridge(caller, message).await?.into()))
 }
 
 /// Update a bridge. It keeps its backlog, and reconnects at once.
@@ -124,7 +120,7 @@ pub(super) async fn update_bridge(
     JsonBodyExtractor(settings): JsonBodyExtractor<BridgeSettings>,
 ) -> JsonResult<CommittedChange> {
     let message = settings.into_request(&tenant, name)?;
-    Ok(Json(api.update_bridge_with_options(caller, message).await?.into()))
+    Ok(Json(api.update_bridge(caller, message).await?.into()))
 }
 
 #[derive(Deserialize, IntoParams)]

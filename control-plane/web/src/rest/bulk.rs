@@ -86,19 +86,16 @@ pub(super) async fn import_certificates(
     DryRun { dry_run }: DryRun,
     LargeJsonBodyExtractor(body): LargeJsonBodyExtractor<CertificateImport>,
 ) -> JsonResult<BulkResult<CertificatesImported>> {
-    let entry =
-        |CertificateImportEntry { certificate, device, state }| v1::import_with_states_request::Entry {
-            certificate: Some(import::Entry {
-                certificate: certificate.into(),
-                intermediates: Vec::new(),
-                device,
-            }),
-            state: i32::from(match state {
-                None => v1::State::Unspecified,
-                Some(ImportedState::Suspended) => v1::State::Suspended,
-                Some(ImportedState::Revoked) => v1::State::Revoked,
-            }),
-        };
+    let entry = |CertificateImportEntry { certificate, device, state }| import::Entry {
+        certificate: certificate.into(),
+        intermediates: Vec::new(),
+        device,
+        state: i32::from(match state {
+            None => v1::State::Unspecified,
+            Some(ImportedState::Suspended) => v1::State::Suspended,
+            Some(ImportedState::Revoked) => v1::State::Revoked,
+        }),
+    };
     let entries = body.entries.into_iter().map(entry).collect();
     let naming = v1::FirstUse {
         device: body.device_name,
@@ -108,7 +105,7 @@ pub(super) async fn import_certificates(
     };
     let naming = (naming != v1::FirstUse::default()).then_some(naming);
     let response = api
-        .import_with_states(caller, v1::ImportWithStatesRequest { tenant, entries, naming, dry_run })
+        .import_certificates(caller, v1::ImportCertificatesRequest { tenant, entries, naming, dry_run })
         .await?;
     let mut counts = CertificatesImported { dry_run, ..Default::default() };
     counts.add(&response);

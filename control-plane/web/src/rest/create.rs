@@ -83,7 +83,8 @@ pub(super) async fn set_password(
     let of = v1::PasswordName { tenant: tenant.clone(), username: username.clone() };
     let (verifier, text) = api.new_verifier(&caller, &of, password, iterations).await?;
     let verifier = Some(v1::Verifier::from(&verifier));
-    let message = v1::SetPasswordRequest { tenant, username, device, verifier, client_id };
+    let message =
+        v1::SetPasswordRequest { tenant, username, device, verifier, client_id, ..Default::default() };
     let v1::SetPasswordResponse { password, revision } = api.set_password(caller, message).await?;
     // The password that was generated for a retry was not stored.
     let text = text.filter(|_| !api.is_repeated());

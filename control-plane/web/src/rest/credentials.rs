@@ -181,14 +181,10 @@ pub(super) async fn certificates(
         state: number(state),
         page_size: limit.0,
         page_token: cursor,
+        expires_within_ms: expires_within.as_ref().map(|Ttl(ms)| *ms),
+        needs_renewal,
     };
-    let answer = if expires_within.is_some() || needs_renewal {
-        let Ttl(within_ms) = expires_within.unwrap_or_default();
-        api.list_expiring(caller, v1::ListExpiringRequest { list: Some(message), within_ms, needs_renewal })
-            .await?
-    } else {
-        api.list_certificates(caller, message).await?
-    };
+    let answer = api.list_certificates(caller, message).await?;
     let mut page = Page::new(answer.revision, answer.certificates, answer.next_page_token);
     if expires_within.is_some() && needs_renewal {
         page.warnings.push("`expires_within` was ignored, because `needs_renewal` overrides it".to_owned());

@@ -156,7 +156,7 @@ async fn read_body(
     body: Body,
 ) -> Result<Bytes, Problem> {
     let is_large = route.fields.iter().any(|field| field == "entries" || field == "payload");
-    let may_be_large = is_large && has_role(&client.caller, AdminAction::Publish.role());
+    let may_be_large = is_large && has_role(&client.caller, AdminAction::PublishMessage.role());
     let limit = if may_be_large { LARGE_BODY_BYTES_MAX } else { BODY_BYTES_MAX };
     let mut request = Request::from_parts(parts.clone(), body);
     DefaultBodyLimit::max(limit).apply(&mut request);

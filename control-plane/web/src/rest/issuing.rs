@@ -31,13 +31,8 @@ pub(super) async fn request_authority(
     RestPathExtractor(name): RestPathExtractor<String>,
     JsonBodyExtractor(NewAuthorityRequest { subject, key }): JsonBodyExtractor<NewAuthorityRequest>,
 ) -> JsonResult<AuthoritySigningRequest> {
-    let response = match key {
-        Some(key) => {
-            let message = v1::RequestAuthorityWithKeyRequest { tenant, name, subject, key };
-            api.request_authority_with_key(caller, message).await?
-        }
-        None => api.request_authority(caller, v1::RequestAuthorityRequest { tenant, name, subject }).await?,
-    };
+    let response =
+        api.request_authority(caller, v1::RequestAuthorityRequest { tenant, name, subject, key }).await?;
     Ok(Json(response.request.ok_or_else(Problem::gone)?.into()))
 }
 

@@ -17,9 +17,9 @@ use super::states::{DesiredStateBody, RevocationReasonParameter, wire};
 use super::texts::NameText;
 
 /// List a tenant's JWT issuers, with their keys.
-#[utoipa::path(get, path = AdminAction::DescribeJwtIssuers.path(), params(TenantParameter), responses((status = 200, body = Page<JwtIssuer>)))]
+#[utoipa::path(get, path = AdminAction::ListJwtIssuers.path(), params(TenantParameter), responses((status = 200, body = Page<JwtIssuer>)))]
 pub(super) async fn jwt_issuers(ApiClient { api, caller, tenant }: ApiClient) -> JsonResult<Page<JwtIssuer>> {
-    let found = api.describe_jwt_issuers(caller, v1::ListJwtIssuersRequest { tenant }).await?;
+    let found = api.list_jwt_issuers(caller, v1::ListJwtIssuersRequest { tenant }).await?;
     Ok(Json(Page::new(found.revision, found.issuers, String::new())))
 }
 
@@ -61,14 +61,14 @@ pub(super) struct JwtIssuerOptions {
 }
 
 /// Create or change a JWT issuer. Omitted fields keep their values.
-#[utoipa::path(put, path = AdminAction::SetJwtIssuer.path(), params(("name" = inline(NameText), Path), TenantParameter, DryRun), request_body = JwtIssuerOptions, responses((status = 200, body = JwtChange)))]
+#[utoipa::path(put, path = AdminAction::ConfigureJwtIssuer.path(), params(("name" = inline(NameText), Path), TenantParameter, DryRun), request_body = JwtIssuerOptions, responses((status = 200, body = JwtChange)))]
 pub(super) async fn put_jwt_issuer(
     ApiClient { api, caller, tenant }: ApiClient,
     RestPathExtractor(name): RestPathExtractor<String>,
     DryRun { dry_run }: DryRun,
     JsonBodyExtractor(options): JsonBodyExtractor<JwtIssuerOptions>,
 ) -> JsonResult<JwtChange> {
-    let issuer = v1::ConfigureJwtIssuerRequest {
+    let message = v1::ConfigureJwtIssuerRequest {
         tenant,
         name,
         issuer: options.issuer,
@@ -83,14 +83,11 @@ pub(super) async fn put_jwt_issuer(
         secrets: options.secrets.into_iter().map(Into::into).collect(),
         create_only: false,
         dry_run,
-    };
-    let message = v1::SetJwtIssuerRequest {
-        issuer: Some(issuer),
         audience_claim: options.audience_claim,
         device_format: options.device_format,
         authorization: options.authorization,
     };
-    Ok(Json(JwtChange::new(dry_run, api.set_jwt_issuer(caller, message).await?)))
+    Ok(Json(JwtChange::new(dry_run, api.configure_jwt_issuer(caller, message).await?)))
 }
 
 /// Fetch an issuer's JWKS now.

@@ -57,7 +57,7 @@ pub(super) struct SessionPage {
 }
 
 /// List connected clients.
-#[utoipa::path(get, path = AdminAction::ListSessionPage.path(), params(SessionsQuery), responses((status = 200, body = SessionPage)))]
+#[utoipa::path(get, path = AdminAction::ListSessions.path(), params(SessionsQuery), responses((status = 200, body = SessionPage)))]
 pub(super) async fn sessions(
     ApiClient { api, caller, tenant }: ApiClient,
     RestQueryExtractor(query): RestQueryExtractor<SessionsQuery>,
@@ -66,11 +66,9 @@ pub(super) async fn sessions(
     let tenant = non_empty(tenant).unwrap_or_else(|| caller.default_tenant().to_string());
     let device = device.map(|DeviceText(name)| Selector::Device(v1::DeviceName { tenant, name }));
     let selector = device.map(|device| v1::Selector { selector: Some(device) });
-    let message = v1::ListSessionPageRequest { selector, client_id, page_size: limit.0, page_token };
-    let v1::SessionPage { sessions, total, missing, next_page_token } =
-        api.list_session_page(caller, message).await?;
-    let list = v1::ListSessionsResponse { sessions, total, missing }.into();
-    Ok(Json(SessionPage { list, next: non_empty(next_page_token) }))
+    let message = v1::ListSessionsRequest { selector, client_id, limit: limit.0, page_token };
+    let page = api.list_sessions(caller, message).await?;
+    Ok(Json(SessionPage { next: non_empty(page.next_page_token.clone()), list: page.into() }))
 }
 
 #[derive(Deserialize, IntoParams)]

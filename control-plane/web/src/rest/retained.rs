@@ -44,6 +44,7 @@ pub(super) async fn retained(
         after: cursor,
         page_size: limit.0,
         payload_bytes_max: 0,
+        ..Default::default()
     };
     Ok(Json(RetainedList::new(&tenant, api.list_retained(caller, message).await?)))
 }
@@ -57,12 +58,8 @@ pub(super) struct RetainedBatchDeleted {
 }
 
 impl RetainedBatchDeleted {
-    fn new(
-        dry_run: bool,
-        batch: v1::DeleteRetainedResponse,
-        unrecorded: Option<u64>,
-    ) -> RetainedBatchDeleted {
-        let v1::DeleteRetainedResponse { messages, bytes, next } = batch;
+    fn new(dry_run: bool, batch: v1::DeleteRetainedResponse) -> RetainedBatchDeleted {
+        let v1::DeleteRetainedResponse { messages, bytes, next, unrecorded } = batch;
         RetainedBatchDeleted {
             deleted: RetainedDeleted { dry_run, messages, bytes, unrecorded },
             next: non_empty(next),
@@ -77,8 +74,8 @@ pub(super) async fn delete_retained(
     DryRun { dry_run }: DryRun,
     RestQueryExtractor(RetainedQuery { filter, cursor }): RestQueryExtractor<RetainedQuery>,
 ) -> JsonResult<RetainedBatchDeleted> {
-    let message = v1::DeleteRetainedRequest { tenant, filter, after: cursor, dry_run };
-    Ok(Json(RetainedBatchDeleted::new(dry_run, api.delete_retained(caller, message).await?, None)))
+    let message = v1::DeleteRetainedRequest { tenant, filter, after: cursor, dry_run, ..Default::default() };
+    Ok(Json(RetainedBatchDeleted::new(dry_run, api.delete_retained(caller, message).await?)))
 }
 
 #[derive(Deserialize, IntoParams)]
@@ -108,14 +105,14 @@ pub(super) struct PublisherQuery {
 }
 
 /// List the retained messages of one device or credential. Pages before the last may be short or empty.
-#[utoipa::path(get, path = AdminAction::ListRetainedByPublisher.path(), params(TenantParameter, PublisherQuery, PageSize), responses((status = 200, body = RetainedList)))]
+#[utoipa::path(get, path = "/api/v1/retained/by-publisher", params(TenantParameter, PublisherQuery, PageSize), responses((status = 200, body = RetainedList)))]
 pub(super) async fn retained_by_publisher(
     ApiClient { api, caller, tenant }: ApiClient,
     RestQueryExtractor(query): RestQueryExtractor<PublisherQuery>,
     RestQueryExtractor(PageSize { limit }): RestQueryExtractor<PageSize>,
 ) -> JsonResult<RetainedList> {
     let PublisherQuery { device, fingerprint, jwt_issuer, jti, unrecorded, filter, cursor } = query;
-    let message = v1::ListRetainedByPublisherRequest {
+    let message = v1::ListRetainedRequest {
         tenant: tenant.clone(),
         filter,
         after: cursor,
@@ -123,11 +120,11 @@ pub(super) async fn retained_by_publisher(
         payload_bytes_max: 0,
         publisher: Some(v1::PublisherSelector { device, fingerprint, jwt_issuer, jti, unrecorded }),
     };
-    Ok(Json(RetainedList::by_publisher(&tenant, api.list_retained_by_publisher(caller, message).await?)))
+    Ok(Json(RetainedList::new(&tenant, api.list_retained(caller, message).await?)))
 }
 
 /// Delete at most 10,000 retained messages of one device or credential. Repeat the request until `next` is null.
-#[utoipa::path(delete, path = AdminAction::DeleteRetainedByPublisher.path(), params(TenantParameter, PublisherQuery, DryRun), responses((status = 200, body = RetainedBatchDeleted)))]
+#[utoipa::path(delete, path = "/api/v1/retained/by-publisher", params(TenantParameter, PublisherQuery, DryRun), responses((status = 200, body = RetainedBatchDeleted)))]
 pub(super) async fn delete_retained_by_publisher(
     ApiClient { api, caller, tenant }: ApiClient,
     DryRun { dry_run }: DryRun,
@@ -135,7 +132,7 @@ pub(super) async fn delete_retained_by_publisher(
 ) -> JsonResult<RetainedBatchDeleted> {
     let PublisherQuery { device, fingerprint, jwt_issuer, jti, unrecorded, filter, cursor } = query;
     let publisher = Some(v1::PublisherSelector { device, fingerprint, jwt_issuer, jti, unrecorded });
-    let message = v1::DeleteRetainedByPublisherRequest { tenant, filter, after: cursor, dry_run, publisher };
-    let deleted = api.delete_retained_by_publisher(caller, message).await?;
-    Ok(Json(RetainedBatchDeleted::new(dry_run, deleted.batch.unwrap_or_default(), Some(deleted.unrecorded))))
+    let message = v1::DeleteRetainedRequest { tenant, filter, after: cursor, dry_run, publisher };
+    let deleted = api.delete_retained(caller, message).await?;
+    Ok(Json(RetainedBatchDeleted::new(dry_run, deleted)))
 }

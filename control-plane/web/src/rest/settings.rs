@@ -112,8 +112,9 @@ async fn set(
     }
     if dry_run {
         let message = v1::RehearseSettingRequest { key, value, limit: 0 };
-        let (cut, warnings) = crate::rehearsal::rehearse(&client.api, client.caller, message).await?;
-        return Ok(Json(SettingResult::DryRun(SettingDryRun { dry_run, cut, warnings })));
+        let mut cut = client.api.rehearse_setting(client.caller, message).await?;
+        let warnings = std::mem::take(&mut cut.warnings);
+        return Ok(Json(SettingResult::DryRun(SettingDryRun { dry_run, cut: cut.into(), warnings })));
     }
     let is_conditional = before.is_some();
     let message = v1::SetSettingRequest { key, value, before };

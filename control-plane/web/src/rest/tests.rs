@@ -6,6 +6,7 @@ use super::*;
 
 const WITHOUT_ROUTE: &[(AdminAction, &str)] = &[
     (AdminAction::FinalizeUpgrade, "ends the possibility of a rollback, so `revoqctl` confirms it"),
+    (AdminAction::CheckUpgrade, "the REST API refuses a field that it does not know"),
     (AdminAction::AcceptClock, "acts on one replica, and a load balancer may select any"),
     (AdminAction::Restore, "acts on one replica, and a load balancer may select any"),
     (AdminAction::RecoverMessages, "discards data, so `revoqctl` first shows the loss and confirms it"),
@@ -13,10 +14,8 @@ const WITHOUT_ROUTE: &[(AdminAction, &str)] = &[
     (AdminAction::ExportConfiguration, "`revoqctl` writes the file, and each object has a route"),
     (AdminAction::ApplyConfiguration, "`revoqctl` reads the file, and each object has a route"),
     (AdminAction::ShowPasswordSalt, "a REST client sends the password, and the replica derives its verifier"),
-    (AdminAction::UpdatePassword, "a REST client sends the password, and the replica derives its verifier"),
     (AdminAction::SignIn, "a console session must belong to a certificate, not to an API token"),
     (AdminAction::ExplainFirstUse, "a certificate without a record is not a resource"),
-    (AdminAction::OpenWithoutLoss, "a restored cluster rejects API tokens until it is open"),
     (AdminAction::OpenCluster, "a restored cluster rejects API tokens until it is open"),
     (AdminAction::Replay, "a restored cluster rejects API tokens until the replay has finished"),
 ];

@@ -17,13 +17,8 @@ use super::{JsonResult, Problem};
 /// List a tenant's webhooks, with their status.
 #[utoipa::path(get, path = AdminAction::ListWebhooks.path(), params(TenantParameter), responses((status = 200, body = List<Webhook>)))]
 pub(super) async fn webhooks(ApiClient { api, caller, tenant }: ApiClient) -> JsonResult<List<Webhook>> {
-    let request = v1::ListWebhooksRequest { tenant: tenant.clone() };
-    let found = api.list_webhooks(caller.clone(), request.clone()).await?;
-    let authorized = api.list_authorized_webhooks(caller.clone(), request).await?.names;
-    let details = api.describe_forwarding(caller, v1::DescribeForwardingRequest { tenant }).await?;
-    let items: Vec<_> =
-        found.webhooks.into_iter().map(|one| Webhook::new(one, &authorized, &details)).collect();
-    Ok(Json(List::new(found.revision, items)))
+    let found = api.list_webhooks(caller, v1::ListWebhooksRequest { tenant }).await?;
+    Ok(Json(List::new(found.revision, found.webhooks)))
 }
 
 /// Show a webhook, with its backlog and its last error.
@@ -32,11 +27,7 @@ pub(super) async fn webhook(
     ApiClient { api, caller, tenant }: ApiClient,
     RestPathExtractor(name): RestPathExtractor<String>,
 ) -> JsonResult<Webhook> {
-    let found = api.show_webhook(caller.clone(), v1::WebhookName { tenant: tenant.clone(), name }).await?;
-    let request = v1::ListWebhooksRequest { tenant: tenant.clone() };
-    let authorized = api.list_authorized_webhooks(caller.clone(), request).await?;
-    let details = api.describe_forwarding(caller, v1::DescribeForwardingRequest { tenant }).await?;
-    Ok(Json(Webhook::new(found, &authorized.names, &details)))
+    Ok(Json(api.show_webhook(caller, v1::WebhookName { tenant, name }).await?.into()))
 }
 
 #[derive(Deserialize, ToSchema)]
@@ -63,9 +54,8 @@ pub(super) async fn create_webhook(
     JsonBodyExtractor(new): JsonBodyExtractor<NewWebhook>,
 ) -> Result<Created<WebhookChange>, Problem> {
     let NewWebhook { name: NameText(name), filter, url, secret, authorization, batch_size } = new;
-    let message = v1::CreateWebhookRequest { tenant, name, filter, url, secret, batch_size };
-    let message = v1::CreateAuthorizedWebhookRequest { webhook: Some(message), authorization };
-    Ok(Created(api.create_authorized_webhook(caller, message).await?.into()))
+    let message = v1::CreateWebhookRequest { tenant, name, filter, url, secret, batch_size, authorization };
+    Ok(Created(api.create_webhook(caller, message).await?.into()))
 }
 
 /// Absent fields keep their values.
@@ -93,9 +83,9 @@ pub(super) async fn update_webhook(
     JsonBodyExtractor(update): JsonBodyExtractor<WebhookUpdate>,
 ) -> JsonResult<WebhookChange> {
     let WebhookUpdate { url, secret, rotate_secret, authorization, batch_size } = update;
-    let message = v1::UpdateWebhookRequest { tenant, name, url, secret, rotate_secret, batch_size };
-    let message = v1::UpdateAuthorizedWebhookRequest { webhook: Some(message), authorization };
-    Ok(Json(api.update_authorized_webhook(caller, message).await?.into()))
+    let message =
+        v1::UpdateWebhookRequest { tenant, name, url, secret, rotate_secret, batch_size, authorization };
+    Ok(Json(api.update_webhook(caller, message).await?.into()))
 }
 
 /// Delete a webhook and discard its backlog.

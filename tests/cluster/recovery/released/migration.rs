@@ -79,8 +79,11 @@ async fn the_log_of_a_killed_replica_of_each_release_results_in_the_same_digest(
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_hold_or_an_older_replica_prevents_the_migration() -> Result<()> {
-    let release = UnpackedRelease::find(THIRD)?;
-    for (replicas, variables, cause) in [(1, vec![HOLD], HOLD.0), (3, vec![], "runs an earlier release")] {
+    let cases = [(1, vec![HOLD], HOLD.0), (3, vec![], "runs an earlier release")];
+    for (commit, (replicas, variables, cause)) in
+        [THIRD, SIXTH].into_iter().flat_map(|commit| cases.clone().map(|case| (commit, case)))
+    {
+        let release = UnpackedRelease::find(commit)?;
         let fleet = &start(&release, patient(FleetConfig::sized(replicas, 1))).await?;
         let device = fleet.issue("meter").await?;
         let replica = fleet.replica_process(0);

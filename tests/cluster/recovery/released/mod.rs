@@ -8,7 +8,7 @@ use revoq_tests::process::binary;
 use revoq_tests::released::{FOURTH, UnpackedRelease};
 
 use super::*;
-use crate::released::{FINALIZE, HOLD};
+use crate::released::HOLD;
 
 async fn start(release: &UnpackedRelease, config: FleetConfig) -> Result<ProcessFleet> {
     ProcessFleet::start(FleetConfig { binaries: release.binaries(0..config.replicas, 0..1), ..config }).await

@@ -79,10 +79,8 @@ async fn check(fleet: &ProcessFleet, authorities: &[ExternalAuthority], serial: 
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_recovered_cluster_rejects_the_same_certificates_before_and_after_its_upgrade_is_final()
--> Result<()> {
-    let config =
-        FleetConfig { has_static_peers: true, replica_environment: vec![HOLD], ..FleetConfig::default() };
+async fn a_recovered_cluster_rejects_the_same_certificates_before_and_after_its_upgrade() -> Result<()> {
+    let config = FleetConfig { has_static_peers: true, ..FleetConfig::default() };
     let fleet = &start(&UnpackedRelease::find(FOURTH)?, patient(config)).await?;
     let authorities = &recover(fleet).await?;
     let serial = &mut 1;
@@ -93,14 +91,6 @@ async fn a_recovered_cluster_rejects_the_same_certificates_before_and_after_its_
         fleet.replica_process(n).kill().await?;
     }
     fleet.upgrade_all().await?;
-    check(fleet, authorities, serial).await?;
-
-    fleet.replica_process(2).terminate(TIMEOUT).await?;
-    fleet.wait_ready().await?;
-    fails(fleet, FINALIZE, "replica-3").await?;
-    fleet.start_replica(2).await?;
-    fleet.wait_ready().await?;
-    succeed(fleet, FINALIZE).await?;
     fleet.wait_feature("format-5").await?;
     check(fleet, authorities, serial).await?;
 

@@ -11,7 +11,7 @@ use tokio::sync::watch;
 use super::files::CertificateFiles;
 use super::{ServerCertificate, new_request};
 use crate::clock;
-use crate::config::ExtendedConfig;
+use crate::config::Config;
 use crate::error::Error;
 
 const RETRY_DELAY_MIN: Duration = Duration::from_millis(500);
@@ -38,8 +38,10 @@ impl ServerCertificateSource {
     ///
     /// # Errors
     /// Fails if a file or a name is invalid.
-    pub(crate) fn open(config: &ExtendedConfig) -> Result<ServerCertificateSource, Error> {
-        let certificate = Arc::new(ServerCertificate::new(config.record_sizes().into_iter().flatten().min()));
+    pub(crate) fn open(config: &Config) -> Result<ServerCertificateSource, Error> {
+        let record_size_max =
+            config.all_listeners().iter().filter_map(|listener| config.record_size_max(listener)).min();
+        let certificate = Arc::new(ServerCertificate::new(record_size_max));
         let origin = match CertificateFiles::new(config) {
             Some(mut files) => {
                 files.load(&certificate)?;

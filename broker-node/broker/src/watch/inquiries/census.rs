@@ -3,8 +3,8 @@
 use std::net::SocketAddr;
 
 use bytes::Bytes;
-use revoq_proto::current as v1;
 use revoq_proto::diagnostics::{ClientKey, NEWEST_CLOSED, OLDEST_OPEN, network_id};
+use revoq_proto::v1;
 
 use super::Responder;
 use crate::gate::DisconnectCause;

@@ -10,9 +10,9 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use futures_util::TryStreamExt as _;
-use revoq_proto::current::inquiries_client::InquiriesClient;
-use revoq_proto::current::inquiry::Query;
-use revoq_proto::{GRPC_PAGE_MAX, current as v1};
+use revoq_proto::v1::inquiries_client::InquiriesClient;
+use revoq_proto::v1::inquiry::Query;
+use revoq_proto::{GRPC_PAGE_MAX, v1};
 use tokio::sync::mpsc;
 use tokio::task::spawn_blocking;
 use tokio_stream::wrappers::ReceiverStream;
@@ -80,10 +80,8 @@ impl Responder {
             Query::Tally(keys) => reply.tallies = spawn_blocking(move || self.tallies(&keys)).await.ok()?,
             Query::Conclusions(conclusions) => self.conclude(&conclusions),
             Query::Report(query) => reply.reports = self.reports(&query).await,
-            Query::Top(query) => match revoq_proto::traffic_inquiry::tenants(&query) {
-                Some(tenants) => reply = self.traffic(tenants),
-                None => reply.keys = spawn_blocking(move || self.top(&query)).await.ok()?,
-            },
+            Query::Top(query) => reply.keys = spawn_blocking(move || self.top(&query)).await.ok()?,
+            Query::Traffic(query) => reply.traffic = self.traffic(query.tenants),
             Query::Findings(query) => {
                 reply.findings = spawn_blocking(move || self.findings(&query)).await.ok()?;
             }

@@ -8,8 +8,8 @@ use bytes::Bytes;
 use futures_util::future::join_all;
 use revoq_message_log::findings;
 use revoq_mqtt::Topic;
-use revoq_proto::current as v1;
 use revoq_proto::diagnostics::{ClientKey, network_id};
+use revoq_proto::v1;
 
 use super::Responder;
 use crate::history::{ClientMeter, ClosedConnection};

@@ -2,14 +2,14 @@
 
 use std::collections::{HashMap, HashSet};
 
-use revoq_proto::{current as v1, traffic_inquiry};
+use revoq_proto::v1;
 
 use super::Responder;
 use crate::router::TenantUsage;
 
 impl Responder {
-    pub(super) fn traffic(&self, tenants: Vec<&str>) -> v1::InquiryReply {
-        let requested: HashSet<&str> = tenants.into_iter().collect();
+    pub(super) fn traffic(&self, tenants: Vec<String>) -> HashMap<String, v1::TenantTraffic> {
+        let requested: HashSet<String> = tenants.into_iter().collect();
         let mut traffic = HashMap::new();
         for (tenant, usage) in self.context.router.usage() {
             let TenantUsage { connections, messages_in, messages_out, bytes_in, bytes_out, .. } = usage;
@@ -18,6 +18,6 @@ impl Responder {
                 traffic.insert(tenant.to_string(), usage);
             }
         }
-        traffic_inquiry::reply(traffic)
+        traffic
     }
 }

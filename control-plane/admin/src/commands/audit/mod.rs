@@ -152,8 +152,7 @@ impl AuditLogReader<'_> {
             let page = self.page(after, u32::try_from(wanted).expect("at most a page")).await?;
             list.revision = Some(page.revision);
             list.last = Some(page.last);
-            // A replica of release 0.1.0 does not report how far it scanned.
-            let until = page.entries.last().map_or(page.until, |newest| page.until.max(newest.number));
+            let until = page.until;
             list.items.extend(page.entries.into_iter().map(AuditEntry::from));
             progress.set(list.items.len() as u64);
             if until <= after || until >= page.last {

@@ -6,7 +6,6 @@ use revoq_credentials::AuthorityName;
 use revoq_credentials::pem;
 use revoq_proto::v1;
 use revoq_proto::v1::authority_requests_client::AuthorityRequestsClient;
-use revoq_proto::v1::external_keys_client::ExternalKeysClient;
 use revoq_proto::v1::published_crls_client::PublishedCrlsClient;
 use serde::Serialize;
 
@@ -67,17 +66,11 @@ pub(crate) async fn run(app: &mut CommandContext<'_>, command: IssuingAuthorityC
     let api = app.api()?;
     match command {
         IssuingAuthorityCommand::Request { name, subject, key, out } => {
-            let response = match key {
-                Some(key) => {
-                    let message =
-                        v1::RequestAuthorityWithKeyRequest { tenant, name: name.to_string(), subject, key };
-                    api.change(message, rpc!(ExternalKeysClient::request_authority)).await?
-                }
-                None => {
-                    let message = v1::RequestAuthorityRequest { tenant, name: name.to_string(), subject };
-                    api.change(message, rpc!(AuthorityRequestsClient::create)).await?
-                }
-            };
+            if key.is_some() {
+                api.check_version().await?;
+            }
+            let message = v1::RequestAuthorityRequest { tenant, name: name.to_string(), subject, key };
+            let response = api.change(message, rpc!(AuthorityRequestsClient::create)).await?;
             let request = AuthoritySigningRequest::from(
                 response.request.ok_or(Error::IncompleteResponse("the request"))?,
             );

@@ -8,11 +8,10 @@ use std::time::Duration;
 
 use clap::{Args, Subcommand};
 use revoq_credentials::{AuthorityName, Selector, Transition, pem, x509};
-use revoq_proto::current::keys_client::KeysClient;
 use revoq_proto::v1;
 use revoq_proto::v1::authorities_client::AuthoritiesClient;
 use revoq_proto::v1::declaration::Object;
-use revoq_proto::v1::external_keys_client::ExternalKeysClient;
+use revoq_proto::v1::keys_client::KeysClient;
 use revoq_proto::v1::restores_client::RestoresClient;
 use serde::Serialize;
 
@@ -190,15 +189,13 @@ async fn create(app: &mut CommandContext<'_>, arguments: CreateAuthorityArgs) ->
         name: arguments.name.name.to_string(),
         common_name: arguments.common_name,
         ttl_ms: ttl_ms(arguments.ttl),
+        key: arguments.key,
     };
-    let response = match arguments.key {
-        Some(key) => {
-            let v1::CreateAuthorityRequest { tenant, name, common_name, ttl_ms } = request;
-            let request = v1::CreateAuthorityWithKeyRequest { tenant, name, common_name, ttl_ms, key };
-            app.api()?.change(request, rpc!(ExternalKeysClient::create_authority)).await?
-        }
-        None => app.api()?.change(request, rpc!(AuthoritiesClient::create)).await?,
-    };
+    let api = app.api()?;
+    if request.key.is_some() {
+        api.check_version().await?;
+    }
+    let response = api.change(request, rpc!(AuthoritiesClient::create)).await?;
     let created = AuthorityCreated::new(response).ok_or(Error::IncompleteResponse("the authority"))?;
     app.output.document_or_text(&created, || details(&created.authority))
 }

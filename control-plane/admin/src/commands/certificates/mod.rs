@@ -11,8 +11,6 @@ use revoq_credentials::{AuthorityName, DeviceName, Selector, State, TenantName, 
 use revoq_proto::v1;
 use revoq_proto::v1::certificates_client::CertificatesClient;
 use revoq_proto::v1::devices_client::DevicesClient;
-use revoq_proto::v1::expiry_client::ExpiryClient;
-use revoq_proto::v1::recoveries_client::RecoveriesClient;
 
 use super::arguments::{CertificateSelectorArgs, LimitArg, SelectorArgs, ttl_ms};
 use super::pages::{self, FetchedPage};
@@ -199,19 +197,16 @@ async fn list(app: &mut CommandContext<'_>, arguments: &ListCertificatesArgs) ->
         device: text(arguments.device.as_ref().map(DeviceName::as_str)),
         authority: text(arguments.authority.as_ref().map(AuthorityName::as_str)),
         state: state.into(),
+        expires_within_ms: arguments.expires_within.map(|within| ttl_ms(Some(within))),
+        needs_renewal: arguments.needs_renewal,
         ..Default::default()
     };
+    if request.expires_within_ms.is_some() || request.needs_renewal {
+        api.check_version().await?;
+    }
     let fetch = async |page_size, page_token| {
         let request = v1::ListCertificatesRequest { page_size, page_token, ..request.clone() };
-        let ListCertificatesArgs { expires_within, needs_renewal, .. } = *arguments;
-        let answer = if expires_within.is_some() || needs_renewal {
-            let list = Some(request);
-            let within_ms = ttl_ms(expires_within);
-            api.read(v1::ListExpiringRequest { list, within_ms, needs_renewal }, rpc!(ExpiryClient::list))
-                .await?
-        } else {
-            api.read(request, rpc!(CertificatesClient::list)).await?
-        };
+        let answer = api.read(request, rpc!(CertificatesClient::list)).await?;
         let items = answer.certificates.into_iter().map(|c| Certificate::from(c).without_pem()).collect();
         Ok(FetchedPage { items, next_page_token: answer.next_page_token, revision: answer.revision })
     };
@@ -227,7 +222,7 @@ async fn explain(app: &mut CommandContext<'_>, arguments: &SelectorArgs) -> Resu
         let explanation = match (explain_one(&api, target.wire.clone()).await, file) {
             (Err(unknown), Some(file)) if unknown.exit_code() == exit::NOT_FOUND => {
                 let chain = files::read_certificates(&file)?.into_iter().map(Into::into).collect();
-                let call = rpc!(RecoveriesClient::explain_first_use);
+                let call = rpc!(CertificatesClient::explain_first_use);
                 let remedy = "no first-use rule applies to it either. Register it with `revoqctl certificate register \
                               DEVICE FILE`, or set a rule for its authority with `revoqctl authority registration`";
                 let what = "a registration of the certificate";

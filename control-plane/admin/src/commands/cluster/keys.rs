@@ -1,7 +1,7 @@
 //! `revoqctl cluster keys` and `revoqctl cluster rotate-key`.
 
-use revoq_proto::current as v1;
-use revoq_proto::current::keys_client::KeysClient;
+use revoq_proto::v1;
+use revoq_proto::v1::keys_client::KeysClient;
 
 use crate::api::rpc;
 use crate::app::CommandContext;

@@ -253,11 +253,7 @@ pub async fn run(app: &mut CommandContext<'_>, command: ClusterCommand) -> Resul
 async fn status_with_archive(app: &CommandContext<'_>) -> Result<ClusterStatusView, Error> {
     let api = app.api()?;
     let status = api.read(v1::ClusterStatusRequest {}, rpc!(ClusterClient::status)).await?;
-    let archive = match api.read(v1::ShowArchiveRequest {}, rpc!(ArchivingClient::show)).await {
-        // Earlier releases have no archive.
-        Err(Error::Status(status)) if status.code() == tonic::Code::Unimplemented => None,
-        archive => ArchiveStatus::new(archive?),
-    };
+    let archive = ArchiveStatus::new(api.read(v1::ShowArchiveRequest {}, rpc!(ArchivingClient::show)).await?);
     Ok(ClusterStatusView { archive, ..status.into() })
 }
 

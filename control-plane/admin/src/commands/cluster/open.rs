@@ -7,7 +7,6 @@ use revoq_credentials::records::node_fence::{UNKNOWN_BROKERS, UNKNOWN_BROKERS_AD
 use revoq_proto::v1;
 use revoq_proto::v1::cluster_client::ClusterClient;
 use revoq_proto::v1::nodes_client::NodesClient;
-use revoq_proto::v1::recoveries_client::RecoveriesClient;
 use revoq_proto::v1::restores_client::RestoresClient;
 use serde::Serialize;
 
@@ -72,13 +71,13 @@ impl OpenClusterResult {
 pub(super) async fn run(app: &mut CommandContext<'_>, arguments: OpenClusterArgs) -> Result<(), Error> {
     let OpenClusterArgs { dry_run, yes, nothing_lost, no_other_brokers } = arguments;
     let api = app.api()?;
+    if nothing_lost {
+        api.check_version().await?;
+    }
     let request = async |dry_run| {
-        let request = v1::OpenClusterRequest { dry_run };
+        let request = v1::OpenClusterRequest { dry_run, nothing_lost };
         let v1::OpenClusterResponse { revision, time_ms, digest, was_pending, mut warnings } =
-            match nothing_lost {
-                true => api.change(request, rpc!(RecoveriesClient::open_without_loss)).await?,
-                false => api.change(request, rpc!(RestoresClient::open)).await?,
-            };
+            api.change(request, rpc!(RestoresClient::open)).await?;
         warnings.retain(|warning| !(no_other_brokers && warning.starts_with(UNKNOWN_BROKERS_ADVICE)));
         let time = time_ms.map(Timestamp::from);
         let digest = (!digest.is_empty()).then_some(digest);

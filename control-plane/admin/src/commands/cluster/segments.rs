@@ -4,13 +4,10 @@ use std::path::Path;
 
 use revoq_archive::{Archive, Base, Catalog, History, Location, Retention, SegmentHeader};
 use revoq_proto::v1;
-use tonic::{Code, Status, Streaming};
+use tonic::{Status, Streaming};
 
 use super::backup::BackupSource;
 use crate::error::Error;
-
-/// Without a new backup, a restore would end with the last segment, although the audit exports go further.
-const REPLICA_TOO_OLD: &str = "this replica is too old to continue the directory's segments";
 
 /// Appends segments to a directory of backups.
 pub(super) struct SegmentDirectory<'a> {
@@ -52,12 +49,7 @@ impl<'a> SegmentDirectory<'a> {
             cluster: catalog.cluster()?.map(|cluster| cluster.0),
             ..Default::default()
         };
-        match self.source.segments(request).await {
-            Err(status) if status.code() == Code::Unimplemented => {
-                Ok(last.map(|_| REPLICA_TOO_OLD.to_owned()))
-            }
-            parts => self.save(parts?).await,
-        }
+        self.save(self.source.segments(request).await?).await
     }
 
     /// Deletes the segments that no backup in the directory needs.

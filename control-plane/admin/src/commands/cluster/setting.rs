@@ -5,7 +5,6 @@ use clap::{Args, Subcommand};
 use revoq_credentials::settings::table;
 use revoq_credentials::settings::table::OUTBOUND_ALLOW;
 use revoq_proto::v1;
-use revoq_proto::v1::forwarding_client::ForwardingClient;
 use revoq_proto::v1::settings_client::SettingsClient;
 use tonic::Code;
 
@@ -135,18 +134,17 @@ async fn set(app: &mut CommandContext<'_>, arguments: SetSettingArgs) -> Result<
 async fn rehearse(app: &mut CommandContext<'_>, key: String, value: String) -> Result<(), Error> {
     let api = app.api()?;
     let is_allow_list = key == OUTBOUND_ALLOW.key;
+    if is_allow_list {
+        api.check_version().await?;
+    }
     let request = v1::RehearseSettingRequest { key, value: value.clone(), limit: 0 };
-    let cut = SessionList::from(api.read(request, rpc!(SettingsClient::rehearse)).await?);
+    let response = api.read(request, rpc!(SettingsClient::rehearse)).await?;
+    app.warn(&response.warnings);
+    let cut = SessionList::from(response);
     sessions::show(app, &cut)?;
     if is_allow_list {
         let list = if value.is_empty() { OUTBOUND_ALLOW.default } else { value.as_str() };
         app.note(&format!("{} would be set to {list}", OUTBOUND_ALLOW.key));
-        match api.read(v1::RehearseAllowListRequest { value }, rpc!(ForwardingClient::rehearse)).await {
-            Err(Error::Status(status)) if status.code() == Code::Unimplemented => {
-                app.note("this replica's release cannot check which integrations would be cut off");
-            }
-            rehearsal => app.warn(&rehearsal?.warnings),
-        }
     }
     app.note(&format!("{} would be cut; nothing was changed", plural(cut.total, "session")));
     Ok(())

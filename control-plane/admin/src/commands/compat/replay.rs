@@ -123,8 +123,9 @@ pub(crate) async fn run(app: &mut CommandContext<'_>, arguments: ReplayAuditArgs
     if replayed.finished {
         app.warn(&replayed.warnings());
         // The cluster is open even if this fails.
-        if let Ok(opened) =
-            api.read(v1::OpenClusterRequest { dry_run: true }, rpc!(RestoresClient::open)).await
+        if let Ok(opened) = api
+            .read(v1::OpenClusterRequest { dry_run: true, ..Default::default() }, rpc!(RestoresClient::open))
+            .await
         {
             app.warn(&opened.warnings);
         }

@@ -7,9 +7,8 @@ use std::time::Duration;
 
 use clap::Args;
 use revoq_credentials::{DeviceName, Label};
-use revoq_proto::current as v1;
-use revoq_proto::current::diagnostics_client::DiagnosticsClient;
-use revoq_proto::released_text;
+use revoq_proto::v1;
+use revoq_proto::v1::diagnostics_client::DiagnosticsClient;
 
 use super::arguments::{LimitArg, ttl_ms};
 use super::certificates::CredentialStateArg;
@@ -148,8 +147,7 @@ pub(super) async fn findings(
     limit: u32,
 ) -> Result<(), Error> {
     let request = v1::ListFindingsRequest { tenant: String::new(), limit: FINDINGS_MAX };
-    let mut all = app.api()?.read(request, rpc!(DiagnosticsClient::list_findings)).await?;
-    all.findings.iter_mut().for_each(released_text::complete_finding);
+    let all = app.api()?.read(request, rpc!(DiagnosticsClient::list_findings)).await?;
     let all = select_findings(all, &kind.unwrap_or_default(), FINDINGS_MAX);
     app.note(&report::incomplete(&all.missing, false));
     let list = FindingList::from(select_findings(all.clone(), "", limit));

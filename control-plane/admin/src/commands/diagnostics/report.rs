@@ -1,5 +1,5 @@
 //! The text form of diagnoses and findings.
-use revoq_proto::current as v1;
+use revoq_proto::v1;
 
 use crate::output::{details, rows};
 use crate::view::{Diagnosis, Finding, Tabular, findings_by_cause, non_empty, plural, printable};
@@ -109,7 +109,7 @@ fn wrap(line: &str) -> String {
 
 #[cfg(test)]
 mod tests {
-    use revoq_proto::current as v1;
+    use revoq_proto::v1;
 
     use super::*;
 

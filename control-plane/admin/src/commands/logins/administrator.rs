@@ -8,7 +8,6 @@ use revoq_credentials::pem;
 use revoq_proto::context::Bundle;
 use revoq_proto::v1;
 use revoq_proto::v1::administrators_client::AdministratorsClient;
-use revoq_proto::v1::expiry_client::ExpiryClient;
 use serde::Serialize;
 
 use crate::api::{ControlPlaneClient, rpc};
@@ -89,7 +88,7 @@ impl AdministratorRoleArg {
         match self {
             AdministratorRoleArg::Administrator => v1::Role::Administrator.into(),
             AdministratorRoleArg::Operator => v1::Role::Operator.into(),
-            AdministratorRoleArg::Messenger => v1::AdditionalRole::Messenger.into(),
+            AdministratorRoleArg::Messenger => v1::Role::Messenger.into(),
             AdministratorRoleArg::Auditor => v1::Role::Auditor.into(),
         }
     }
@@ -137,7 +136,6 @@ pub(crate) async fn remove(
     name: &AdministratorName,
 ) -> Result<(), Error> {
     let request = v1::RemoveAdministratorRequest { name: name.to_string() };
-    api.expect_scope().await?;
     let response = api.change(request, rpc!(AdministratorsClient::remove)).await?;
     let text = format!("{noun} {name} removed; revision {}\n", response.revision);
     app.output.document_or_text(&CommittedChange::from(response), || text)
@@ -168,7 +166,7 @@ async fn reissue(
     let csr = prepare(arguments)?.into();
     let request =
         v1::ReissueAdministratorRequest { name: name.to_string(), ttl_ms: ttl_ms(arguments.ttl), csr };
-    let response = api.change(request, rpc!(ExpiryClient::reissue_administrator)).await?;
+    let response = api.change(request, rpc!(AdministratorsClient::reissue)).await?;
     app.note(&format!(
         "The previous certificate of {name} no longer works: update the contexts that use it."
     ));

@@ -7,7 +7,6 @@ use console::Term;
 use revoq_credentials::limits::ITERATIONS_DEFAULT;
 use revoq_credentials::{DeviceName, Selector, TenantName, Transition, Username};
 use revoq_proto::v1;
-use revoq_proto::v1::password_updates_client::PasswordUpdatesClient;
 use revoq_proto::v1::passwords_client::PasswordsClient;
 
 use super::password_import::{self, ImportPasswordsArgs};
@@ -140,6 +139,7 @@ async fn set(app: &mut CommandContext<'_>, arguments: &SetPasswordArgs) -> Resul
         device: arguments.device.to_string(),
         verifier: Some(v1::Verifier::from(&verifier)),
         client_id: arguments.client_id.clone().unwrap_or_default(),
+        ..Default::default()
     };
     let (answer, is_unchanged) = update(&api, request, &password).await?;
     if is_unchanged {
@@ -172,21 +172,20 @@ pub(super) async fn update(
     };
     let iterations = request.verifier.as_ref().map_or(0, |verifier| verifier.iterations);
     let with_stored_salt = scram::with_salt(text, &stored, iterations);
-    let update = v1::PasswordUpdate { password: Some(request), with_stored_salt };
-    let response = api.change(update, rpc!(PasswordUpdatesClient::set)).await?;
+    let response = api
+        .change(v1::SetPasswordRequest { with_stored_salt, ..request }, rpc!(PasswordsClient::set))
+        .await?;
     let is_unchanged = response.password.as_ref().is_some_and(|new| new.fingerprint == stored.fingerprint);
     Ok((response, is_unchanged))
 }
 
-/// Returns `None` if the username has no SCRAM verifier, or if the replica runs release 0.5.0 or earlier.
+/// Returns `None` if the username has no SCRAM verifier.
 pub(crate) async fn salt(
     api: &ControlPlaneClient,
     name: v1::PasswordName,
 ) -> Result<Option<v1::PasswordSalt>, Error> {
-    match api.read(name, rpc!(PasswordUpdatesClient::salt)).await {
-        Err(Error::Status(status)) if status.code() == tonic::Code::Unimplemented => Ok(None),
-        stored => Ok(Some(stored?).filter(|stored| !stored.salt.is_empty())),
-    }
+    api.check_version().await?;
+    Ok(Some(api.read(name, rpc!(PasswordsClient::salt)).await?).filter(|stored| !stored.salt.is_empty()))
 }
 
 /// Reads the password from a one-line file, without the line ending, or prompts for it.

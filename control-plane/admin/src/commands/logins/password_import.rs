@@ -15,7 +15,6 @@ use futures_util::{StreamExt as _, stream};
 use revoq_credentials::limits::{ITERATIONS_DEFAULT, PASSWORDS_PER_DEVICE_MAX};
 use revoq_credentials::{DeviceName, Username, Verifier, check_iterations};
 use revoq_proto::v1;
-use revoq_proto::v1::password_updates_client::PasswordUpdatesClient;
 use revoq_proto::v1::passwords_client::PasswordsClient;
 use tokio::task::spawn_blocking;
 
@@ -278,17 +277,17 @@ impl PasswordImporter<'_> {
         Err(Error::Import { set, wanted, username, source: Box::new(error) })
     }
 
-    async fn hash(&self, entry: PasswordListEntry) -> (Username, Result<v1::PasswordUpdate, Error>) {
+    async fn hash(&self, entry: PasswordListEntry) -> (Username, Result<v1::SetPasswordRequest, Error>) {
         let PasswordListEntry { username, device, secret, .. } = entry;
         let update = self.verifiers(&username, secret).await.map(|(verifier, with_stored_salt)| {
-            let password = v1::SetPasswordRequest {
+            v1::SetPasswordRequest {
                 tenant: self.tenant.clone(),
                 username: username.to_string(),
                 device: device.to_string(),
                 verifier: Some(v1::Verifier::from(&verifier)),
                 client_id: String::new(),
-            };
-            v1::PasswordUpdate { password: Some(password), with_stored_salt }
+                with_stored_salt,
+            }
         });
         (username, update)
     }
@@ -316,13 +315,10 @@ impl PasswordImporter<'_> {
     async fn set(
         &self,
         username: Username,
-        update: Result<v1::PasswordUpdate, Error>,
+        update: Result<v1::SetPasswordRequest, Error>,
     ) -> (Username, Result<u64, Error>) {
         let response = match update {
-            Ok(v1::PasswordUpdate { password: Some(request), with_stored_salt: None }) => {
-                self.api.change(request, rpc!(PasswordsClient::set)).await
-            }
-            Ok(update) => self.api.change(update, rpc!(PasswordUpdatesClient::set)).await,
+            Ok(request) => self.api.change(request, rpc!(PasswordsClient::set)).await,
             Err(error) => Err(error),
         };
         (username, response.map(|response| response.revision))

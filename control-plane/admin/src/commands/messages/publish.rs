@@ -6,10 +6,8 @@ use std::time::Duration;
 use clap::Args;
 use revoq_proto::v1;
 use revoq_proto::v1::publishing_client::PublishingClient;
-use revoq_proto::v1::topics_client::TopicsClient;
-use tonic::{Code, Status};
 
-use crate::api::{ControlPlaneClient, rpc};
+use crate::api::rpc;
 use crate::app::CommandContext;
 use crate::error::Error;
 use crate::view::PublishedMessage;
@@ -92,7 +90,8 @@ pub(super) async fn run(app: &mut CommandContext<'_>, arguments: PublishArgs) ->
         properties: Some(properties),
         wait_ms: u64::try_from(wait.as_micros().div_ceil(1_000)).unwrap_or(u64::MAX),
     };
-    let published = PublishedMessage::from(send(&api, request, wait).await?);
+    let published =
+        PublishedMessage::from(api.waiting_change(wait, request, rpc!(PublishingClient::publish)).await?);
     app.output.document_or_text(&published, || match &published.reply {
         Some(reply) => reply.text(),
         None if wait.is_zero() => published.outcome.summary().to_owned() + "\n",
@@ -104,22 +103,4 @@ pub(super) async fn run(app: &mut CommandContext<'_>, arguments: PublishArgs) ->
         _ => {}
     }
     Ok(())
-}
-
-async fn send(
-    api: &ControlPlaneClient,
-    request: v1::PublishMessageRequest,
-    wait: Duration,
-) -> Result<v1::PublishMessageResponse, Error> {
-    match api.waiting_change(wait, request.clone(), rpc!(PublishingClient::publish)).await {
-        Err(Error::Status(status)) if status.code() == Code::Unimplemented => {
-            let outdated =
-                || Status::failed_precondition("properties and replies need a replica of 0.6.0 or later");
-            Ok(api
-                .change(request.to_plain().ok_or_else(outdated)?, rpc!(TopicsClient::publish))
-                .await?
-                .into())
-        }
-        response => response,
-    }
 }

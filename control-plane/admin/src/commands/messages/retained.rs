@@ -1,7 +1,6 @@
 //! `revoqctl retained`: retained messages.
 use clap::{Args, Subcommand};
 use revoq_credentials::{DeviceName, Fingerprint, JwtIssuerName};
-use revoq_proto::v1::retained_by_publisher_client::RetainedByPublisherClient;
 use revoq_proto::v1::retained_client::RetainedClient;
 use revoq_proto::{GRPC_PAGE_MAX, v1};
 
@@ -119,6 +118,7 @@ async fn list(app: &mut CommandContext<'_>, arguments: ListRetainedArgs) -> Resu
         after: arguments.after,
         page_size: 0,
         payload_bytes_max: if app.output.format() == OutputFormat::Table { PAYLOAD_BYTES_SHOWN } else { 0 },
+        ..Default::default()
     };
     let progress = ProgressIndicator::spinner("retained messages");
     let mut list = RetainedList::default();
@@ -152,19 +152,14 @@ async fn list_page(
     request: v1::ListRetainedRequest,
     publisher: Option<v1::PublisherSelector>,
 ) -> Result<RetainedList, Error> {
-    if publisher.is_none() {
-        let call = |channel, request| async move {
-            RetainedClient::new(channel).max_decoding_message_size(GRPC_PAGE_MAX).list(request).await
-        };
-        return Ok(RetainedList::new(&request.tenant, api.read(request.clone(), call).await?));
+    if publisher.is_some() {
+        api.check_version().await?;
     }
-    let v1::ListRetainedRequest { tenant, filter, after, page_size, payload_bytes_max } = request;
-    let request =
-        v1::ListRetainedByPublisherRequest { tenant, filter, after, page_size, payload_bytes_max, publisher };
+    let request = v1::ListRetainedRequest { publisher, ..request };
     let call = |channel, request| async move {
-        RetainedByPublisherClient::new(channel).max_decoding_message_size(GRPC_PAGE_MAX).list(request).await
+        RetainedClient::new(channel).max_decoding_message_size(GRPC_PAGE_MAX).list(request).await
     };
-    Ok(RetainedList::by_publisher(&request.tenant, api.read(request.clone(), call).await?))
+    Ok(RetainedList::new(&request.tenant, api.read(request.clone(), call).await?))
 }
 
 /// A deleted publisher can still have messages, so an unknown one is not an error.
@@ -221,10 +216,19 @@ async fn delete_pages(
         filter: arguments.filter.clone().unwrap_or_default(),
         after: String::new(),
         dry_run,
+        publisher: arguments.publisher.selector(),
     };
+    if request.publisher.is_some() {
+        api.check_version().await?;
+    }
     loop {
-        let answer = delete_batch(api, request.clone(), arguments.publisher.selector()).await;
-        let (answer, unrecorded) = answer.inspect_err(|_| {
+        let call = rpc!(RetainedClient::delete);
+        let answer = if dry_run {
+            api.read(request.clone(), call).await
+        } else {
+            api.change(request.clone(), call).await
+        };
+        let answer = answer.inspect_err(|_| {
             if !dry_run && deleted.messages > 0 {
                 app.note(&format!(
                     "{} before the failure; repeat the command to delete the rest",
@@ -234,30 +238,11 @@ async fn delete_pages(
         })?;
         deleted.messages += answer.messages;
         deleted.bytes += answer.bytes;
-        deleted.unrecorded = unrecorded.map(|count| count + deleted.unrecorded.unwrap_or(0));
+        deleted.unrecorded = answer.unrecorded.map(|count| count + deleted.unrecorded.unwrap_or(0));
         progress.set(deleted.messages);
         request.after = answer.next;
         if request.after.is_empty() {
             return Ok(deleted);
         }
     }
-}
-
-/// Returns the batch, and its [`RetainedDeleted::unrecorded`].
-async fn delete_batch(
-    api: &ControlPlaneClient,
-    request: v1::DeleteRetainedRequest,
-    publisher: Option<v1::PublisherSelector>,
-) -> Result<(v1::DeleteRetainedResponse, Option<u64>), Error> {
-    if publisher.is_none() {
-        let call = rpc!(RetainedClient::delete);
-        let batch =
-            if request.dry_run { api.read(request, call).await } else { api.change(request, call).await };
-        return Ok((batch?, None));
-    }
-    let v1::DeleteRetainedRequest { tenant, filter, after, dry_run } = request;
-    let request = v1::DeleteRetainedByPublisherRequest { tenant, filter, after, dry_run, publisher };
-    let call = rpc!(RetainedByPublisherClient::delete);
-    let deleted = if dry_run { api.read(request, call).await? } else { api.change(request, call).await? };
-    Ok((deleted.batch.unwrap_or_default(), Some(deleted.unrecorded)))
 }

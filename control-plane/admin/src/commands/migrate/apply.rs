@@ -41,13 +41,8 @@ pub(super) async fn run_bridges(
     plans: &[BridgePlan],
     findings: &mut Findings,
 ) -> Result<Option<u64>, Error> {
-    let refusals = [
-        Code::InvalidArgument,
-        Code::FailedPrecondition,
-        Code::PermissionDenied,
-        Code::ResourceExhausted,
-        Code::Unimplemented,
-    ];
+    let refusals =
+        [Code::InvalidArgument, Code::FailedPrecondition, Code::PermissionDenied, Code::ResourceExhausted];
     let mut revision = None;
     for plan in plans {
         for step in plan.steps.iter().cloned() {

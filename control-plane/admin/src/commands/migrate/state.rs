@@ -51,9 +51,6 @@ async fn read_bridges(api: &ControlPlaneClient, tenant: &str, state: &mut Cluste
     match api.read(v1::ListBridgesRequest { tenant: tenant.into() }, rpc!(BridgesClient::list)).await {
         Ok(listed) => state.bridges = listed.bridges.into_iter().map(|bridge| bridge.name).collect(),
         Err(Error::Status(status)) if status.code() == Code::NotFound => {}
-        Err(Error::Status(status)) if status.code() == Code::Unimplemented => {
-            state.bridge_error = Some("upgrade the cluster, whose release has no bridges".to_owned());
-        }
         Err(error) => state.bridge_error = Some(error.to_string()),
     }
 }

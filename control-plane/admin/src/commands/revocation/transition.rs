@@ -80,9 +80,6 @@ pub async fn run(
 ) -> Result<(), Error> {
     let api = app.api()?;
     let target = target.into();
-    if target.selector.tenant().is_none() {
-        api.expect_scope().await?;
-    }
     // A user who gives the reason `certificateHold` probably expects the revocation to be reversible.
     let is_hold = transition == Transition::Revoke(RevocationReason::CertificateHold);
     let asks = is_final(transition)

@@ -4,8 +4,8 @@ mod persistent;
 use std::collections::BTreeMap;
 
 use clap::{Args, Subcommand};
-use revoq_proto::current as v1;
-use revoq_proto::current::sessions_client::SessionsClient;
+use revoq_proto::v1;
+use revoq_proto::v1::sessions_client::SessionsClient;
 use serde::Serialize;
 
 use super::arguments::SelectorArgs;
@@ -155,6 +155,7 @@ async fn list(
         selector: selector.map(|target| target.wire),
         client_id: client_id.unwrap_or_default().to_owned(),
         limit,
+        ..Default::default()
     };
     app.api()?.read(request, rpc!(SessionsClient::list)).await.map(SessionList::from)
 }
@@ -164,15 +165,11 @@ async fn disconnect(app: &mut CommandContext<'_>, arguments: DisconnectArgs) -> 
     if selector.is_some() == arguments.client_id.is_some() {
         return Err(Error::Usage("select the sessions with either --client-id or one selector".to_owned()));
     }
-    let names_tenant = selector.as_ref().is_some_and(|target| target.selector.tenant().is_some());
     let request = v1::DisconnectSessionsRequest {
         selector: selector.map(|target| target.wire),
         client_id: arguments.client_id.unwrap_or_default(),
     };
     let api = app.api()?;
-    if !names_tenant {
-        api.expect_scope().await?;
-    }
     let response = api.change(request, rpc!(SessionsClient::disconnect)).await?;
     note_missing(app, &response.missing);
     let nodes = response.sessions.into_iter().map(NodeSessionCount::from).collect();

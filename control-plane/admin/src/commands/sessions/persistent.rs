@@ -76,14 +76,7 @@ pub(crate) async fn show(
     };
     let kept = kept.map(|kept| kept.into_iter().filter(waits).collect::<Vec<_>>());
     let shows_persistent = kept.as_ref().is_some_and(|kept| !kept.is_empty());
-    let live = match live {
-        // Earlier releases reject a client id from a caller that is bound to a tenant.
-        Err(Error::Status(status)) if status.code() == Code::InvalidArgument && shows_persistent => {
-            app.note(&format!("live sessions are not shown: {}", Error::Status(status)));
-            SessionList { total: 0, missing: Vec::new(), items: Vec::new() }
-        }
-        live => live?,
-    };
+    let live = live?;
     if live.items.is_empty() && !shows_persistent {
         reason.into_iter().for_each(|reason| app.note(&reason));
         let remedy = "`revoqctl session list` shows the connected clients";
@@ -104,12 +97,9 @@ async fn persistent_sessions(
     let request = v1::ShowSessionsRequest { client_id: client_id.to_owned(), ..Default::default() };
     match search(api, request).await {
         Ok(found) => Ok((Some(found.into_iter().map(|(_, session)| session).collect()), None)),
-        Err(Error::Status(status)) => match status.code() {
-            Code::FailedPrecondition => Ok((None, Some(status.message().to_owned()))),
-            // The replica is older than this binary.
-            Code::Unimplemented => Ok((None, None)),
-            _ => Err(Error::Status(status)),
-        },
+        Err(Error::Status(status)) if status.code() == Code::FailedPrecondition => {
+            Ok((None, Some(status.message().to_owned())))
+        }
         Err(error) => Err(error),
     }
 }

@@ -7,14 +7,13 @@ use clap::{Args, Subcommand, value_parser};
 use revoq_credentials::limits::WEBHOOK_BATCH_MAX;
 use revoq_credentials::names::WebhookName;
 use revoq_proto::v1;
-use revoq_proto::v1::authorized_webhooks_client::AuthorizedWebhooksClient;
 use revoq_proto::v1::declaration::Object;
 use revoq_proto::v1::webhooks_client::WebhooksClient;
 
 use super::authorization::AuthorizationArgs;
 use super::changed;
 use super::revocation::transition::{is_interactive, prompt_yes};
-use crate::api::{ControlPlaneClient, rpc};
+use crate::api::rpc;
 use crate::app::CommandContext;
 use crate::commands::configuration::RepeatArgs;
 use crate::error::Error;
@@ -106,40 +105,58 @@ pub async fn run(app: &mut CommandContext<'_>, command: WebhookCommand) -> Resul
             let name = common.name.to_string();
             let secret = common.secret()?;
             let batch_size = common.batch_size;
-            let request = v1::CreateWebhookRequest { tenant, name, filter, url, secret, batch_size };
             let authorization = common.authorization.read()?;
-            let declared =
-                v1::CreateAuthorizedWebhookRequest { webhook: Some(request.clone()), authorization };
-            if repeat.is_done(app, &request.tenant, &request.name, Object::Webhook(declared.clone())).await? {
+            let request = v1::CreateWebhookRequest {
+                tenant,
+                name,
+                filter,
+                url,
+                secret,
+                batch_size,
+                authorization: authorization.clone(),
+            };
+            let declared = Object::Webhook(v1::CreateAuthorizedWebhookRequest {
+                webhook: Some(request.clone()),
+                authorization,
+            });
+            if repeat.is_done(app, &request.tenant, &request.name, declared).await? {
                 return Ok(());
             }
-            let change = create(&api, request, declared.authorization).await?;
+            if request.authorization.is_some() {
+                api.check_version().await?;
+            }
+            let change = api.long_change(request, rpc!(WebhooksClient::create)).await?;
             show_change(app, &change.into(), &format!("created webhook {}", common.name))
         }
         WebhookCommand::Update(UpdateWebhookArgs { url, rotate_secret, common }) => {
             let name = common.name.to_string();
             let secret = common.secret()?;
             let batch_size = common.batch_size;
-            let request = v1::UpdateWebhookRequest { tenant, name, url, secret, rotate_secret, batch_size };
-            let change = update(&api, request, common.authorization.read()?).await?;
+            let authorization = common.authorization.read()?;
+            if authorization.is_some() {
+                api.check_version().await?;
+            }
+            let request = v1::UpdateWebhookRequest {
+                tenant,
+                name,
+                url,
+                secret,
+                rotate_secret,
+                batch_size,
+                authorization,
+            };
+            let change = api.change(request, rpc!(WebhooksClient::update)).await?;
             show_change(app, &change.into(), &format!("updated webhook {}", common.name))
         }
         WebhookCommand::List => {
-            let found = api
-                .read(v1::ListWebhooksRequest { tenant: tenant.clone() }, rpc!(WebhooksClient::list))
-                .await?;
-            let details = queue::details(&api, &tenant).await?;
-            let authorized = authorized_names(&api, tenant).await?;
-            let items: Vec<_> =
-                found.webhooks.into_iter().map(|one| Webhook::new(one, &authorized, &details)).collect();
-            app.output.list(&List::<Webhook>::new(found.revision, items))
+            api.check_version().await?;
+            let found = api.read(v1::ListWebhooksRequest { tenant }, rpc!(WebhooksClient::list)).await?;
+            app.output.list(&List::<Webhook>::new(found.revision, found.webhooks))
         }
         WebhookCommand::Show { name } => {
+            api.check_version().await?;
             let request = v1::WebhookName { tenant, name: name.to_string() };
-            let found = api.read(request, rpc!(WebhooksClient::show)).await?;
-            let authorized = authorized_names(&api, found.tenant.clone()).await?;
-            let details = queue::details(&api, &found.tenant).await?;
-            app.output.one(&Webhook::new(found, &authorized, &details))
+            app.output.one(&Webhook::from(api.read(request, rpc!(WebhooksClient::show)).await?))
         }
         WebhookCommand::Queue(command) => queue::run(app, QueueOwner::Webhook, command).await,
         WebhookCommand::Delete { name, yes } => {
@@ -151,40 +168,6 @@ pub async fn run(app: &mut CommandContext<'_>, command: WebhookCommand) -> Resul
             let text = format!("deleted webhook {name}; revision {}\n", response.revision);
             changed::show(app, &api, response.into(), WaitArgs::default(), text).await
         }
-    }
-}
-
-/// Without a header, calls the service that replicas of 0.3.0 have too.
-async fn create(
-    api: &ControlPlaneClient,
-    webhook: v1::CreateWebhookRequest,
-    authorization: Option<String>,
-) -> Result<v1::WebhookChange, Error> {
-    if authorization.is_none() {
-        return api.long_change(webhook, rpc!(WebhooksClient::create)).await;
-    }
-    let request = v1::CreateAuthorizedWebhookRequest { webhook: Some(webhook), authorization };
-    api.long_change(request, rpc!(AuthorizedWebhooksClient::create)).await
-}
-
-/// Without a header, calls the service that replicas of 0.3.0 have too.
-async fn update(
-    api: &ControlPlaneClient,
-    webhook: v1::UpdateWebhookRequest,
-    authorization: Option<String>,
-) -> Result<v1::WebhookChange, Error> {
-    if authorization.is_none() {
-        return api.change(webhook, rpc!(WebhooksClient::update)).await;
-    }
-    let request = v1::UpdateAuthorizedWebhookRequest { webhook: Some(webhook), authorization };
-    api.change(request, rpc!(AuthorizedWebhooksClient::update)).await
-}
-
-async fn authorized_names(api: &ControlPlaneClient, tenant: String) -> Result<Vec<String>, Error> {
-    match api.read(v1::ListWebhooksRequest { tenant }, rpc!(AuthorizedWebhooksClient::list)).await {
-        // No webhook has a header while a replica runs 0.3.0.
-        Err(Error::Status(status)) if status.code() == tonic::Code::Unimplemented => Ok(Vec::new()),
-        response => Ok(response?.names),
     }
 }
 

@@ -3,11 +3,10 @@ use clap::{Args, Subcommand};
 use revoq_credentials::names::WebhookName;
 use revoq_proto::v1;
 use revoq_proto::v1::bridge_backlogs_client::BridgeBacklogsClient;
-use revoq_proto::v1::forwarding_client::ForwardingClient;
 use revoq_proto::v1::set_aside_client::SetAsideClient;
 use revoq_proto::v1::webhook_backlogs_client::WebhookBacklogsClient;
 
-use crate::api::{ControlPlaneClient, rpc};
+use crate::api::rpc;
 use crate::app::CommandContext;
 use crate::error::Error;
 use crate::output::rows;
@@ -127,15 +126,4 @@ pub(crate) async fn run(
         ),
     };
     app.output.document_or_text(&SetAsideChange { count }, || format!("messages {verb}: {count}\n"))
-}
-
-pub(crate) async fn details(api: &ControlPlaneClient, tenant: &str) -> Result<v1::ForwardingDetails, Error> {
-    let request = v1::DescribeForwardingRequest { tenant: tenant.to_owned() };
-    match api.read(request, rpc!(ForwardingClient::show)).await {
-        // There are none while a replica runs 0.4.0.
-        Err(Error::Status(status)) if status.code() == tonic::Code::Unimplemented => {
-            Ok(v1::ForwardingDetails::default())
-        }
-        response => response,
-    }
 }

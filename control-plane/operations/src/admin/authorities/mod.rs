@@ -29,36 +29,16 @@ const INDEXING_WARNING: &str = "more certificates are being indexed in the backg
                         suspending or revoking the authority already applies to all of them";
 
 impl AdminOperations {
-    pub(super) async fn create_authority(
-        &self,
-        caller: &AuthenticatedCaller,
-        request: v1::CreateAuthorityRequest,
-    ) -> Result<v1::CreateAuthorityResponse, Error> {
-        let tenant = parse("tenant", &request.tenant)?;
-        let permit = self.access.permit_in(caller, AdminAction::CreateAuthority, &tenant)?;
-        self.create_root(permit, request, None).await
-    }
-
-    pub(super) async fn create_authority_with_key(
-        &self,
-        caller: &AuthenticatedCaller,
-        request: v1::CreateAuthorityWithKeyRequest,
-    ) -> Result<v1::CreateAuthorityResponse, Error> {
-        let v1::CreateAuthorityWithKeyRequest { tenant, name, common_name, ttl_ms, key } = request;
-        let permit = self.permit_external_key(caller, AdminAction::CreateAuthorityWithKey, &tenant)?;
-        self.create_root(permit, v1::CreateAuthorityRequest { tenant, name, common_name, ttl_ms }, Some(key))
-            .await
-    }
-
     /// The signer has the keys of all tenants, so no tenant may choose among them.
-    fn permit_external_key<'a>(
+    fn permit_key<'a>(
         &self,
         caller: &'a AuthenticatedCaller,
         action: AdminAction,
-        tenant: &str,
+        tenant: &TenantName,
+        external_key: Option<&str>,
     ) -> Result<AuthorizationProof<'a>, Error> {
-        let permit = self.access.permit_in(caller, action, &parse("tenant", tenant)?)?;
-        if caller.bound_to().is_some() {
+        let permit = self.access.permit_in(caller, action, tenant)?;
+        if external_key.is_some() && caller.bound_to().is_some() {
             return Err(Error::Forbidden(
                 "only a cluster administrator may give an authority a key in the signer".to_owned(),
             ));
@@ -66,14 +46,15 @@ impl AdminOperations {
         Ok(permit)
     }
 
-    /// Creates a self-signed authority. `external_key` names a key in the signer.
-    async fn create_root(
+    /// Creates a self-signed authority.
+    pub(super) async fn create_authority(
         &self,
-        permit: AuthorizationProof<'_>,
+        caller: &AuthenticatedCaller,
         request: v1::CreateAuthorityRequest,
-        external_key: Option<String>,
     ) -> Result<v1::CreateAuthorityResponse, Error> {
         let tenant = parse("tenant", &request.tenant)?;
+        let permit =
+            self.permit_key(caller, AdminAction::CreateAuthority, &tenant, request.key.as_deref())?;
         let name: AuthorityName = parse("name", &request.name)?;
         let common_name = match common_name(&request.common_name)? {
             "" => name.to_string(),
@@ -84,7 +65,7 @@ impl AdminOperations {
         let not_after = seconds(now.plus(ttl_ms));
         let profile =
             AuthorityProfile { common_name, not_before: not_before(now), not_after, path_length: 0 };
-        let key = self.signer.new_key(external_key).await?;
+        let key = self.signer.new_key(request.key).await?;
         let unsigned = profile.unsigned(key.public.clone())?;
         let der = unsigned.with_signature(&self.signer.sign_with_new(&key, &unsigned.digest).await?)?;
         let authority = row(tenant, name, der, Some(key.sealed), now)?;
@@ -121,6 +102,7 @@ impl AdminOperations {
                 .unwrap_or_default(),
             // The authority must also outlive a certificate that is issued later with the same lifetime.
             ttl_ms: request.ttl_ms.saturating_mul(2).clamp(AUTHORITY_TTL_MS, TTL_MAX_MS),
+            ..Default::default()
         };
         match self.without_idempotency_key().create_authority(caller, new).await {
             Ok(_) => Ok(Some(name)),

@@ -15,7 +15,6 @@ use revoq_state::authorities::{AuthorityRequest, SubordinateOperation};
 use revoq_state::{ExternalKeyStep, Operation, query};
 
 use super::{parse_certificates, row};
-use crate::access::AuthorizationProof;
 use crate::admin::{AdminOperations, changed};
 
 impl AdminOperations {
@@ -25,32 +24,10 @@ impl AdminOperations {
         caller: &AuthenticatedCaller,
         request: v1::RequestAuthorityRequest,
     ) -> Result<v1::RequestAuthorityResponse, Error> {
-        let permit = self.access.permit_in(
-            caller,
-            AdminAction::RequestAuthority,
-            &parse("tenant", &request.tenant)?,
-        )?;
-        self.signing_request(permit, request, None).await
-    }
-
-    pub(crate) async fn request_authority_with_key(
-        &self,
-        caller: &AuthenticatedCaller,
-        request: v1::RequestAuthorityWithKeyRequest,
-    ) -> Result<v1::RequestAuthorityResponse, Error> {
-        let v1::RequestAuthorityWithKeyRequest { tenant, name, subject, key } = request;
-        let permit = self.permit_external_key(caller, AdminAction::RequestAuthorityWithKey, &tenant)?;
-        self.signing_request(permit, v1::RequestAuthorityRequest { tenant, name, subject }, Some(key)).await
-    }
-
-    /// `external_key` names a key in the signer.
-    async fn signing_request(
-        &self,
-        permit: AuthorizationProof<'_>,
-        request: v1::RequestAuthorityRequest,
-        external_key: Option<String>,
-    ) -> Result<v1::RequestAuthorityResponse, Error> {
         let tenant = parse("tenant", &request.tenant)?;
+        let external_key = request.key;
+        let permit =
+            self.permit_key(caller, AdminAction::RequestAuthority, &tenant, external_key.as_deref())?;
         let name: AuthorityName = parse("name", &request.name)?;
         let subject =
             (!request.subject.is_empty()).then(|| AuthoritySubject::parse(&request.subject)).transpose()?;

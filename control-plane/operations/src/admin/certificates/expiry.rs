@@ -1,43 +1,8 @@
-//! Expiring certificates: their list, and their summary in the status of the cluster.
+//! Expiring certificates: their summary in the status of the cluster.
 
-use revoq_api::{AdminAction, AuthenticatedCaller};
 use revoq_proto::v1;
-use revoq_replica::Error;
-use revoq_replica::blocking::run_blocking;
 use revoq_replica::expiry::{CLUSTER_AUTHORITY, CertificateKind};
-use revoq_state::query::expiry::{ExpirySummary, RenewalCheck, reported_period};
-use revoq_state::query::{self, CertificateFilter, Page};
-
-use crate::admin::{AdminOperations, certificates};
-
-impl AdminOperations {
-    pub(crate) async fn list_expiring(
-        &self,
-        caller: &AuthenticatedCaller,
-        request: v1::ListExpiringRequest,
-    ) -> Result<v1::ListCertificatesResponse, Error> {
-        let v1::ListExpiringRequest { list, within_ms, needs_renewal } = request;
-        let (tenant, filter, paging) = certificates::parse_list_request(&list.unwrap_or_default())?;
-        let reader = self.read_existing_tenant(caller, AdminAction::ListExpiring, &tenant).await?;
-        let now = self.now();
-        let period = if needs_renewal { reported_period(now) } else { now..=now.plus(within_ms) };
-        let filter = CertificateFilter { expires: Some(period), ..filter };
-        run_blocking(move || {
-            certificates::list_response(&reader, paging.rows, |rows| {
-                let page = query::list_certificates(&reader, &tenant, &filter, rows, paging.token.as_ref())?;
-                let mut check = RenewalCheck::new(&reader, now)?;
-                let mut items = Vec::new();
-                for certificate in page.items {
-                    if !needs_renewal || check.needs_renewal(&certificate)? {
-                        items.push(certificate);
-                    }
-                }
-                Ok(Page { items, next: page.next })
-            })
-        })
-        .await
-    }
-}
+use revoq_state::query::expiry::ExpirySummary;
 
 pub(crate) fn status(kind: CertificateKind, summary: ExpirySummary) -> v1::CertificateExpiry {
     let ExpirySummary { expiring, expired, first } = summary;

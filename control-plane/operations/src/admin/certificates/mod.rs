@@ -22,6 +22,7 @@ use revoq_replica::blocking::run_blocking;
 use revoq_replica::signer::AuthorityKey;
 use revoq_rows::{ReadError, Reader};
 use revoq_state::plan::{self, CertificatePlacement};
+use revoq_state::query::expiry::{RenewalCheck, reported_period};
 use revoq_state::query::{self, AdmissionEvaluator, CertificateFilter, Page, SelectorMatches};
 use revoq_state::{NewCertificate, Operation};
 
@@ -222,9 +223,28 @@ impl AdminOperations {
     ) -> Result<v1::ListCertificatesResponse, Error> {
         let (tenant, filter, paging) = parse_list_request(&request)?;
         let reader = self.read_existing_tenant(caller, AdminAction::ListCertificates, &tenant).await?;
-        list_response(&reader, paging.rows, |rows| {
-            query::list_certificates(&reader, &tenant, &filter, rows, paging.token.as_ref())
+        let now = self.now();
+        let v1::ListCertificatesRequest { expires_within_ms, needs_renewal, .. } = request;
+        let expires = if needs_renewal {
+            Some(reported_period(now))
+        } else {
+            expires_within_ms.map(|ms| now..=now.plus(ms))
+        };
+        let filter = CertificateFilter { expires, ..filter };
+        run_blocking(move || {
+            list_response(&reader, paging.rows, |rows| {
+                let mut page =
+                    query::list_certificates(&reader, &tenant, &filter, rows, paging.token.as_ref())?;
+                if needs_renewal {
+                    let mut check = RenewalCheck::new(&reader, now)?;
+                    for certificate in std::mem::take(&mut page.items) {
+                        page.items.extend(check.needs_renewal(&certificate)?.then_some(certificate));
+                    }
+                }
+                Ok(page)
+            })
         })
+        .await
     }
 
     pub(super) async fn show_certificate(
@@ -299,7 +319,7 @@ fn added(new: NewCertificate, outcome: &Outcome) -> Certificate {
     }
 }
 
-pub(super) fn parse_list_request(
+fn parse_list_request(
     request: &v1::ListCertificatesRequest,
 ) -> Result<(TenantName, CertificateFilter, PageRequest), Error> {
     let tenant = parse("tenant", &request.tenant)?;

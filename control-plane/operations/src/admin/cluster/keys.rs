@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 
 use revoq_api::{AdminAction, AuthenticatedCaller};
 use revoq_credentials::{NodeId, NodeKind};
-use revoq_proto::current as v1;
-use revoq_proto::current::show_keys_response::Replica;
+use revoq_proto::v1;
+use revoq_proto::v1::show_keys_response::Replica;
 use revoq_replica::Error;
 use revoq_state::query;
 

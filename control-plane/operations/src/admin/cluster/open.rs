@@ -5,7 +5,7 @@ use std::time::Duration;
 use revoq_api::{AdminAction, AuthenticatedCaller};
 use revoq_consensus::StateReader;
 use revoq_credentials::records::AuditHead;
-use revoq_credentials::{AuthorityView, Feature, FirstUse, Revision, State};
+use revoq_credentials::{AuthorityView, FirstUse, Revision, State};
 use revoq_proto::v1;
 use revoq_replica::Error;
 use revoq_rows::Reader;
@@ -15,6 +15,7 @@ use revoq_state::{Operation, ReplayProgress, RestoreState, query};
 use super::opening::opening_warnings;
 use super::restore::unknown_brokers_warning;
 use super::warnings::format_truncated_list;
+use crate::access::AuthorizationProof;
 use crate::admin::AdminOperations;
 
 /// A running broker node tries each of five replicas in this time.
@@ -124,6 +125,9 @@ impl AdminOperations {
         request: v1::OpenClusterRequest,
     ) -> Result<v1::OpenClusterResponse, Error> {
         let permit = self.access.permit(caller, AdminAction::OpenCluster)?;
+        if request.nothing_lost {
+            return self.open_without_loss(permit, request.dry_run).await;
+        }
         let state = self.read(permit).await?;
         let (pending, mut response) = self.summarize_recovery(&state).await?;
         if let Some(pending) = pending {
@@ -147,12 +151,11 @@ impl AdminOperations {
     }
 
     /// Ends a recovery that lost nothing. It is safe to repeat.
-    pub(crate) async fn open_without_loss(
+    async fn open_without_loss(
         &self,
-        caller: &AuthenticatedCaller,
-        request: v1::OpenClusterRequest,
+        permit: AuthorizationProof<'_>,
+        dry_run: bool,
     ) -> Result<v1::OpenClusterResponse, Error> {
-        let permit = self.access.permit(caller, AdminAction::OpenWithoutLoss)?;
         // Running broker nodes need this time to present their revisions.
         tokio::time::sleep(RECONNECT_INTERVAL).await;
         let state = self.read(permit).await?;
@@ -183,8 +186,7 @@ impl AdminOperations {
             )));
         }
         drop(state);
-        self.cluster.require_format(Feature::Format5).await?;
-        if !request.dry_run {
+        if !dry_run {
             self.change(permit, RecoveryStep::OpenWithoutLoss.into()).await?;
             response.warnings.extend(unknown_brokers_warning(&self.read(permit).await?)?);
         }

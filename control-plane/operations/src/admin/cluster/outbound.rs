@@ -4,10 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use futures_util::{StreamExt as _, stream};
-use revoq_api::{AdminAction, AuthenticatedCaller};
 use revoq_credentials::settings::table::OUTBOUND_ALLOW;
 use revoq_integrations::outbound::{AllowList, HttpError, parse_url, resolve};
-use revoq_proto::v1;
 use revoq_replica::Error;
 use revoq_rows::{ReadError, Reader};
 use revoq_state::query;
@@ -31,20 +29,17 @@ struct Destination {
 }
 
 impl AdminOperations {
+    /// Names the integrations that a value would cut off. `None` is the default.
     pub(crate) async fn rehearse_allow_list(
         &self,
-        caller: &AuthenticatedCaller,
-        request: v1::RehearseAllowListRequest,
-    ) -> Result<v1::AllowListRehearsal, Error> {
-        let permit = self.access.permit(caller, AdminAction::RehearseAllowList)?;
-        let proposed = match request.value.is_empty() {
-            true => AllowList::default(),
-            false => setting_values::allow_list(request.value)?,
-        };
+        permit: AuthorizationProof<'_>,
+        value: Option<String>,
+    ) -> Result<Vec<String>, Error> {
+        let proposed = value.map(setting_values::allow_list).transpose()?.unwrap_or_default();
         let reader = self.read(permit).await?;
         let destinations = at_risk(&reader, &allow_list(&reader)?, &proposed)?;
         drop(reader);
-        Ok(v1::AllowListRehearsal { warnings: cut_off(&destinations, &proposed).await })
+        Ok(cut_off(&destinations, &proposed).await)
     }
 
     /// Returns the warnings for a committed change of the list, the last of which says how to restore access.

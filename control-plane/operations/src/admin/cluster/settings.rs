@@ -4,9 +4,7 @@ use std::time::Duration;
 
 use revoq_api::{AdminAction, AuthenticatedCaller};
 use revoq_credentials::settings::{Scope, Setting, SettingError, released, table};
-use revoq_credentials::{
-    Change, ClientCertificateMode, Feature, Refusal, SessionStorageMode, Settings, TenantName,
-};
+use revoq_credentials::{Change, ClientCertificateMode, Refusal, SessionStorageMode, Settings, TenantName};
 use revoq_proto::v1;
 use revoq_replica::Error;
 use revoq_replica::brokers::sessions::SessionFilter;
@@ -92,10 +90,7 @@ impl AdminOperations {
             released::field(setting.key).is_some_and(|field| field.reset() != setting.default);
         let value = value.or_else(|| has_new_default.then(|| setting.default.to_owned()));
         let change = SettingChange { tenant: tenant.cloned(), key: setting.key.to_owned(), value, before };
-        match self.state.is_in_use(Feature::Format7) {
-            true => (reach, Operation::ChangeSetting(change)),
-            false => (reach, change.oldest_operation()),
-        }
+        (reach, Operation::ChangeSetting(change))
     }
 
     /// Returns every setting, sorted by key. A call that is limited to a tenant gets that tenant's values.
@@ -132,6 +127,10 @@ impl AdminOperations {
             AppliedCommand { event, .. } => event,
         };
         drop(reader);
+        if key == table::OUTBOUND_ALLOW.key {
+            let warnings = self.rehearse_allow_list(permit, value).await?;
+            return Ok(v1::ListSessionsResponse { warnings, ..Default::default() });
+        }
         let mut proposed = current.clone();
         for change in event.iter().flat_map(|event| &event.changes) {
             if let Change::Setting { key, value } = change

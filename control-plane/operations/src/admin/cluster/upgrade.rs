@@ -1,6 +1,7 @@
 //! Finalizing an upgrade, and the status of one that is not final.
 
 use revoq_api::{AdminAction, AuthenticatedCaller};
+use revoq_credentials::Feature;
 use revoq_proto::v1;
 use revoq_replica::Error;
 use revoq_replica::cluster::features::NodeFeatures;
@@ -27,6 +28,32 @@ impl AdminOperations {
             self.audit(permit, FINALIZE_ACTION, "cluster".to_owned(), None, String::new()).await?;
         }
         Ok(v1::ChangeResponse { revision: self.covering_revision(permit).await?.0, warnings: Vec::new() })
+    }
+
+    pub(crate) async fn check_upgrade(
+        &self,
+        caller: &AuthenticatedCaller,
+        request: v1::CheckUpgradeRequest,
+    ) -> Result<v1::CheckUpgradeResponse, Error> {
+        self.access.permit(caller, AdminAction::CheckUpgrade)?;
+        let feature =
+            Feature::ALL.into_iter().find(|feature| feature.name() == request.feature).ok_or_else(|| {
+                Error::Precondition(format!(
+                    "nothing changed: this replica does not know `{}`; upgrade the cluster",
+                    request.feature
+                ))
+            })?;
+        let checked = match request.needs_final && feature == Feature::LATEST {
+            true => self.cluster.require_upgrade().await,
+            false => self.cluster.require_of_replicas(feature).await,
+        };
+        match checked {
+            // The reason names nodes.
+            Err(Error::Precondition(_)) if caller.bound_to().is_some() => Err(Error::Precondition(
+                "nothing changed: the cluster is being upgraded; try again later".to_owned(),
+            )),
+            checked => checked.map(|()| v1::CheckUpgradeResponse {}),
+        }
     }
 
     /// Says why the upgrade is not final.

@@ -77,11 +77,11 @@ impl AdminOperations {
         let after = query::bridge(rehearsal, tenant, &name)?.map(|bridge| self.declare_bridge(&bridge));
         let caller = target.permit.caller();
         let is_new = stored.is_none();
-        let request = v1::BridgeWithOptions { bridge: Some(request), options: Some(options) };
+        let request = v1::ConfigureBridgeRequest { options: Some(options), ..request };
         let commit = Commit::Call(Box::pin(async move {
             Ok(match is_new {
-                true => self.create_bridge_with_options(caller, request).await?,
-                false => self.update_bridge_with_options(caller, request).await?,
+                true => self.create_bridge(caller, request).await?,
+                false => self.update_bridge(caller, request).await?,
             })
         }));
         Ok(Some(Difference { before: stored.map(|old| self.declare_bridge(old)), after, secrets, commit }))
@@ -184,7 +184,7 @@ fn with_defaults(
     prune: bool,
 ) -> (v1::ConfigureBridgeRequest, v1::BridgeOptions) {
     let mut request = declared.bridge.unwrap_or_default();
-    let mut options = declared.options.unwrap_or_default();
+    let mut options = declared.options.or(request.options.take()).unwrap_or_default();
     request.tenant = target.tenant.to_string();
     request.name = target.name.clone();
     let v1::ConfigureBridgeRequest { url, protocol, client_id, username, certificate, ca, .. } = &mut request;

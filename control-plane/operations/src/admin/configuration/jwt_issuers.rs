@@ -43,7 +43,7 @@ impl AdminOperations {
         &'a self,
         rehearsal: &mut Rehearsal,
         target: &Target<'a>,
-        mut declared: v1::SetJwtIssuerRequest,
+        declared: v1::SetJwtIssuerRequest,
     ) -> Compared<'a> {
         let tenant = &target.tenant;
         let name: JwtIssuerName = parse("name", &target.name)?;
@@ -61,8 +61,11 @@ impl AdminOperations {
             return Ok(Some(Difference::new(before, None, rehearsal.propose(vec![step.on(tenant, &name)])?)));
         }
         rehearsal.warnings.extend(denial.iter().map(|denial| format!("{denial}, and stays so")));
-        let request = declared.issuer.take().unwrap_or_default();
-        let mut config = self.declared_jwt_config(rehearsal, stored, &request, &declared)?;
+        let mut request = declared.issuer.unwrap_or_default();
+        request.audience_claim = declared.audience_claim.or(request.audience_claim);
+        request.device_format = declared.device_format.or(request.device_format);
+        request.authorization = declared.authorization.or(request.authorization);
+        let mut config = self.declared_jwt_config(rehearsal, stored, &request)?;
         let (keys, is_known) =
             self.declared_jwt_keys(rehearsal, tenant, stored, &request, &mut config).await?;
         // Another issuer could then accept the JWTs with the previous `iss`.
@@ -89,7 +92,6 @@ impl AdminOperations {
         rehearsal: &mut Rehearsal,
         stored: Option<&JwtIssuer>,
         request: &v1::ConfigureJwtIssuerRequest,
-        options: &v1::SetJwtIssuerRequest,
     ) -> Result<JwtIssuerConfig, Error> {
         let mut config = default_config();
         let old = stored.map(|issuer| &issuer.config);
@@ -98,12 +100,12 @@ impl AdminOperations {
             config.sealed_authorization.clone_from(&old.sealed_authorization);
         }
         set_rules(&mut config, request)?;
-        set_variant(&mut config, options)?;
+        set_variant(&mut config, request)?;
         set_key_source(&mut config, request)?;
         if let Some(old) = old.filter(|old| interval_ms(old) == interval_ms(&config)) {
             config.refresh_ms = old.refresh_ms;
         }
-        let header = options.authorization.as_deref().or(rehearsal.prune.then_some(""));
+        let header = request.authorization.as_deref().or(rehearsal.prune.then_some(""));
         let exposure = self.set_authorization(&mut config, stored, header)?;
         match old.filter(|old| old.jwks_url == config.jwks_url && self.has_same_header(old, &config)) {
             Some(old) => config.sealed_authorization.clone_from(&old.sealed_authorization),

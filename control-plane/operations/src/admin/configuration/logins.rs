@@ -145,7 +145,8 @@ impl AdminOperations {
         rehearsal.warnings.extend(denial.map(|denial| format!("{denial}, and stays so")));
         let request = declared.password.unwrap_or_default();
         let device: DeviceName = parse("device", &request.device)?;
-        let repeated = declared.with_stored_salt.map(Verifier::try_from).transpose()?;
+        let repeated =
+            declared.with_stored_salt.or(request.with_stored_salt).map(Verifier::try_from).transpose()?;
         let verifier = match (stored.as_ref(), request.verifier) {
             (Some(stored), given) if given.is_none() || repeated.as_ref() == Some(&stored.verifier) => {
                 stored.verifier.clone()
@@ -166,7 +167,7 @@ impl AdminOperations {
         if states.iter().flatten().any(|status| status.state == State::Revoked) {
             return Err(Obstacle::Withheld("the password or its device is revoked".to_owned()));
         }
-        let as_token = self.as_token(&username);
+        let as_token = Some(self.as_token(&username));
         let new = NewPassword {
             tenant: tenant.clone(),
             username: username.clone(),

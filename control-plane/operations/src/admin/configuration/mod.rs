@@ -21,8 +21,8 @@ use std::collections::BTreeSet;
 use std::mem::take;
 
 use async_recursion::async_recursion as boxed;
-use revoq_api::{AdminAction, ApiError, AuthenticatedCaller, ErrorCode};
-use revoq_credentials::{Feature, Revision, State, TenantName};
+use revoq_api::{AdminAction, ApiError, AuthenticatedCaller, ErrorCode, TenantField as _};
+use revoq_credentials::{Revision, State, TenantName};
 use revoq_proto::convert::{ConvertError, parse};
 use revoq_proto::v1;
 use revoq_proto::v1::declaration::Object;
@@ -63,9 +63,9 @@ impl AdminOperations {
         let v1::ApplyConfigurationRequest { mut declarations, prune, dry_run, run } = request;
         let permit = self.access.permit(caller, AdminAction::ApplyConfiguration)?;
         for declaration in &mut declarations {
-            if let Some(scope) = caller.scope().filter(|_| declaration.tenant.is_empty()) {
-                declaration.tenant = scope.to_string();
-            }
+            declaration
+                .tenant
+                .default_to(caller.scope(), !matches!(declaration.object, Some(Object::Setting(_))));
             if let Some(tenant) = tenant_of(declaration)? {
                 self.access.permit_in(caller, AdminAction::ApplyConfiguration, &tenant)?;
             }
@@ -77,10 +77,8 @@ impl AdminOperations {
             Some(run) => ConfigurationRun { id: run.id, planned: Revision(run.planned_revision) },
             None => ConfigurationRun { id: random_id()?, planned: Revision(revision) },
         };
-        let run = query::is_in_use(&current, Feature::Format7).map_err(Error::from)?.then_some(run);
-        if let Some(run) = run {
-            check_not_overtaken(&current, run, &declarations)?;
-        }
+        check_not_overtaken(&current, run, &declarations)?;
+        let run = Some(run);
         let within = AdminOperations { run, ..self.clone() };
         let mut rehearsal = Rehearsal::new(current, caller, run, self.state.clock.stamp(), prune, dry_run);
         let Plan { mut results, commits } =

@@ -108,9 +108,7 @@ impl AdminOperations {
             rehearsal.warnings.extend(warnings::of_settings(&new));
         }
         if rehearsal.dry_run && key == OUTBOUND_ALLOW.key {
-            let list = v1::RehearseAllowListRequest { value: value.clone().unwrap_or_default() };
-            let cut_off = self.rehearse_allow_list(&caller, list).await?;
-            rehearsal.warnings.extend(cut_off.warnings);
+            rehearsal.warnings.extend(self.rehearse_allow_list(target.permit, value.clone()).await?);
         }
         let request = v1::SetSettingRequest { key, value: value.unwrap_or_default(), before: None };
         let commit = Commit::Call(Box::pin(async move { Ok(self.set_setting(&caller, request).await?) }));

@@ -65,7 +65,8 @@ impl AdminOperations {
         check_fixed_fields(stored, &request)?;
         let url =
             parse_url(&request.url).map_err(|error| Error::invalid("url", "(hidden)", error.to_string()))?;
-        let authorization = declared.authorization.or(rehearsal.prune.then(String::new));
+        let authorization =
+            declared.authorization.or(request.authorization.clone()).or(rehearsal.prune.then(String::new));
         let options = self.changed_options(stored, url.as_str(), &request, authorization.as_deref())?;
         if options == WebhookOptions::default() {
             return Ok(None);
@@ -144,14 +145,13 @@ impl AdminOperations {
             secret: request.secret.clone().filter(|_| options.sealed_secret.is_some()),
             rotate_secret: false,
             batch_size: options.batch_size,
+            authorization: authorization.clone(),
         };
         Commit::Call(Box::pin(async move {
             let done = if is_new {
-                let request = v1::CreateAuthorizedWebhookRequest { webhook: Some(request), authorization };
-                self.create_authorized_webhook(caller, request).await?
+                self.create_webhook(caller, v1::CreateWebhookRequest { authorization, ..request }).await?
             } else {
-                let request = v1::UpdateAuthorizedWebhookRequest { webhook: Some(update), authorization };
-                self.update_authorized_webhook(caller, request).await?
+                self.update_webhook(caller, update).await?
             };
             Ok(v1::ChangeResponse { revision: done.revision, warnings: done.warnings })
         }))
@@ -161,8 +161,7 @@ impl AdminOperations {
     /// sends to a successor or nowhere.
     async fn check_delivered(&self, target: &Target<'_>) -> Result<(), Obstacle> {
         let caller = target.permit.caller();
-        let tenant = target.tenant.to_string();
-        let name = v1::WebhookName { tenant: tenant.clone(), name: target.name.clone() };
+        let name = v1::WebhookName { tenant: target.tenant.to_string(), name: target.name.clone() };
         let deadline = Instant::now() + DELIVERY_TIMEOUT;
         let mut webhook = self.show_webhook(caller, name.clone()).await?;
         let awaited = processed(&webhook) + webhook.backlog;
@@ -172,10 +171,7 @@ impl AdminOperations {
             webhook = self.show_webhook(caller, name.clone()).await?;
             backlog = webhook.backlog.min(awaited.saturating_sub(processed(&webhook)));
         }
-        let details = self.describe_forwarding(caller, v1::DescribeForwardingRequest { tenant }).await?;
-        let set_aside =
-            details.webhooks.iter().find(|one| one.name == target.name).map_or(0, |one| one.set_aside);
-        match backlog + set_aside {
+        match backlog + webhook.set_aside {
             0 => Ok(()),
             count => Err(Obstacle::Withheld(format!(
                 "it has not delivered {}; to discard them, run `revoqctl webhook delete`",

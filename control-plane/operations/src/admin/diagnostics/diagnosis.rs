@@ -10,7 +10,7 @@ use revoq_credentials::{Device, Millis, State, TenantName, TenantPolicies};
 use revoq_message_log::{Client, query as log};
 use revoq_proto::cause::CauseCode;
 use revoq_proto::convert::parse;
-use revoq_proto::current as v1;
+use revoq_proto::v1;
 use revoq_replica::Error;
 use revoq_replica::brokers::sessions::SessionFilter;
 use revoq_replica::diagnostics::reports::{self, Detail};
@@ -122,7 +122,7 @@ impl AdminOperations {
         }
         if name.is_empty() {
             let filter = SessionFilter::TenantClient(tenant.clone(), client_id.clone());
-            let sessions = self.brokers.list_sessions(filter, CLIENT_ID_SESSIONS).await.sessions;
+            let sessions = self.matching_sessions(filter, CLIENT_ID_SESSIONS).await.sessions;
             let devices: BTreeSet<_> = sessions.into_iter().map(|session| session.device).collect();
             if devices.is_empty() || devices.contains("") {
                 return Ok((v1::ClientName { tenant: tenant.to_string(), device: name, client_id }, None));

@@ -7,7 +7,7 @@ use revoq_api::shortened;
 use revoq_api::view::{plural, time_span};
 use revoq_message_log::query::ExpiredSession;
 use revoq_proto::cause::{Cause, CauseCode, CauseField};
-use revoq_proto::current as v1;
+use revoq_proto::v1;
 use revoq_replica::diagnostics::reports::ip;
 
 use super::command;

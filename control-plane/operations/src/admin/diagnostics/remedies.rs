@@ -3,7 +3,7 @@
 use revoq_credentials::policy::{ClientLimits, QoS};
 use revoq_credentials::{AdmissionVerdict, CompiledPolicyRules, DeviceCredential, Millis, TenantPolicies};
 use revoq_proto::cause::{Cause, CauseCode, CauseField};
-use revoq_proto::current as v1;
+use revoq_proto::v1;
 use revoq_replica::diagnostics::reports::ip;
 use revoq_rows::Reader;
 

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use revoq_api::view::{plural, time_span};
 use revoq_credentials::{AdmissionVerdict, DeviceCredential, RejectionCause, State};
 use revoq_proto::cause::{Cause, CauseCode};
-use revoq_proto::current as v1;
+use revoq_proto::v1;
 
 use super::command;
 use super::problems::{

@@ -67,7 +67,7 @@ impl AdminOperations {
         if let Some(outcome) = self.previous_outcome(&once).await? {
             return Ok(Attempt::Claimed(outcome.revision.0));
         }
-        if matches!(call.action, AdminAction::Publish | AdminAction::PublishMessage) {
+        if call.action == AdminAction::PublishMessage {
             self.check_room_for_message_key()?;
         }
         // Locked before the claim, so that any attempt that sees the claim waits for the response.
@@ -108,10 +108,8 @@ impl AdminOperations {
 /// Whether running the operation again can only complete the work of an earlier attempt.
 fn is_safe_to_repeat(action: AdminAction) -> bool {
     use AdminAction as A;
-    matches!(
-        action,
-        A::ImportCertificates | A::ImportWithStates | A::BulkRevoke | A::RevokeJwt | A::RemoveJwtKey
-    ) || matches!(action, A::RefreshCrlSource | A::RefreshJwtIssuer | A::PruneAudit | A::DeclareNodeDead)
+    matches!(action, A::ImportCertificates | A::BulkRevoke | A::RevokeJwt | A::RemoveJwtKey)
+        || matches!(action, A::RefreshCrlSource | A::RefreshJwtIssuer | A::PruneAudit | A::DeclareNodeDead)
 }
 
 fn without_secret(action: AdminAction, response: &[u8]) -> Vec<u8> {

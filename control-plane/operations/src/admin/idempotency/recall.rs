@@ -38,16 +38,15 @@ impl Recall {
             A::ApplyPolicy | A::AttachPolicy | A::DeletePolicy => Recall::Change,
             A::Transition => Recall::Transition,
             A::CreateDevice => Recall::Device,
-            A::SetPassword | A::UpdatePassword => Recall::Password,
+            A::SetPassword => Recall::Password,
             A::CreateToken => Recall::Token,
             A::CreateAccess => Recall::ApiToken,
             A::IssueCertificate | A::SignCertificate => Recall::IssuedCertificate,
             A::RegisterCertificate => Recall::RegisteredCertificate,
-            A::CreateAuthority | A::CreateAuthorityWithKey | A::TrustAuthority => Recall::Authority,
-            A::CreateWebhook | A::CreateAuthorizedWebhook => Recall::NewWebhook,
-            A::UpdateWebhook | A::UpdateAuthorizedWebhook => Recall::UpdatedWebhook,
+            A::CreateAuthority | A::TrustAuthority => Recall::Authority,
+            A::CreateWebhook => Recall::NewWebhook,
+            A::UpdateWebhook => Recall::UpdatedWebhook,
             A::CreateBridge | A::UpdateBridge => Recall::Bridge,
-            A::CreateBridgeWithOptions | A::UpdateBridgeWithOptions => Recall::Bridge,
             _ => return None,
         })
     }
@@ -178,29 +177,18 @@ impl AdminOperations {
 }
 
 fn password_name(call: &EncodedCall) -> v1::PasswordName {
-    let v1::SetPasswordRequest { tenant, username, .. } = if call.action == AdminAction::SetPassword {
-        decode(&call.request)
-    } else {
-        decode::<v1::PasswordUpdate>(&call.request).password.unwrap_or_default()
-    };
+    let v1::SetPasswordRequest { tenant, username, .. } = decode(&call.request);
     v1::PasswordName { tenant, username }
 }
 
 fn new_webhook(call: &EncodedCall) -> v1::WebhookName {
-    let v1::CreateWebhookRequest { tenant, name, .. } = if call.action == AdminAction::CreateWebhook {
-        decode(&call.request)
-    } else {
-        decode::<v1::CreateAuthorizedWebhookRequest>(&call.request).webhook.unwrap_or_default()
-    };
+    let v1::CreateWebhookRequest { tenant, name, .. } = decode(&call.request);
     v1::WebhookName { tenant, name }
 }
 
 /// Returns the bridge, if the request sets its rules.
 fn bridge_with_rules(call: &EncodedCall) -> Option<v1::BridgeName> {
-    let v1::ConfigureBridgeRequest { tenant, name, rules, .. } = match call.action {
-        AdminAction::CreateBridge | AdminAction::UpdateBridge => decode(&call.request),
-        _ => decode::<v1::BridgeWithOptions>(&call.request).bridge?,
-    };
+    let v1::ConfigureBridgeRequest { tenant, name, rules, .. } = decode(&call.request);
     (!rules.is_empty()).then_some(v1::BridgeName { tenant, name })
 }
 

@@ -46,34 +46,15 @@ pub(crate) async fn new_verifier(
 }
 
 impl AdminOperations {
+    /// Sets a password and returns its record, or `None` if a concurrent call has already deleted it. Setting the
+    /// same password again changes nothing.
     pub(crate) async fn set_password(
         &self,
         caller: &AuthenticatedCaller,
         request: v1::SetPasswordRequest,
     ) -> Result<v1::SetPasswordResponse, Error> {
-        let update = v1::PasswordUpdate { password: Some(request), with_stored_salt: None };
-        self.set_password_as(caller, AdminAction::SetPassword, update).await
-    }
-
-    pub(crate) async fn update_password(
-        &self,
-        caller: &AuthenticatedCaller,
-        request: v1::PasswordUpdate,
-    ) -> Result<v1::SetPasswordResponse, Error> {
-        self.set_password_as(caller, AdminAction::UpdatePassword, request).await
-    }
-
-    /// Sets a password and returns its record, or `None` if a concurrent call has already deleted it. Setting the
-    /// same password again changes nothing.
-    async fn set_password_as(
-        &self,
-        caller: &AuthenticatedCaller,
-        action: AdminAction,
-        update: v1::PasswordUpdate,
-    ) -> Result<v1::SetPasswordResponse, Error> {
-        let request = update.password.unwrap_or_default();
         let verifier = request.verifier.ok_or(ConvertError::missing("verifier"))?;
-        let repeated = update.with_stored_salt.map(Verifier::try_from).transpose()?;
+        let repeated = request.with_stored_salt.map(Verifier::try_from).transpose()?;
         let new = NewPassword {
             tenant: parse("tenant", &request.tenant)?,
             username: parse("username", &request.username)?,
@@ -82,8 +63,8 @@ impl AdminOperations {
             client_id: Some(request.client_id).filter(|client_id| !client_id.is_empty()),
             as_token: None,
         };
-        let permit = self.access.permit_in(caller, action, &new.tenant)?;
-        let new = NewPassword { as_token: self.as_token(&new.username), ..new };
+        let permit = self.access.permit_in(caller, AdminAction::SetPassword, &new.tenant)?;
+        let new = NewPassword { as_token: Some(self.as_token(&new.username)), ..new };
         let reader = self.read(permit).await?;
         check_is_no_token(&reader, permit, &new)?;
         let tenant = new.tenant.clone();

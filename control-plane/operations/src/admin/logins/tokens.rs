@@ -99,9 +99,8 @@ impl AdminOperations {
     }
 
     /// Returns the fingerprint that a token equal to `username` would have, to detect a collision.
-    pub(crate) fn as_token(&self, username: &Username) -> Option<Fingerprint> {
-        let tokens_enabled = self.state.is_in_use(revoq_credentials::Feature::Login);
-        tokens_enabled.then(|| fingerprint(&self.key_encryption_key, username.as_str()))
+    pub(crate) fn as_token(&self, username: &Username) -> Fingerprint {
+        fingerprint(&self.key_encryption_key, username.as_str())
     }
 
     pub(crate) async fn list_tokens(

@@ -26,30 +26,13 @@ const OFFLINE_CHECKED_MAX: usize = 16;
 const RESERVED_PROPERTY_PREFIX: &str = "revoq-";
 
 impl AdminOperations {
-    pub(in crate::admin) async fn publish(
-        &self,
-        caller: &AuthenticatedCaller,
-        request: v1::PublishRequest,
-    ) -> Result<v1::PublishResponse, ApiError> {
-        Ok(self.publish_as(caller, AdminAction::Publish, request.into()).await?.into())
-    }
-
     pub(in crate::admin) async fn publish_message(
         &self,
         caller: &AuthenticatedCaller,
-        request: v1::PublishMessageRequest,
-    ) -> Result<v1::PublishMessageResponse, ApiError> {
-        self.publish_as(caller, AdminAction::PublishMessage, request).await
-    }
-
-    async fn publish_as(
-        &self,
-        caller: &AuthenticatedCaller,
-        action: AdminAction,
         mut request: v1::PublishMessageRequest,
     ) -> Result<v1::PublishMessageResponse, ApiError> {
         let tenant: TenantName = parse("tenant", &request.tenant)?;
-        let permit = self.access.permit_in(caller, action, &tenant)?;
+        let permit = self.access.permit_in(caller, AdminAction::PublishMessage, &tenant)?;
         let reader = self.read(permit).await?;
         ensure_tenant_exists(&reader, &tenant)?;
         check_allowed(&reader, &tenant)?;

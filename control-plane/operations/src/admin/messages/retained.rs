@@ -61,62 +61,10 @@ impl AdminOperations {
         caller: &AuthenticatedCaller,
         request: v1::ListRetainedRequest,
     ) -> Result<v1::ListRetainedResponse, Error> {
-        let listed = self.list_retained_page(caller, AdminAction::ListRetained, request, None).await?;
-        Ok(listed.page.unwrap_or_default())
-    }
-
-    /// Lists a page of the retained messages of one publisher.
-    pub(crate) async fn list_retained_by_publisher(
-        &self,
-        caller: &AuthenticatedCaller,
-        request: v1::ListRetainedByPublisherRequest,
-    ) -> Result<v1::ListRetainedByPublisherResponse, Error> {
-        let v1::ListRetainedByPublisherRequest {
-            tenant,
-            filter,
-            after,
-            page_size,
-            payload_bytes_max,
-            publisher,
-        } = request;
-        let request = v1::ListRetainedRequest { tenant, filter, after, page_size, payload_bytes_max };
-        let publisher = Some(publisher.unwrap_or_default());
-        self.list_retained_page(caller, AdminAction::ListRetainedByPublisher, request, publisher).await
-    }
-
-    /// Deletes one batch of matching retained messages, or only counts them with `dry_run`. Messages
-    /// published concurrently are kept.
-    pub(crate) async fn delete_retained(
-        &self,
-        caller: &AuthenticatedCaller,
-        request: v1::DeleteRetainedRequest,
-    ) -> Result<v1::DeleteRetainedResponse, Error> {
-        let deleted = self.delete_retained_batch(caller, AdminAction::DeleteRetained, request, None).await?;
-        Ok(deleted.batch.unwrap_or_default())
-    }
-
-    /// Like `delete_retained`, for one publisher.
-    pub(crate) async fn delete_retained_by_publisher(
-        &self,
-        caller: &AuthenticatedCaller,
-        request: v1::DeleteRetainedByPublisherRequest,
-    ) -> Result<v1::DeleteRetainedByPublisherResponse, Error> {
-        let v1::DeleteRetainedByPublisherRequest { tenant, filter, after, dry_run, publisher } = request;
-        let request = v1::DeleteRetainedRequest { tenant, filter, after, dry_run };
-        let publisher = Some(publisher.unwrap_or_default());
-        self.delete_retained_batch(caller, AdminAction::DeleteRetainedByPublisher, request, publisher).await
-    }
-
-    async fn list_retained_page(
-        &self,
-        caller: &AuthenticatedCaller,
-        action: AdminAction,
-        request: v1::ListRetainedRequest,
-        publisher: Option<v1::PublisherSelector>,
-    ) -> Result<v1::ListRetainedByPublisherResponse, Error> {
-        let v1::ListRetainedRequest { tenant, filter, after, page_size, payload_bytes_max } = request;
+        let v1::ListRetainedRequest { tenant, filter, after, page_size, payload_bytes_max, publisher } =
+            request;
         let tenant: TenantName = parse("tenant", &tenant)?;
-        let permit = self.access.permit_in(caller, action, &tenant)?;
+        let permit = self.access.permit_in(caller, AdminAction::ListRetained, &tenant)?;
         let states = self.read_messages(permit, RETAINED_NOT_IN_LOG).await?;
         let rows = pages::rows(page_size);
         let access = query::message_access(&states.credentials, Some(&tenant))?;
@@ -159,22 +107,22 @@ impl AdminOperations {
                 *client_id = mask.client_id(&states.credentials, client_id, credentials)?;
             }
             let next = if shows_topics { next } else { mask.cursor(&page.tenant, next)? };
-            let page = Some(v1::ListRetainedResponse { messages, next, time_ms });
-            Ok(v1::ListRetainedByPublisherResponse { page, publishers, unrecorded })
+            let unrecorded = page.publisher.is_some().then_some(unrecorded);
+            Ok(v1::ListRetainedResponse { messages, next, time_ms, publishers, unrecorded })
         })
         .await
     }
 
-    async fn delete_retained_batch(
+    /// Deletes one batch of matching retained messages, or only counts them with `dry_run`. Messages
+    /// published concurrently are kept.
+    pub(crate) async fn delete_retained(
         &self,
         caller: &AuthenticatedCaller,
-        action: AdminAction,
         request: v1::DeleteRetainedRequest,
-        publisher: Option<v1::PublisherSelector>,
-    ) -> Result<v1::DeleteRetainedByPublisherResponse, Error> {
-        let v1::DeleteRetainedRequest { tenant, filter, after, dry_run } = request;
+    ) -> Result<v1::DeleteRetainedResponse, Error> {
+        let v1::DeleteRetainedRequest { tenant, filter, after, dry_run, publisher } = request;
         let tenant: TenantName = parse("tenant", &tenant)?;
-        let permit = self.access.permit_in(caller, action, &tenant)?;
+        let permit = self.access.permit_in(caller, AdminAction::DeleteRetained, &tenant)?;
         let states = self.read_messages(permit, RETAINED_NOT_IN_LOG).await?;
         let page = RetainedPageRequest::new(&states.credentials, tenant, filter, after, publisher)?;
         let until = states.end_position();
@@ -264,7 +212,7 @@ fn walk(
 fn count(
     reader: &dyn Reader,
     page: &RetainedPageRequest,
-) -> Result<(v1::DeleteRetainedByPublisherResponse, Vec<String>), Error> {
+) -> Result<(v1::DeleteRetainedResponse, Vec<String>), Error> {
     let mut deleted = v1::DeleteRetainedResponse::default();
     let mut topics = Vec::new();
     let mut bytes = 0;
@@ -275,8 +223,8 @@ fn count(
         topics.push(retained.topic.to_string());
         topics.len() < DELETED_MAX && bytes < TOPIC_BYTES_MAX
     })?;
-    let batch = Some(v1::DeleteRetainedResponse { next, ..deleted });
-    Ok((v1::DeleteRetainedByPublisherResponse { batch, unrecorded }, topics))
+    let unrecorded = page.publisher.is_some().then_some(unrecorded);
+    Ok((v1::DeleteRetainedResponse { next, unrecorded, ..deleted }, topics))
 }
 
 /// Splits topics into batches that each fit in a log entry.

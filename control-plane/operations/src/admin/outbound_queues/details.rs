@@ -1,78 +1,27 @@
-//! The parts of the status of bridges and webhooks for which their released messages have no fields.
+//! The refused messages of bridges and webhooks, and the options and possible losses of bridges, as the API shows them.
 
-use revoq_api::{AdminAction, AuthenticatedCaller};
+use revoq_credentials::TenantName;
 use revoq_credentials::bridge::BridgeOptions;
-use revoq_credentials::{Revision, TenantName};
 use revoq_message_log::QueueRef;
 use revoq_message_log::bridge::LossCause;
 use revoq_message_log::query::webhooks as log;
-use revoq_message_log::webhook::WebhookId;
-use revoq_proto::convert::parse;
+use revoq_message_log::webhook::WebhookSubscription;
 use revoq_proto::v1;
-use revoq_replica::Error;
-use revoq_replica::blocking::run_blocking;
-use revoq_rows::Reader;
-use revoq_state::query;
+use revoq_rows::{ReadError, Reader};
 
-use super::NEEDS_LOG;
-use crate::admin::AdminOperations;
-
-impl AdminOperations {
-    pub(in crate::admin) async fn describe_forwarding(
-        &self,
-        caller: &AuthenticatedCaller,
-        request: v1::DescribeForwardingRequest,
-    ) -> Result<v1::ForwardingDetails, Error> {
-        let tenant = parse("tenant", &request.tenant)?;
-        let permit = self.access.permit_in(caller, AdminAction::DescribeForwarding, &tenant)?;
-        let reader = self.read(permit).await?;
-        let bridges = query::bridges(&reader, Some(&tenant))?;
-        let webhooks = query::webhooks(&reader, Some(&tenant))?;
-        drop(reader);
-        let mut all = v1::ForwardingDetails::default();
-        if bridges.is_empty() && webhooks.is_empty() {
-            return Ok(all);
-        }
-        let states = self.read_messages(permit, NEEDS_LOG).await?;
-        run_blocking(move || {
-            for webhook in webhooks {
-                all.webhooks.push(describe(&states.messages, &tenant, webhook.id, webhook.name.as_str())?);
-            }
-            for bridge in bridges {
-                let details = describe(&states.messages, &tenant, bridge.id, bridge.name.as_str())?;
-                let options = Some(options_to_wire(bridge.config.options.unwrap_or_default()));
-                all.bridges.push(v1::ForwarderDetails { options, ..details });
-            }
-            Ok(all)
-        })
-        .await
-    }
-}
-
-fn describe(
+/// Returns the number of messages that are set aside, and of those that were evicted.
+pub(crate) fn set_aside(
     messages: &dyn Reader,
     tenant: &TenantName,
-    id: Revision,
-    name: &str,
-) -> Result<v1::ForwarderDetails, Error> {
-    let mut details = v1::ForwarderDetails { name: name.to_owned(), ..Default::default() };
-    let id = WebhookId { tenant: tenant.to_string(), revision: id.0 };
-    if let Some(subscription) = log::subscription(messages, &id)? {
-        let totals =
-            log::set_aside_totals(messages, QueueRef { tenant: &id.tenant, number: subscription.queue })?;
-        details.set_aside = totals.messages;
-        details.set_aside_evicted = totals.evicted;
-        let losses = subscription.progress.bridge.and_then(|bridge| bridge.possible_losses);
-        details.possible_losses = losses
-            .into_iter()
-            .flatten()
-            .map(|(cause, (count, last_ms))| loss_to_wire(cause, count, last_ms))
-            .collect();
-    }
-    Ok(details)
+    subscription: Option<&WebhookSubscription>,
+) -> Result<(u64, u64), ReadError> {
+    let Some(subscription) = subscription else { return Ok((0, 0)) };
+    let totals =
+        log::set_aside_totals(messages, QueueRef { tenant: tenant.as_str(), number: subscription.queue })?;
+    Ok((totals.messages, totals.evicted))
 }
 
-fn options_to_wire(options: BridgeOptions) -> v1::BridgeOptions {
+pub(crate) fn options_to_wire(options: BridgeOptions) -> v1::BridgeOptions {
     v1::BridgeOptions {
         clean_session: Some(options.clean_session),
         retain: Some(!options.omits_retain),
@@ -83,7 +32,7 @@ fn options_to_wire(options: BridgeOptions) -> v1::BridgeOptions {
     }
 }
 
-fn loss_to_wire(cause: LossCause, count: u64, last_ms: u64) -> v1::PossibleLoss {
+pub(crate) fn loss_to_wire((cause, (count, last_ms)): (LossCause, (u64, u64))) -> v1::PossibleLoss {
     let (direction, cause, description) = match cause {
         LossCause::OutboundQos0 => {
             ("out", "qos_0", "messages sent with QoS 0, which the peer does not confirm")

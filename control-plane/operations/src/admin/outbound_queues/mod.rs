@@ -1,6 +1,6 @@
 //! The parts that webhooks and bridges share: a queue in the message log, and the permission to send it.
 
-mod details;
+pub(super) mod details;
 mod messages;
 
 use std::time::Duration;

@@ -1,7 +1,7 @@
 //! Warns that a reactivation of many also lifts suspensions that were made separately.
 
 use revoq_api::view::plural;
-use revoq_credentials::{DeviceCredential, Feature, Selector, State, TenantName, Transition};
+use revoq_credentials::{DeviceCredential, Selector, State, TenantName, Transition};
 use revoq_replica::Error;
 use revoq_replica::blocking::run_blocking;
 use revoq_rows::Reader;
@@ -26,7 +26,7 @@ impl AdminOperations {
                     | Selector::DeviceTokens { tenant, .. }),
                 transition: Transition::Reactivate,
                 ..
-            } if self.state.is_in_use(Feature::Format7) => {
+            } => {
                 let reader = self.read(permit).await?;
                 let tenant = tenant.clone();
                 let selector = selector.clone();

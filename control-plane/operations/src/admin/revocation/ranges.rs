@@ -1,7 +1,7 @@
 //! Suspends and reactivates a selection that is too large for one command.
 
 use async_recursion::async_recursion as boxed;
-use revoq_credentials::{Feature, Outcome, Refusal, Selector, Transition};
+use revoq_credentials::{Outcome, Refusal, Selector, Transition};
 use revoq_replica::Error;
 use revoq_replica::blocking::run_blocking;
 use revoq_state::{Operation, SELECTOR_LIMIT, query};
@@ -30,7 +30,6 @@ impl AdminOperations {
         };
         if !matches!(&result, Err(Error::Refused(Refusal::Limit { name, .. })) if name == SELECTOR_LIMIT)
             || !matches!(transition, Transition::Suspend | Transition::Reactivate)
-            || !self.state.is_in_use(Feature::Format7)
         {
             return result;
         }

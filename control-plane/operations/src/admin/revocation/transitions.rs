@@ -4,7 +4,7 @@ use async_recursion::async_recursion as boxed;
 use revoq_api::{ApiError, AuthenticatedCaller};
 use revoq_credentials::limits::COMMENT_BYTES_MAX;
 use revoq_credentials::{
-    Authority, Change, Event, Feature, Outcome, Refusal, Revision, Selector, Serial, State, Transition,
+    Authority, Change, Event, Outcome, Refusal, Revision, Selector, Serial, State, Transition,
 };
 use revoq_pki::fresh_ticket_keys;
 use revoq_proto::convert::transition;
@@ -134,9 +134,8 @@ impl AdminOperations {
             Operation::Transition { selector: Selector::Authority { .. }, .. }
                 | Operation::RevokeSerial { .. }
         );
-        let is_counted = concerns_ca && self.state.is_in_use(Feature::Renewal);
         let before =
-            if is_counted && dry_run { self.read(permit).await? } else { self.state.stale_read()? };
+            if concerns_ca && dry_run { self.read(permit).await? } else { self.state.stale_read()? };
         let separate = self.warning_of_separate(permit, &operation).await?;
         let mut done = self.change_state(permit, operation.clone(), mode).await?;
         done.warnings.extend(separate);
@@ -148,7 +147,7 @@ impl AdminOperations {
         done.warnings.extend(
             warnings::of_empty_selection(&operation).filter(|_| done.credentials + done.unchanged == 0),
         );
-        if is_counted {
+        if concerns_ca {
             let event = self.dry_run_operation(&before, permit, operation)?.event;
             let mut cut = Vec::new();
             let count = successors::count(&before, event.as_ref(), &mut cut)?;

@@ -8,12 +8,12 @@ use std::collections::BTreeSet;
 
 use revoq_api::{AdminAction, AuthenticatedCaller, InspectedClients, Traffic};
 use revoq_credentials::ids::PageToken;
-use revoq_credentials::{Feature, Selector, TenantName};
+use revoq_credentials::{Selector, TenantName};
 use revoq_proto::cause::{CauseCode, CauseField};
-use revoq_proto::current as v1;
-use revoq_proto::session_search::{SessionOrder, SessionSearch};
+use revoq_proto::v1;
+use revoq_proto::v1::SessionOrder;
 use revoq_replica::Error;
-use revoq_replica::brokers::sessions::{BrokerResponses, SessionFilter, SessionPosition};
+use revoq_replica::brokers::sessions::{BrokerResponses, SessionFilter};
 use revoq_rows::Reader;
 use revoq_state::query::{self, SelectorMatches};
 
@@ -43,31 +43,10 @@ impl AdminOperations {
         request: v1::ListSessionsRequest,
     ) -> Result<v1::ListSessionsResponse, Error> {
         let selection = parse_selection(request.selector, request.client_id)?;
+        let after = PageRequest::parse(0, &request.page_token)?.token.map_or_default(|token| token.0);
         let permit = self.access.permit(caller, AdminAction::ListSessions)?;
         let filter = self.session_filter(permit, selection).await?;
-        Ok(self.matching_sessions(filter, request.limit).await)
-    }
-
-    pub(super) async fn list_session_page(
-        &self,
-        caller: &AuthenticatedCaller,
-        request: v1::ListSessionPageRequest,
-    ) -> Result<v1::SessionPage, Error> {
-        let selection = parse_selection(request.selector, request.client_id)?;
-        let after = parse_position(&request.page_token)?;
-        let permit = self.access.permit(caller, AdminAction::ListSessionPage)?;
-        let filter = self.session_filter(permit, selection).await?;
-        let limit = if request.page_size == 0 { LIMIT_DEFAULT } else { request.page_size.min(LIMIT_MAX) };
-        // The extra session shows whether another page follows.
-        let v1::ListSessionsResponse { mut sessions, total, missing } =
-            self.brokers.session_page(filter, after, limit + 1).await;
-        let found = sessions.len();
-        sessions.truncate(limit as usize);
-        let sessions = pages::truncate_to_fit(sessions);
-        let last = sessions.last().filter(|_| found > sessions.len());
-        let next_page_token =
-            last.map_or_default(|last| format!("{:016x}{:016x}", last.connection, last.node));
-        Ok(v1::SessionPage { sessions, total, missing, next_page_token })
+        Ok(self.session_page(filter, after, request.limit).await)
     }
 
     /// Returns up to `limit` sessions and the total count. 0 selects the default limit.
@@ -76,9 +55,29 @@ impl AdminOperations {
         filter: SessionFilter,
         limit: u32,
     ) -> v1::ListSessionsResponse {
+        v1::ListSessionsResponse {
+            next_page_token: String::new(),
+            ..self.session_page(filter, Vec::new(), limit).await
+        }
+    }
+
+    async fn session_page(
+        &self,
+        filter: SessionFilter,
+        after: Vec<u8>,
+        limit: u32,
+    ) -> v1::ListSessionsResponse {
         let limit = if limit == 0 { LIMIT_DEFAULT } else { limit.min(LIMIT_MAX) };
-        let listed = self.brokers.list_sessions(filter, limit).await;
-        v1::ListSessionsResponse { sessions: pages::truncate_to_fit(listed.sessions), ..listed }
+        let page = v1::SessionPageQuery { after: after.into(), ..Default::default() };
+        // The extra session shows whether another page follows.
+        let mut listed = self.brokers.session_page(filter, page, limit + 1).await;
+        let found = listed.sessions.len();
+        listed.sessions.truncate(limit as usize);
+        let sessions = pages::truncate_to_fit(listed.sessions);
+        let last = sessions.last().filter(|_| found > sessions.len());
+        let next_page_token =
+            pages::next_page_token(last.map(|last| PageToken(SessionOrder::Connection.position(last))));
+        v1::ListSessionsResponse { sessions, next_page_token, ..listed }
     }
 
     /// Lists up to `limit` refused clients per broker node, newest first. 0 selects the default limit. A
@@ -108,7 +107,8 @@ impl AdminOperations {
     ) -> Result<InspectedClients, Error> {
         let permit = self.access.permit(caller, AdminAction::ListSessions)?;
         let filter = self.session_filter(permit, parse_selection(None, client_id.to_owned())?).await?;
-        let found = self.brokers.inspect_sessions(filter, LIMIT_DEFAULT).await;
+        let page = v1::SessionPageQuery { order: SessionOrder::Queue.into(), ..Default::default() };
+        let found = self.brokers.inspect_sessions(filter, page, LIMIT_DEFAULT).await;
         Ok(self.with_stored_sessions(permit, found).await)
     }
 
@@ -120,16 +120,13 @@ impl AdminOperations {
         order: SessionOrder,
         page_token: &str,
     ) -> Result<InspectedClients, Error> {
-        if !self.state.is_in_use(Feature::Format6) {
-            let found = self.inspect_clients(caller, text).await?;
-            return Ok(InspectedClients { is_search_limited: true, ..found });
-        }
         let after = PageRequest::parse(0, page_token)?.token.map_or_default(|token| token.0);
         let permit = self.access.permit(caller, AdminAction::ListSessions)?;
-        let tenant = self.existing_scope(permit).await?.map_or_default(ToString::to_string);
-        let search = SessionSearch { tenant, text: text.to_lowercase(), order, after };
+        let filter = self.session_filter(permit, SessionSelection::All).await?;
+        let page =
+            v1::SessionPageQuery { text: text.to_lowercase(), order: order.into(), after: after.into() };
         // The extra session shows whether another page follows.
-        let mut found = self.brokers.search_sessions(search, LIMIT_DEFAULT + 1).await;
+        let mut found = self.brokers.inspect_sessions(filter, page, LIMIT_DEFAULT + 1).await;
         let has_more = found.sessions.len() > LIMIT_DEFAULT as usize && order != SessionOrder::Queue;
         found.sessions.truncate(LIMIT_DEFAULT as usize);
         let next = found.sessions.last().filter(|_| has_more).map(|last| PageToken(order.position(last)));
@@ -142,7 +139,7 @@ impl AdminOperations {
         permit: AuthorizationProof<'_>,
         found: v1::ListSessionsResponse,
     ) -> InspectedClients {
-        let v1::ListSessionsResponse { sessions, total, missing } = found;
+        let v1::ListSessionsResponse { sessions, total, missing, .. } = found;
         let stored = self.stored_sessions(permit, sessions.clone()).await;
         let is_log_missing = stored.is_err();
         let stored = stored.unwrap_or_else(|_| vec![None; sessions.len()]);
@@ -152,7 +149,6 @@ impl AdminOperations {
             missing,
             is_log_missing,
             next_page_token: String::new(),
-            is_search_limited: false,
         }
     }
 
@@ -265,21 +261,9 @@ fn newest_refusals(
     v1::ListRefusalsResponse { refusals, missing: missing.into_iter().collect() }
 }
 
-/// Returns the connection ID and the node of the previous page's last session.
-fn parse_position(token: &str) -> Result<SessionPosition, Error> {
-    let number = |digits: &str| u64::from_str_radix(digits, 16).ok();
-    let halves = token.split_at_checked(16).filter(|_| token.len() == 32);
-    match halves.and_then(|(connection, node)| number(connection).zip(number(node))) {
-        Some((connection, node)) => Ok(SessionPosition { connection, node }),
-        None if token.is_empty() => Ok(SessionPosition::default()),
-        None => Err(Error::invalid("page_token", token, "use the value from the previous page, or omit it")),
-    }
-}
-
 fn parse_selection(selector: Option<v1::Selector>, client_id: String) -> Result<SessionSelection, Error> {
     match (selector, client_id.as_str()) {
         (None, "") => Ok(SessionSelection::All),
-        // A broker node would take it for a `SessionCursor`.
         (None, text) if text.contains('\0') => {
             Err(Error::invalid("client_id", text, "a client ID cannot contain U+0000"))
         }

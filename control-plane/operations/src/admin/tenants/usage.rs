@@ -6,7 +6,7 @@ use revoq_api::{AdminAction, AuthenticatedCaller};
 use revoq_consensus::StateReader;
 use revoq_credentials::TenantName;
 use revoq_proto::convert::parse_optional;
-use revoq_proto::{current as v1, traffic_inquiry};
+use revoq_proto::v1;
 use revoq_replica::Error;
 use revoq_replica::blocking::run_blocking;
 use revoq_replica::usage::stored_usage;
@@ -41,28 +41,22 @@ impl AdminOperations {
                 (page.items.into_iter().map(|tenant| tenant.name).collect(), page.next)
             }
         };
-        let inquiry = traffic_inquiry::query(tenants.iter().map(TenantName::as_str));
+        let inquiry = v1::inquiry::Query::Traffic(v1::inquiry::Traffic {
+            tenants: tenants.iter().map(ToString::to_string).collect(),
+        });
         let (nodes, messages) =
             tokio::join!(self.brokers.inquire(inquiry), self.message_log_if_available(permit));
         run_blocking(move || {
-            let mut missing = nodes.missing;
-            let mut counted = Vec::new();
-            for reply in nodes.items {
-                match traffic_inquiry::traffic(&reply) {
-                    Some(traffic) => counted.push(traffic),
-                    None => missing.push(reply.node_name),
-                }
-            }
             let messages = messages.as_ref().map(|reader| reader as &dyn Reader);
             let report = |tenant: &TenantName| -> Result<v1::UsageReport, Error> {
-                let traffic = Some(total_traffic(&counted, tenant));
+                let traffic = Some(total_traffic(&nodes.items, tenant));
                 Ok(v1::UsageReport { traffic, ..stored_usage(&credentials, messages, tenant)? })
             };
             Ok(v1::ListUsageResponse {
                 tenants: tenants.iter().map(report).collect::<Result<_, _>>()?,
                 next_page_token: pages::next_page_token(next),
                 revision: credentials.applied(),
-                missing,
+                missing: nodes.missing,
             })
         })
         .await
@@ -74,9 +68,9 @@ impl AdminOperations {
     }
 }
 
-fn total_traffic(nodes: &[v1::NodeTraffic], tenant: &TenantName) -> v1::TenantTraffic {
+fn total_traffic(nodes: &[v1::InquiryReply], tenant: &TenantName) -> v1::TenantTraffic {
     let mut total = v1::TenantTraffic::default();
-    for node in nodes.iter().filter_map(|node| node.tenants.get(tenant.as_str())) {
+    for node in nodes.iter().filter_map(|node| node.traffic.get(tenant.as_str())) {
         total.connections += node.connections;
         total.messages_in += node.messages_in;
         total.messages_out += node.messages_out;

@@ -4,7 +4,7 @@ use async_trait::async_trait;
 use revoq_api::{AdminAction, ApiError, AuthenticatedCaller, DeviceCriteria, DeviceQueries, Total};
 use revoq_credentials::ids::IdentifierQuery;
 use revoq_credentials::{DeviceCredential, DeviceName, State, TenantName};
-use revoq_proto::current as v1;
+use revoq_proto::v1;
 use revoq_replica::blocking::run_blocking;
 use revoq_state::query::{DeviceOrder, search};
 

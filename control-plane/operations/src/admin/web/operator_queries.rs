@@ -6,8 +6,8 @@ use revoq_api::{
     PolicyChange, PolicyPreview, Traffic,
 };
 use revoq_credentials::TenantName;
-use revoq_proto::session_search::SessionOrder;
 use revoq_proto::v1;
+use revoq_proto::v1::SessionOrder;
 
 use crate::admin::AdminOperations;
 

@@ -5,15 +5,13 @@ use std::time::Duration;
 use async_recursion::async_recursion as boxed;
 use prost::Message as _;
 use revoq_api::{ApiError, ErrorCode};
-use revoq_credentials::{Feature, TenantName};
-use revoq_proto::client::is_unsent;
+use revoq_credentials::TenantName;
 use revoq_proto::v1::relayed_result::Result as Relayed;
 use revoq_proto::{OVER_RATE_QUOTA, v1};
 use tokio::time::timeout;
 use tonic::Status;
 
 use crate::brokers::BrokerNodes;
-use crate::clock::moment;
 
 /// The timeout for the broker node's response. It exceeds an election, which may delay the message.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -36,53 +34,8 @@ impl BrokerNodes {
                 Err(ApiError::new(ErrorCode::ResourceExhausted, text).with_retry_after(1))
             }
             Relayed::Rejected(problem) => Err(rejected(&problem).into()),
-            Relayed::Unavailable(why) if self.state.is_in_use(Feature::Format6) => {
-                Err(Status::unavailable(why).into())
-            }
-            Relayed::Unavailable(why) => {
-                let outdated =
-                    || Status::unavailable(format!("{why}; properties and replies need release 0.6.0"));
-                Ok(self.publish_on_watch(request.to_plain().ok_or_else(outdated)?).await?.into())
-            }
+            Relayed::Unavailable(why) => Err(Status::unavailable(why).into()),
         }
-    }
-
-    /// Uses the watch stream, which is all that a node of release 0.5.0 has.
-    async fn publish_on_watch(&self, message: v1::PublishRequest) -> Result<v1::PublishResponse, Status> {
-        let status = self.state.group.status();
-        let others = status.members.iter().filter(|member| member.node != status.node);
-        let mut answer = self.publish_here(message.clone()).await;
-        for member in others {
-            // After any other error, the message may already have been published.
-            if answer.as_ref().is_err_and(is_unsent) {
-                answer = self.publish_at(&member.address, message.clone()).await;
-            }
-        }
-        answer
-    }
-
-    /// Publishes through a broker node that this replica serves. Fails with `UNAVAILABLE` if there is none.
-    pub(crate) async fn publish_here(
-        &self,
-        message: v1::PublishRequest,
-    ) -> Result<v1::PublishResponse, Status> {
-        let watchers = self.fencing.watchers.all();
-        let now = moment();
-        let nearest = watchers.iter().min_by_key(|watcher| watcher.silent(now));
-        let published = nearest.and_then(|watcher| watcher.publish(message));
-        let published =
-            published.ok_or_else(|| Status::unavailable("no broker node is available to publish"))?;
-        let answer = timeout(RESPONSE_TIMEOUT, published).await;
-        let answer = answer.ok().and_then(Result::ok).ok_or_else(unknown)?;
-        answer.response.ok_or_else(|| rejected(&answer.problem))
-    }
-
-    async fn publish_at(
-        &self,
-        address: &str,
-        message: v1::PublishRequest,
-    ) -> Result<v1::PublishResponse, Status> {
-        Ok(self.state.peers.client(address)?.publish(message).await?.into_inner())
     }
 }
 

@@ -318,7 +318,6 @@ impl TestBroker {
             Ok(ToBroker::Grant(grant)) => format!("grant {}", grant.sequence),
             Ok(ToBroker::Sessions(query)) => format!("query {}", query.query),
             Ok(ToBroker::Tap(order)) => format!("tap {}", order.tap),
-            Ok(ToBroker::Publish(order)) => format!("publish {}", order.publish),
             Err(status) => format!("{:?}", status.code()),
         }
     }

@@ -144,7 +144,6 @@ fn handle_message(
             context.counts.limit(LimitKind::AnswerSessions, watcher.reply(reply));
         }
         Some(Message::Tapped(tapped)) => context.taps.forward(watcher.node, tapped),
-        Some(Message::Published(published)) => watcher.published(published),
         Some(Message::Hello(_)) => return Err(Status::invalid_argument("message: hello was already sent")),
         // Possibly a message from a later release.
         None => debug!(node = watcher.node.0, "ignoring a message of an unknown kind"),

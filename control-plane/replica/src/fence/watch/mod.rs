@@ -17,7 +17,6 @@ mod inbound;
 mod outbound;
 mod queries;
 mod reports;
-mod requests;
 mod snapshot;
 mod source;
 mod taps;

@@ -191,8 +191,8 @@ impl OutboundWatchStream {
         if let Some(message) = self.next_events()? {
             return Ok(Some(message));
         }
-        // Tap and publish requests come after events, because events cut sessions.
-        if let Some(request) = self.watcher.next_request() {
+        // Taps come after events, because events cut sessions.
+        if let Some(request) = self.watcher.next_tap() {
             return Ok(Some(request));
         }
         self.end_if_removed();

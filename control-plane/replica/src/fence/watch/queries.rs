@@ -23,8 +23,8 @@ pub(crate) struct SessionQueryResponse {
     pub(crate) offline_sessions: u64,
     /// The number of messages queued for the offline sessions.
     pub(crate) queued_messages: u64,
-    /// The most recently rejected clients.
-    pub refusals: Vec<v1::Refusal>,
+    pub(crate) is_paged: bool,
+    pub(crate) token_patterns: Vec<String>,
     pub(crate) traffic: Vec<v1::TrafficSample>,
     pub(crate) listeners: Vec<v1::MqttListener>,
 }
@@ -78,7 +78,8 @@ impl PendingSessionQueries {
         open.answer.count = open.answer.count.max(reply.count);
         open.answer.offline_sessions = reply.away;
         open.answer.queued_messages = reply.waiting;
-        open.answer.refusals = reply.refusals;
+        open.answer.is_paged = reply.is_paged;
+        open.answer.token_patterns = reply.token_patterns;
         open.answer.traffic = reply.traffic;
         open.answer.listeners = reply.listeners;
         let room = RESPONSE_SESSIONS_MAX - open.answer.sessions.len();

@@ -1,6 +1,6 @@
 //! Holds the usage reports from watch streams until they are committed.
 //!
-//! Only broker nodes that are exiting, or of release 0.3.0 and earlier, report this way. The others call
+//! Only broker nodes that are exiting report this way. The others call
 //! `Lookups.RecordUsage`, and keep a report until that succeeds.
 
 use std::collections::HashMap;

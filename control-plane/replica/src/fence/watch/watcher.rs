@@ -1,4 +1,5 @@
 //! The replica's handle to one broker's watch stream.
+use std::collections::BTreeMap;
 use std::collections::VecDeque;
 use std::fmt;
 use std::sync::OnceLock;
@@ -8,7 +9,7 @@ use std::time::Duration;
 use parking_lot::{Mutex, MutexGuard};
 use revoq_credentials::NodeId;
 use revoq_lease::{IncarnationId, MonotonicTime};
-use revoq_proto::v1::broker_message::{Ack, Hello, Published, Renew, SessionsReply};
+use revoq_proto::v1::broker_message::{Ack, Hello, Renew, SessionsReply};
 use revoq_proto::v1::control_message::SessionsQuery;
 use revoq_proto::v1::leader_message::Grant;
 use revoq_proto::v1::{control_message, peer_message};
@@ -18,7 +19,6 @@ use tokio_util::sync::CancellationToken;
 use tonic::Status;
 
 use super::queries::{PendingSessionQueries, SessionQueryResponse};
-use super::requests::PendingBrokerRequests;
 use super::snapshot::ViewSnapshotReader;
 use crate::clock::{millis, moment};
 
@@ -38,7 +38,8 @@ struct WatcherState {
     renewals: VecDeque<Renew>,
     grants: VecDeque<Grant>,
     queries: PendingSessionQueries,
-    requests: PendingBrokerRequests,
+    /// Unsent requests by tap number. A newer request replaces an unsent one.
+    taps: BTreeMap<u64, control_message::Tap>,
     farewell: bool,
 }
 
@@ -277,24 +278,12 @@ impl BrokerWatcher {
 
     /// Opens a tap, or renews its allowance.
     pub fn tap(&self, request: control_message::Tap) {
-        self.state.lock().requests.tap(request);
+        self.state.lock().taps.insert(request.tap, request);
         self.wake.notify_one();
     }
 
-    /// Tells the broker to publish a message. Returns `None` if too many are pending.
-    pub fn publish(&self, message: v1::PublishRequest) -> Option<oneshot::Receiver<Published>> {
-        let published = self.state.lock().requests.publish(message)?;
-        self.wake.notify_one();
-        Some(published)
-    }
-
-    pub(crate) fn next_request(&self) -> Option<control_message::Message> {
-        self.state.lock().requests.next()
-    }
-
-    /// Delivers the result of a publish request.
-    pub(crate) fn published(&self, answer: Published) {
-        self.state.lock().requests.published(answer);
+    pub(crate) fn next_tap(&self) -> Option<control_message::Message> {
+        self.state.lock().taps.pop_first().map(|(_, tap)| control_message::Message::Tap(tap))
     }
 
     /// Returns the revision up to which the broker has acknowledged that its gates are shut.

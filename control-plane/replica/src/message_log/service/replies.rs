@@ -18,9 +18,6 @@ use crate::error::Error;
 pub(super) const PAGE_MESSAGES_MAX: usize = 1_000;
 /// The size in bytes at which a reply is full.
 const PAGE_BYTES_MAX: usize = 1024 * 1024;
-/// The size limit of the reply when a session is resumed by a broker node of an earlier release, which cannot
-/// request further pages.
-const UNPAGED_BYTES_MAX: usize = 20 * 1024 * 1024;
 /// The size at which a session's subscriptions and in-flight messages continue in a call of their own, if its read shares a
 /// call with others.
 const SMALL_SESSION_BYTES_MAX: usize = 32 * 1024;
@@ -68,7 +65,7 @@ fn in_turns<'a>(tenants: impl Iterator<Item = &'a str>) -> impl Iterator<Item = 
 }
 
 pub(super) fn resume(reader: &StateReader, request: &v1::ResumeRequest) -> Result<v1::ResumeReply, Error> {
-    resume_within(reader, request, if request.is_paged { PAGE_BYTES_MAX } else { UNPAGED_BYTES_MAX })
+    resume_within(reader, request, PAGE_BYTES_MAX)
 }
 
 fn resume_within(
@@ -76,7 +73,7 @@ fn resume_within(
     request: &v1::ResumeRequest,
     bytes_max: usize,
 ) -> Result<v1::ResumeReply, Error> {
-    let v1::ResumeRequest { tenant, session, device, client_id, is_paged, after, .. } = request;
+    let v1::ResumeRequest { tenant, session, device, client_id, after, .. } = request;
     let session = SessionRef { tenant, number: Position(*session) };
     let stored = query::session(reader, &Client { tenant, device, id: client_id })?;
     let stored = stored.filter(|stored| stored.number == session.number);
@@ -92,10 +89,8 @@ fn resume_within(
         streams_opened: stored.streams_opened,
         ..Default::default()
     };
-    let is_complete = !after.is_empty() || add_in_flight(reader, session, bytes_max, &mut reply)?;
-    if !is_paged && (has_more || !is_complete) {
-        let why = "the session is too large for this broker node to resume: upgrade the node";
-        return Err(Error::Precondition(why.to_owned()));
+    if after.is_empty() {
+        add_in_flight(reader, session, bytes_max, &mut reply)?;
     }
     // This floor spares the broker node its first page.
     if let Some(queues) = queues.filter(|queues| queues.len() <= SMALL_READ_MAX && reply.exchanges.is_empty())
@@ -106,25 +101,21 @@ fn resume_within(
     Ok(reply)
 }
 
-/// Adds all in-flight packets to a reply, with as many of their messages as fit. Returns whether all fit.
+/// Adds all in-flight packets to a reply, with as many of their messages as fit.
 fn add_in_flight(
     reader: &StateReader,
     session: SessionRef<'_>,
     bytes_max: usize,
     reply: &mut v1::ResumeReply,
-) -> Result<bool, Error> {
+) -> Result<(), Error> {
     let SessionResumeState { received, exchanges, floor, .. } =
         query::in_flight(reader, session.tenant, session.number)?;
     reply.received = received.into_iter().map(u32::from).collect();
     reply.floor = floor.0;
     let mut bytes = reply.encoded_len();
-    let mut is_complete = true;
     for revoq_message_log::InFlightMessage { packet_id, message, is_at_least_once } in exchanges {
         let message = match message {
-            Some(position) if bytes >= bytes_max => {
-                is_complete = false;
-                Some(reference(position))
-            }
+            Some(position) if bytes >= bytes_max => Some(reference(position)),
             Some(position) => in_flight_message(reader, session, position)?,
             None => None,
         };
@@ -135,7 +126,7 @@ fn add_in_flight(
             reply.exchanges.push(Exchange { packet_id: packet_id.into(), message, is_at_least_once });
         }
     }
-    Ok(is_complete)
+    Ok(())
 }
 
 /// Reads the requested in-flight messages in order, until the page is full.

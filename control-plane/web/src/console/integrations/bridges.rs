@@ -20,10 +20,8 @@ pub(super) async fn list(
     let now = browser.api().now();
     let request = v1::ListBridgesRequest { tenant: tenant.clone() };
     let all = browser.api().list_bridges(browser.caller(), request).await?.bridges;
-    let details = queues::details(&browser, &tenant).await?;
     let rows = all.into_iter().map(|wire| {
-        let Bridge { tenant, name, url, received, inbound_skipped, queue: one, .. } =
-            Bridge::new(wire, &details);
+        let Bridge { tenant, name, url, received, inbound_skipped, queue: one, .. } = wire.into();
         [
             name_cell("/bridge", &tenant, &name, &url),
             state(&one.state, one.reason.as_deref()),
@@ -51,8 +49,7 @@ async fn load(
     IntegrationQuery { tenant, name }: IntegrationQuery,
 ) -> Result<Bridge, Problem> {
     let found = browser.api().show_bridge(browser.caller(), v1::BridgeName { tenant, name }).await?;
-    let details = queues::details(browser, &found.tenant).await?;
-    Ok(Bridge::new(found, &details))
+    Ok(found.into())
 }
 
 pub(super) async fn show(

@@ -35,7 +35,7 @@ pub(super) async fn list(
         (parts::listed(rows.len(), true, "issuer"))
         @if rows.len() == 0 { (parts::empty("No JWT issuers.", "")) }
         @else { (parts::table("JWT issuers", heads, rows)) }
-        (suggestion(&browser, AdminAction::SetJwtIssuer, "To accept the JWTs of an identity provider:", create, &tenant))
+        (suggestion(&browser, AdminAction::ConfigureJwtIssuer, "To accept the JWTs of an identity provider:", create, &tenant))
     };
     browser.page(MenuItem::JwtIssuers, "JWT issuers", content)
 }
@@ -76,7 +76,7 @@ pub(super) async fn show(
 
 async fn issuers(browser: &ConsoleSession, tenant: String) -> Result<Vec<JwtIssuer>, Problem> {
     let found =
-        browser.api().describe_jwt_issuers(browser.caller(), v1::ListJwtIssuersRequest { tenant }).await?;
+        browser.api().list_jwt_issuers(browser.caller(), v1::ListJwtIssuersRequest { tenant }).await?;
     Ok(found.issuers.into_iter().map(JwtIssuer::from).collect())
 }
 

@@ -109,6 +109,7 @@ pub(super) async fn create(
         certificate: given(&form.certificate),
         key: given(&form.key),
         ca: given(&form.ca),
+        ..Default::default()
     };
     let done = browser.api().create_bridge(browser.caller(), request).await?;
     if done.warnings.is_empty() {

@@ -53,13 +53,10 @@ pub(super) async fn create(
         name: name.to_owned(),
         filter: filter.to_owned(),
         url: form.url.trim().to_owned(),
+        authorization: given(&form.authorization),
         ..Default::default()
     };
-    let request = v1::CreateAuthorizedWebhookRequest {
-        webhook: Some(webhook),
-        authorization: given(&form.authorization),
-    };
-    let done = browser.api().create_authorized_webhook(browser.caller(), request).await?;
+    let done = browser.api().create_webhook(browser.caller(), webhook).await?;
     let content = html! {
         h2 { "Webhook " a href=(link::named("/webhook", &tenant, name)) { (name) } }
         (remedy::warnings(&browser, &tenant, &done.warnings))

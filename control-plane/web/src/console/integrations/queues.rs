@@ -1,22 +1,13 @@
 //! The parts of the status that bridges and webhooks share.
 
 use maud::{Html, html};
+use revoq_api::AdminAction;
 use revoq_api::view::{QueueStatus, Timestamp};
-use revoq_api::{AdminAction, ApiError};
-use revoq_proto::v1;
 
 use super::{last_error, state, suggestion};
 use crate::console::response::sentence;
 use crate::console::signed_in::ConsoleSession;
 use crate::console::{link, parts, remedy};
-
-pub(super) async fn details(
-    browser: &ConsoleSession,
-    tenant: &str,
-) -> Result<v1::ForwardingDetails, ApiError> {
-    let request = v1::DescribeForwardingRequest { tenant: tenant.to_owned() };
-    browser.api().describe_forwarding(browser.caller(), request).await
-}
 
 /// Renders the cell of a list that counts the messages that were not forwarded.
 pub(super) fn missed(queue: &QueueStatus, inbound: u64) -> Html {

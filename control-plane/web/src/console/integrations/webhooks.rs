@@ -24,9 +24,8 @@ pub(super) async fn list(
     let now = browser.api().now();
     let request = v1::ListWebhooksRequest { tenant: tenant.clone() };
     let all = browser.api().list_webhooks(browser.caller(), request).await?.webhooks;
-    let details = queues::details(&browser, &tenant).await?;
     let rows = all.into_iter().map(|wire| {
-        let Webhook { tenant, name, filter, queue: one, .. } = Webhook::new(wire, &[], &details);
+        let Webhook { tenant, name, filter, queue: one, .. } = wire.into();
         [
             name_cell("/webhook", &tenant, &name, &filter),
             state(&one.state, one.reason.as_deref()),
@@ -53,10 +52,7 @@ async fn load(
     IntegrationQuery { tenant, name }: IntegrationQuery,
 ) -> Result<Webhook, Problem> {
     let found = browser.api().show_webhook(browser.caller(), v1::WebhookName { tenant, name }).await?;
-    let request = v1::ListWebhooksRequest { tenant: found.tenant.clone() };
-    let authorized = browser.api().list_authorized_webhooks(browser.caller(), request).await?;
-    let details = queues::details(browser, &found.tenant).await?;
-    Ok(Webhook::new(found, &authorized.names, &details))
+    Ok(found.into())
 }
 
 pub(super) async fn show(
@@ -126,7 +122,7 @@ fn status(browser: &ConsoleSession, one: &Webhook) -> Html {
 /// Renders a form that publishes to a topic that matches `filter`. Topics that start with `$` are the cluster's own.
 pub(super) fn test_form(browser: &ConsoleSession, tenant: &str, filter: &str) -> Html {
     html! {
-        @if browser.may(AdminAction::Publish) && !filter.starts_with('$') {
+        @if browser.may(AdminAction::PublishMessage) && !filter.starts_with('$') {
             h2 { "Test" }
             p { "This publishes " code { (TEST_PAYLOAD) } ". Every subscriber of the topic receives it, not only the webhook." }
             form .filter method="post" action=(link::in_tenant("/webhook/test", tenant)) data-part="tested" {
@@ -149,9 +145,14 @@ pub(super) async fn send_test(
     ConsoleFormExtractor(TestForm { topic }): ConsoleFormExtractor<TestForm>,
 ) -> HtmlResult {
     let tenant = browser.tenant(browser.selection());
-    let request =
-        v1::PublishRequest { tenant, topic, payload: TEST_PAYLOAD.into(), qos: 1, ..Default::default() };
-    browser.api().publish(browser.caller(), request).await?;
+    let request = v1::PublishMessageRequest {
+        tenant,
+        topic,
+        payload: TEST_PAYLOAD.into(),
+        qos: 1,
+        ..Default::default()
+    };
+    browser.api().publish_message(browser.caller(), request).await?;
     let content = html! { p { "Published. The status of the webhook shows whether its endpoint accepts the message." } };
     device_form::result_in(&browser, &headers, MenuItem::Webhooks, "Test message", content)
 }

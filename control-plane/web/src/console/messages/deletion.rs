@@ -30,7 +30,13 @@ pub(super) struct DeletionQuery {
 impl DeletionQuery {
     fn into_request(self, dry_run: bool) -> Result<v1::DeleteRetainedRequest, Problem> {
         let filter = self.topic.map_or(Ok(self.filter), retained::exact_filter)?;
-        Ok(v1::DeleteRetainedRequest { tenant: self.tenant, filter, after: String::new(), dry_run })
+        Ok(v1::DeleteRetainedRequest {
+            tenant: self.tenant,
+            filter,
+            after: String::new(),
+            dry_run,
+            ..Default::default()
+        })
     }
 }
 

@@ -37,6 +37,7 @@ impl MessageQuery {
             after: self.cursor.clone(),
             page_size,
             payload_bytes_max,
+            ..Default::default()
         };
         Ok(browser.api().list_retained(browser.caller(), request).await?)
     }

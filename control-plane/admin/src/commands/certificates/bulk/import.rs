@@ -7,7 +7,6 @@ use revoq_credentials::limits::CERTIFICATES_PER_DEVICE_MAX;
 use revoq_credentials::x509;
 use revoq_proto::v1;
 use revoq_proto::v1::bulk_client::BulkClient;
-use revoq_proto::v1::certificate_imports_client::CertificateImportsClient;
 use revoq_proto::v1::import_certificates_request::Entry;
 use revoq_proto::v1::import_certificates_response::Imported;
 use serde::Serialize;
@@ -215,30 +214,25 @@ impl CertificateImporter {
             certificate: one.der.clone().into(),
             intermediates: one.intermediates.iter().map(|der| der.clone().into()).collect(),
             device: one.device.as_ref().map_or_default(ToString::to_string),
-        };
-        let with_state = |one: &&ListedCertificate| v1::import_with_states_request::Entry {
-            certificate: Some(entry(one)),
             state: i32::from(match one.status {
                 SourceStatus::Accepted => v1::State::Unspecified,
                 SourceStatus::Suspended => v1::State::Suspended,
                 SourceStatus::Revoked => v1::State::Revoked,
             }),
         };
-        // Replicas of release 0.5.0 have only the call without states.
-        let has_denials = parts.iter().copied().flatten().any(|one| one.status != SourceStatus::Accepted);
-        // Both calls are safe to repeat, so they fail over like a read.
+        if parts.iter().copied().flatten().any(|one| one.status != SourceStatus::Accepted) {
+            self.api.check_version().await?;
+        }
+        // The call is safe to repeat, so it fails over like a read.
         send_all(parts, dry_run, |part| async move {
-            let tenant = self.tenant.clone();
-            let naming = self.naming.clone();
-            if has_denials {
-                let entries = part.iter().map(with_state).collect();
-                let request = v1::ImportWithStatesRequest { tenant, entries, naming, dry_run };
-                self.api.read(request, rpc!(CertificateImportsClient::import)).await
-            } else {
-                let entries = part.iter().map(entry).collect();
-                let request = v1::ImportCertificatesRequest { tenant, entries, naming, dry_run };
-                self.api.read(request, rpc!(BulkClient::import)).await
-            }
+            let entries = part.iter().map(entry).collect();
+            let request = v1::ImportCertificatesRequest {
+                tenant: self.tenant.clone(),
+                entries,
+                naming: self.naming.clone(),
+                dry_run,
+            };
+            self.api.read(request, rpc!(BulkClient::import)).await
         })
         .await
     }

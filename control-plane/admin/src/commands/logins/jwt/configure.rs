@@ -8,7 +8,6 @@ use clap::builder::NonEmptyStringValueParser;
 use revoq_credentials::pem;
 use revoq_proto::v1;
 use revoq_proto::v1::declaration::Object;
-use revoq_proto::v1::jwt_issuers_client::JwtIssuersClient;
 use revoq_proto::v1::jwts_client::JwtsClient;
 
 use super::change::IssuerChangeArgs;
@@ -94,27 +93,31 @@ pub(super) async fn run(
             .collect::<Result<_, _>>()?,
         create_only: is_new,
         dry_run: false,
-    };
-    let options = v1::SetJwtIssuerRequest {
-        issuer: None,
         audience_claim: arguments.audience_claim,
         device_format: arguments.device_format,
         authorization: arguments.authorization.read()?,
     };
-    let declared =
-        Object::JwtIssuer(v1::SetJwtIssuerRequest { issuer: Some(request.clone()), ..options.clone() });
+    let v1::ConfigureJwtIssuerRequest { audience_claim, device_format, authorization, .. } = request.clone();
+    let declared = Object::JwtIssuer(v1::SetJwtIssuerRequest {
+        issuer: Some(request.clone()),
+        audience_claim,
+        device_format,
+        authorization,
+    });
     if creation.unwrap_or_default().is_done(app, &request.tenant, &request.name, declared).await? {
         return Ok(());
     }
     let api = app.api()?;
+    if request.audience_claim.is_some() || request.device_format.is_some() || request.authorization.is_some()
+    {
+        api.check_version().await?;
+    }
     let send = async |dry_run| {
-        let request = v1::ConfigureJwtIssuerRequest { dry_run, ..request.clone() };
-        // Replicas of release 0.3.0 have only this method.
-        if options == v1::SetJwtIssuerRequest::default() {
-            return api.long_change(request, rpc!(JwtsClient::configure)).await;
-        }
-        let request = v1::SetJwtIssuerRequest { issuer: Some(request), ..options.clone() };
-        api.long_change(request, rpc!(JwtIssuersClient::set)).await
+        api.long_change(
+            v1::ConfigureJwtIssuerRequest { dry_run, ..request.clone() },
+            rpc!(JwtsClient::configure),
+        )
+        .await
     };
     arguments.target.run(app, if is_new { "trust" } else { "change" }, false, send).await
 }

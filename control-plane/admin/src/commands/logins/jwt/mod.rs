@@ -10,7 +10,6 @@ use clap::Subcommand;
 use revoq_credentials::login::jwt::UnverifiedJwt;
 use revoq_credentials::{JwtIssuerName, Transition};
 use revoq_proto::v1;
-use revoq_proto::v1::jwt_issuers_client::JwtIssuersClient;
 use revoq_proto::v1::jwts_client::JwtsClient;
 
 use crate::api::{ControlPlaneClient, rpc};
@@ -114,14 +113,9 @@ pub async fn run(app: &mut CommandContext<'_>, command: JwtCommand) -> Result<()
 }
 
 async fn issuers(api: &ControlPlaneClient, tenant: String) -> Result<List<JwtIssuer>, Error> {
-    let request = v1::ListJwtIssuersRequest { tenant };
-    match api.read(request.clone(), rpc!(JwtIssuersClient::list)).await {
-        Err(Error::Status(status)) if status.code() == tonic::Code::Unimplemented => {
-            let found = api.read(request, rpc!(JwtsClient::list)).await?;
-            Ok(List::new(found.revision, found.issuers))
-        }
-        result => result.map(|found| List::new(found.revision, found.issuers)),
-    }
+    api.check_version().await?;
+    let found = api.read(v1::ListJwtIssuersRequest { tenant }, rpc!(JwtsClient::list)).await?;
+    Ok(List::new(found.revision, found.issuers))
 }
 
 async fn show(app: &mut CommandContext<'_>, tenant: String, name: Option<String>) -> Result<(), Error> {

@@ -17,7 +17,6 @@ use revoq_proto::convert::{parse, parse_optional};
 use revoq_proto::v1;
 use revoq_proto::v1::import_certificates_request::Entry;
 use revoq_proto::v1::import_certificates_response::Imported;
-use revoq_proto::v1::import_with_states_request::Entry as EntryWithState;
 use revoq_replica::Error;
 use revoq_replica::blocking::run_blocking;
 use revoq_rows::{CachedReader, Reader};
@@ -26,7 +25,6 @@ use revoq_state::plan::{CertificatePlacement, CertificatePlacer};
 use revoq_state::{NewCertificate, Operation, query};
 
 use super::BulkPlan;
-use crate::access::AuthorizationProof;
 use crate::admin::authorities::{overlaps, parse_certificates};
 use crate::admin::certificates::check_supplied;
 use crate::admin::tenants::conflicts;
@@ -57,31 +55,8 @@ impl AdminOperations {
         request: v1::ImportCertificatesRequest,
     ) -> Result<v1::ImportCertificatesResponse, Error> {
         let v1::ImportCertificatesRequest { tenant, entries, naming, dry_run } = request;
-        let name: TenantName = parse("tenant", &tenant)?;
-        let permit = self.access.permit_in(caller, AdminAction::ImportCertificates, &name)?;
-        let entries =
-            entries.into_iter().map(|entry| EntryWithState { certificate: Some(entry), state: 0 }).collect();
-        self.import_entries(permit, name, v1::ImportWithStatesRequest { tenant, entries, naming, dry_run })
-            .await
-    }
-
-    pub(crate) async fn import_with_states(
-        &self,
-        caller: &AuthenticatedCaller,
-        request: v1::ImportWithStatesRequest,
-    ) -> Result<v1::ImportCertificatesResponse, Error> {
-        let tenant: TenantName = parse("tenant", &request.tenant)?;
-        let permit = self.access.permit_in(caller, AdminAction::ImportWithStates, &tenant)?;
-        self.import_entries(permit, tenant, request).await
-    }
-
-    async fn import_entries(
-        &self,
-        permit: AuthorizationProof<'_>,
-        tenant: TenantName,
-        request: v1::ImportWithStatesRequest,
-    ) -> Result<v1::ImportCertificatesResponse, Error> {
-        let v1::ImportWithStatesRequest { entries, naming, dry_run, .. } = request;
+        let tenant: TenantName = parse("tenant", &tenant)?;
+        let permit = self.access.permit_in(caller, AdminAction::ImportCertificates, &tenant)?;
         self.check_entry_count(entries.len())?;
         let reader = self.read(permit).await?;
         ensure_tenant_exists(&reader, &tenant)?;
@@ -178,11 +153,9 @@ impl ImportPlanner {
         reader: &dyn Reader,
         planned: &mut BatchDryRun<'_>,
         index: u32,
-        entry: &EntryWithState,
+        entry: &Entry,
     ) -> Result<(), Error> {
         let denial = denial(entry.state)?;
-        let entry =
-            entry.certificate.as_ref().ok_or_else(|| Error::invalid("certificate", "", "give one"))?;
         let (der, given) = certificates(entry)?;
         let parsed = device::ensure_key_supported(&der)?;
         let fingerprint = parsed.fingerprint;

@@ -29,33 +29,15 @@ impl AdminOperations {
         caller: &AuthenticatedCaller,
         request: v1::ConfigureJwtIssuerRequest,
     ) -> Result<v1::JwtChangeResponse, Error> {
-        let options = v1::SetJwtIssuerRequest { issuer: Some(request), ..Default::default() };
-        self.set_jwt_issuer_as(caller, AdminAction::ConfigureJwtIssuer, options).await
-    }
-
-    pub(crate) async fn set_jwt_issuer(
-        &self,
-        caller: &AuthenticatedCaller,
-        request: v1::SetJwtIssuerRequest,
-    ) -> Result<v1::JwtChangeResponse, Error> {
-        self.set_jwt_issuer_as(caller, AdminAction::SetJwtIssuer, request).await
-    }
-
-    async fn set_jwt_issuer_as(
-        &self,
-        caller: &AuthenticatedCaller,
-        action: AdminAction,
-        mut options: v1::SetJwtIssuerRequest,
-    ) -> Result<v1::JwtChangeResponse, Error> {
-        let request = options.issuer.take().unwrap_or_default();
-        let target = self.jwt_target(caller, action, &request.tenant, &request.name).await?;
+        let target =
+            self.jwt_target(caller, AdminAction::ConfigureJwtIssuer, &request.tenant, &request.name).await?;
         let is_new = request.create_only || (target.stored.is_none() && request.issuer.is_some());
         let stored = if is_new { None } else { Some(target.issuer()?) };
         let mut config = stored.map_or_else(default_config, |issuer| issuer.config.clone());
         set_rules(&mut config, &request)?;
-        set_variant(&mut config, &options)?;
+        set_variant(&mut config, &request)?;
         set_key_source(&mut config, &request)?;
-        let exposure = self.set_authorization(&mut config, stored, options.authorization.as_deref())?;
+        let exposure = self.set_authorization(&mut config, stored, request.authorization.as_deref())?;
         let (keys, mut warnings) =
             match Box::pin(self.new_jwt_keys(&target.tenant, &request, &config, stored)).await? {
                 Some(KeySet { keys, skipped }) => (Some(keys), skipped),
@@ -244,7 +226,7 @@ pub(crate) fn set_rules(
 
 pub(crate) fn set_variant(
     config: &mut JwtIssuerConfig,
-    request: &v1::SetJwtIssuerRequest,
+    request: &v1::ConfigureJwtIssuerRequest,
 ) -> Result<(), Error> {
     let mut variant = config.variant.take().unwrap_or_default();
     if let Some(claim) = &request.audience_claim {

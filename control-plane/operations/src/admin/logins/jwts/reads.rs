@@ -17,29 +17,10 @@ impl AdminOperations {
         caller: &AuthenticatedCaller,
         request: v1::ListJwtIssuersRequest,
     ) -> Result<v1::ListJwtIssuersResponse, Error> {
-        let found = self.read_jwt_issuers(caller, AdminAction::ListJwtIssuers, &request.tenant).await?;
-        let issuers = found.issuers.into_iter().filter_map(|described| described.issuer).collect();
-        Ok(v1::ListJwtIssuersResponse { issuers, revision: found.revision })
-    }
-
-    pub(crate) async fn describe_jwt_issuers(
-        &self,
-        caller: &AuthenticatedCaller,
-        request: v1::ListJwtIssuersRequest,
-    ) -> Result<v1::DescribeJwtIssuersResponse, Error> {
-        self.read_jwt_issuers(caller, AdminAction::DescribeJwtIssuers, &request.tenant).await
-    }
-
-    async fn read_jwt_issuers(
-        &self,
-        caller: &AuthenticatedCaller,
-        action: AdminAction,
-        tenant: &str,
-    ) -> Result<v1::DescribeJwtIssuersResponse, Error> {
-        let tenant = parse("tenant", tenant)?;
-        let reader = self.read_existing_tenant(caller, action, &tenant).await?;
-        let issuers = query::jwt::issuers(&reader, &tenant)?.into_iter().map(to_description).collect();
-        Ok(v1::DescribeJwtIssuersResponse { issuers, revision: reader.applied() })
+        let tenant = parse("tenant", &request.tenant)?;
+        let reader = self.read_existing_tenant(caller, AdminAction::ListJwtIssuers, &tenant).await?;
+        let issuers = query::jwt::issuers(&reader, &tenant)?.into_iter().map(to_issuer).collect();
+        Ok(v1::ListJwtIssuersResponse { issuers, revision: reader.applied() })
     }
 
     pub(crate) async fn list_revoked_jwts(
@@ -90,16 +71,6 @@ impl AdminOperations {
     }
 }
 
-fn to_description(issuer: JwtIssuer) -> v1::JwtIssuerDescription {
-    let variant = issuer.config.variant.clone().unwrap_or_default();
-    v1::JwtIssuerDescription {
-        audience_claim: variant.audience_claim,
-        device_format: variant.device_format.to_string(),
-        has_authorization: issuer.config.sealed_authorization.is_some(),
-        issuer: Some(to_issuer(issuer)),
-    }
-}
-
 fn to_issuer(issuer: JwtIssuer) -> v1::JwtIssuer {
     let problems = jwks::problems(&issuer);
     let config = issuer.config;
@@ -113,7 +84,11 @@ fn to_issuer(issuer: JwtIssuer) -> v1::JwtIssuer {
             .collect(),
         id: key.id.unwrap_or_default(),
     };
+    let variant = config.variant.clone().unwrap_or_default();
     v1::JwtIssuer {
+        audience_claim: variant.audience_claim,
+        device_format: variant.device_format.to_string(),
+        has_authorization: config.sealed_authorization.is_some(),
         tenant: issuer.tenant.to_string(),
         name: issuer.name.to_string(),
         state: v1::State::from(issuer.status.state).into(),
