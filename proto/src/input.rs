@@ -6,7 +6,7 @@ use std::io::{self, Read};
 use std::path::Path;
 
 use revoq_credentials::text_encoding::line_at;
-pub use revoq_credentials::text_encoding::{loose_text, text};
+pub use revoq_credentials::text_encoding::{normalized, text};
 use serde::de::DeserializeOwned;
 
 /// The maximum file size in bytes. No certificate, key, password or configuration file is larger.

@@ -32,7 +32,6 @@ pub mod input;
 pub mod key_file;
 pub mod listen;
 pub mod net;
-pub mod released_text;
 #[cfg(feature = "grpc")]
 pub mod repeat;
 #[cfg(feature = "grpc")]

@@ -7,27 +7,38 @@ use cargo_metadata::{DependencyKind, Metadata, MetadataCommand};
 
 /// The workspace crates that each crate may depend on. The crates in [`OUTERMOST`] are exempt.
 const EDGES: &[(&str, &[&str])] = &[
+    ("revoq-limits", &[]),
     ("revoq-mqtt", &[]),
     ("revoq-message", &["revoq-mqtt"]),
-    ("revoq-session", &["revoq-message", "revoq-mqtt"]),
+    ("revoq-session", &["revoq-limits", "revoq-message", "revoq-mqtt"]),
     ("revoq-routing", &["revoq-mqtt"]),
     (
         "revoq-ordering",
         &["revoq-message", "revoq-message-log", "revoq-mqtt", "revoq-routing", "revoq-session"],
     ),
-    ("revoq-overload", &[]),
+    ("revoq-overload", &["revoq-limits"]),
     ("revoq-rows", &[]),
     ("revoq-credentials", &["revoq-mqtt", "revoq-rows"]),
-    ("revoq-state", &["revoq-credentials", "revoq-rows"]),
-    ("revoq-message-log", &["revoq-credentials", "revoq-lease", "revoq-message", "revoq-mqtt", "revoq-rows"]),
+    ("revoq-state", &["revoq-limits", "revoq-credentials", "revoq-rows"]),
+    (
+        "revoq-message-log",
+        &["revoq-limits", "revoq-credentials", "revoq-lease", "revoq-message", "revoq-mqtt", "revoq-rows"],
+    ),
     (
         "revoq-bridge",
-        &["revoq-credentials", "revoq-message", "revoq-message-log", "revoq-mqtt", "revoq-rows"],
+        &[
+            "revoq-limits",
+            "revoq-credentials",
+            "revoq-message",
+            "revoq-message-log",
+            "revoq-mqtt",
+            "revoq-rows",
+        ],
     ),
     ("revoq-lease", &["revoq-credentials"]),
     ("revoq-process", &["revoq-proto"]),
     ("revoq-resources", &[]),
-    ("revoq-proto", &["revoq-credentials"]),
+    ("revoq-proto", &["revoq-limits", "revoq-credentials"]),
     ("revoq-consensus", &["revoq-proto", "revoq-resources", "revoq-rows"]),
     ("revoq-archive", &["revoq-credentials", "revoq-proto", "revoq-resources", "revoq-rows"]),
     ("revoq-pki", &["revoq-credentials", "revoq-proto", "revoq-rows", "revoq-state"]),
@@ -35,6 +46,7 @@ const EDGES: &[(&str, &[&str])] = &[
     (
         "revoq-integrations",
         &[
+            "revoq-limits",
             "revoq-api",
             "revoq-credentials",
             "revoq-message-log",
@@ -48,6 +60,7 @@ const EDGES: &[(&str, &[&str])] = &[
     (
         "revoq-replica",
         &[
+            "revoq-limits",
             "revoq-api",
             "revoq-archive",
             "revoq-bridge",
@@ -67,6 +80,7 @@ const EDGES: &[(&str, &[&str])] = &[
     (
         "revoq-operations",
         &[
+            "revoq-limits",
             "revoq-api",
             "revoq-archive",
             "revoq-consensus",
@@ -86,6 +100,7 @@ const EDGES: &[(&str, &[&str])] = &[
     (
         "revoq-control",
         &[
+            "revoq-limits",
             "revoq-api",
             "revoq-archive",
             "revoq-consensus",
@@ -101,10 +116,14 @@ const EDGES: &[(&str, &[&str])] = &[
             "revoq-web",
         ],
     ),
-    ("revoq-admin", &["revoq-api", "revoq-archive", "revoq-credentials", "revoq-process", "revoq-proto"]),
+    (
+        "revoq-admin",
+        &["revoq-limits", "revoq-api", "revoq-archive", "revoq-credentials", "revoq-process", "revoq-proto"],
+    ),
     (
         "revoq-broker",
         &[
+            "revoq-limits",
             "revoq-credentials",
             "revoq-lease",
             "revoq-message",
@@ -157,6 +176,7 @@ const SANS_IO: &[&str] = &[
     "revoq-bridge",
     "revoq-credentials",
     "revoq-lease",
+    "revoq-limits",
     "revoq-message",
     "revoq-mqtt",
     "revoq-ordering",
@@ -242,6 +262,7 @@ fn sans_io_crates_use_no_io_libraries() {
             "revoq-bridge",
             "revoq-credentials",
             "revoq-lease",
+            "revoq-limits",
             "revoq-rows",
             "revoq-message-log",
             "revoq-state",

@@ -155,7 +155,7 @@ const STATE: &str = "control-plane/state/src";
 /// The modules of the state machine. Each may use only earlier ones. A submodule can have a place of its own.
 const STATE_ORDER: &str = "error limits origin keys read format counts signature_cache transaction \
     audit tenants cluster policies sso webhooks recovery authorities certificates logins bridges revocation \
-    admission command plan recovery::reports lifecycle recovery::apply compat apply crl_import low_disk query";
+    admission command plan recovery::reports lifecycle recovery::apply recovery::replay formats apply crl_import low_disk query";
 /// The modules that may use a later one.
 const STATE_EXCEPTIONS: &[(&str, &str)] = &[
     // A change can cause another, whose audit entry records a command for a replay.
@@ -163,8 +163,8 @@ const STATE_EXCEPTIONS: &[(&str, &str)] = &[
     // A new or denied credential may have had a row in a lost history, and recording such a row is an ordinary change.
     ("lifecycle", "recovery::apply"),
     // Within one command, a replica must still write the rows of every older format.
-    ("lifecycle", "compat"),
-    ("recovery::apply", "compat"),
+    ("lifecycle", "formats"),
+    ("recovery::apply", "formats"),
 ];
 /// The modules of each subject. None may use a later one, of any subject.
 const LAYERS: &[&str] = &["rows", "command", "keys", "query", "apply"];

@@ -56,7 +56,9 @@ pub(super) fn read(files: &[PathBuf]) -> Result<Vec<WorkerResult>> {
     let mut workers = Vec::new();
     for path in files {
         let place = || format!("reading {}", path.display());
-        let text = revoq_proto::input::loose_text(&std::fs::read(path).with_context(place)?);
+        let text = revoq_proto::input::text(&std::fs::read(path).with_context(place)?)
+            .with_context(place)?
+            .into_owned();
         collect(&text, &mut workers).with_context(place)?;
     }
     Ok(workers)

@@ -118,7 +118,7 @@ impl<K: Eq + Hash, V> Shard<K, V> {
 
     fn remove(&mut self, key: &K) {
         if let Some(entry) = self.entries.pop(key) {
-            self.counts.remove(entry.share, 1);
+            self.counts.remove(&entry.share, 1);
         }
     }
 
@@ -129,10 +129,10 @@ impl<K: Eq + Hash, V> Shard<K, V> {
         while self.entries.len() >= entries_max
             && let Some((oldest, entry)) = self.entries.pop_lru()
         {
-            if now < entry.used_at + PROTECTED_FOR && self.counts.is_below_average(entry.share) {
+            if now < entry.used_at + PROTECTED_FOR && self.counts.is_below_average(&entry.share) {
                 self.entries.put(oldest, entry);
             } else {
-                self.counts.remove(entry.share, 1);
+                self.counts.remove(&entry.share, 1);
             }
         }
         self.counts.add(share, 1);

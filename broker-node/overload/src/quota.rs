@@ -1,5 +1,7 @@
 //! Paces the publishers of a tenant that has a quota on messages or bytes per second.
 
+use revoq_limits::{Rate, RateLimiter};
+
 /// The interval between two calls of [`RateQuota::tick`], in milliseconds.
 pub const QUOTA_TICK_MS: u64 = 50;
 /// An idle tenant saves up to this many milliseconds of its quota.
@@ -54,8 +56,8 @@ pub struct TurnsTaken {
 #[derive(Debug)]
 pub struct RateQuota {
     rates: Rates,
-    /// For each rate, the time by which it pays for the traffic so far, in nanoseconds.
-    paid_at_ns: [u64; 2],
+    /// One for each rate.
+    limiters: [RateLimiter; 2],
     /// For each rate, the cost of the traffic since the last tick, in nanoseconds.
     recent_ns: [u64; 2],
     held_until: u64,
@@ -76,7 +78,7 @@ impl RateQuota {
         let window = rates.initial_window();
         RateQuota {
             rates,
-            paid_at_ns: [0; 2],
+            limiters: Default::default(),
             recent_ns: [0; 2],
             held_until: 0,
             window,
@@ -95,12 +97,12 @@ impl RateQuota {
 
     /// Charges the traffic of any node.
     pub fn charge(&mut self, now: u64, traffic: Traffic) {
-        let costs =
-            [cost_ns(traffic.messages, self.rates.messages), cost_ns(traffic.bytes, self.rates.bytes)];
-        let latest = (now + BURST_MS + DEBT_MAX_MS) * NS_PER_MS;
-        for (n, cost) in costs.into_iter().enumerate() {
-            self.paid_at_ns[n] = self.paid_at_ns[n].max(now * NS_PER_MS).saturating_add(cost).min(latest);
-            self.recent_ns[n] = self.recent_ns[n].saturating_add(cost);
+        let charges = [(traffic.messages, self.rates.messages), (traffic.bytes, self.rates.bytes)];
+        for (n, (units, per_s)) in charges.into_iter().enumerate() {
+            let Some(rate) = per_s.map(Rate::per_second) else { continue };
+            self.limiters[n].charge(now, rate, units);
+            self.limiters[n].forgive_after(now + BURST_MS + DEBT_MAX_MS);
+            self.recent_ns[n] = self.recent_ns[n].saturating_add(rate.cost_ns(units));
         }
         if self.debt_ms(now) > 0 {
             self.left = 0;
@@ -110,7 +112,7 @@ impl RateQuota {
     /// Returns the time until the bucket is out of debt, in milliseconds.
     #[must_use]
     pub fn debt_ms(&self, now: u64) -> u64 {
-        (self.paid_at_ns[0].max(self.paid_at_ns[1]) / NS_PER_MS).saturating_sub(now + BURST_MS)
+        self.limiters[0].settled_at(BURST_MS).max(self.limiters[1].settled_at(BURST_MS)).saturating_sub(now)
     }
 
     /// Gives no turns while the publishers of another node wait for its debt. Otherwise a node that has missed
@@ -183,11 +185,6 @@ impl Rates {
         let per_s = self.messages.into_iter().chain(self.bytes.map(|rate| rate / bytes)).min();
         per_s.unwrap_or(u64::MAX).saturating_mul(duration_ms) / 1_000
     }
-}
-
-fn cost_ns(units: u64, per_s: Option<u64>) -> u64 {
-    let cost = per_s.map_or(0, |per_s| u128::from(units) * 1_000_000_000 / u128::from(per_s.max(1)));
-    u64::try_from(cost).unwrap_or(u64::MAX)
 }
 
 #[cfg(test)]

@@ -2,7 +2,17 @@
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use crate::{MonotonicMillis, RateLimiter};
+use revoq_limits::{Rate, RateLimiter};
+
+use crate::MonotonicMillis;
+
+/// A publisher may send one second's worth at once.
+const BURST_MS: u64 = 1_000;
+
+/// Returns when the next message may start, or `None` if it may start now.
+pub(crate) fn paused_until(limiter: RateLimiter, now: MonotonicMillis) -> Option<MonotonicMillis> {
+    Some(MonotonicMillis(limiter.settled_at(BURST_MS))).filter(|until| *until > now)
+}
 
 /// A queue in which publishers wait for their turn to publish a message. The driver provides it, and polls the session
 /// again when the wait ends.
@@ -41,19 +51,19 @@ impl PublishBudget {
     /// Charges one message of size `bytes`.
     pub(crate) fn charge(&self, now: MonotonicMillis, bytes: u64) {
         for ((spent, per_s), units) in self.spent.iter().zip(self.rates).zip([1, bytes]) {
+            let Some(per_s) = per_s else { continue };
             // The closure never declines the update.
-            let _ = spent.try_update(Ordering::Relaxed, Ordering::Relaxed, |at_us| {
-                let mut limiter = RateLimiter { at_us };
-                limiter.charge(now, units, per_s);
-                Some(limiter.at_us)
+            let _ = spent.try_update(Ordering::Relaxed, Ordering::Relaxed, |state| {
+                let mut limiter = RateLimiter(state);
+                limiter.charge(now.0, Rate::per_second(per_s.into()), units);
+                Some(limiter.0)
             });
         }
     }
 
     /// Returns when the next message may start, or `None` if it may start now.
     pub(crate) fn overdrawn_until(&self, now: MonotonicMillis) -> Option<MonotonicMillis> {
-        let until =
-            |spent: &AtomicU64| RateLimiter { at_us: spent.load(Ordering::Relaxed) }.paused_until(now);
+        let until = |spent: &AtomicU64| paused_until(RateLimiter(spent.load(Ordering::Relaxed)), now);
         self.spent.iter().filter_map(until).max()
     }
 }

@@ -16,7 +16,6 @@ mod filters;
 mod maps;
 mod outbound;
 mod output;
-mod rate;
 mod session;
 mod state;
 
@@ -32,7 +31,6 @@ pub use output::{
     AcceptOptions, AdmissionDecision, AuthenticationRequest, AuthenticationResponse, CloseCause, CloseReason,
     ConnectRequest, SessionOutput,
 };
-pub use rate::RateLimiter;
 pub use revoq_message::{Delivery, Message, MonotonicMillis, StreamId, SubscriptionParameters};
 pub use revoq_mqtt::TopicMaps;
 pub use session::{DATA_STREAMS_MAX, Session};

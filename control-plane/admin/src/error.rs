@@ -3,9 +3,8 @@ use std::path::{Path, PathBuf};
 
 use revoq_api::ApiError;
 use revoq_credentials::pem::PemError;
-use revoq_credentials::{PolicyError, Username};
-use revoq_proto::cause::{Cause, CauseCode, CauseField};
-use revoq_proto::repeat;
+use revoq_credentials::{Cause, PolicyError, Username};
+use revoq_proto::{cause, repeat, v1};
 use tonic::{Code, Status};
 
 use crate::password_list::PasswordListErrors;
@@ -267,19 +266,29 @@ impl Error {
 
     /// The cause and the message, as one line of JSON.
     pub(crate) fn to_json(&self) -> String {
-        let Cause { code, fields } = self.cause().unwrap_or_else(|| CauseCode::Other.into());
+        let v1::Cause { code, fields } = self.cause().into();
         serde_json::json!({ "code": code, "fields": fields, "message": self.to_string() }).to_string()
     }
 
-    fn cause(&self) -> Option<Cause> {
-        match self {
-            Error::Status(status) => ApiError::from(Status::clone(status)).details.cause,
+    fn cause(&self) -> Cause {
+        let known = match self {
+            Error::Status(status) => cause::of_status(status).filter(|cause| *cause != Cause::Other),
             Error::Value { field, value, .. } => Some(Cause::invalid(field, value)),
+            Error::NotFound { what, value, .. } => Some(Cause::not_found(&(*what).into(), value)),
+            Error::ImportRefused(_) => Some(Cause::InvalidInput),
             Error::Import { source, .. }
             | Error::Declared { source, .. }
-            | Error::BulkInterrupted { source, .. } => source.cause(),
+            | Error::BulkInterrupted { source, .. } => Some(source.cause()),
             _ => None,
-        }
+        };
+        known.unwrap_or(match self.exit_code() {
+            exit::USAGE => Cause::InvalidInput,
+            exit::PERMISSION => Cause::PermissionDenied,
+            exit::UNAVAILABLE => Cause::Unavailable,
+            exit::UNCONFIRMED => Cause::Unconfirmed,
+            exit::UNKNOWN => Cause::OutcomeUnknown,
+            _ => Cause::Other,
+        })
     }
 
     /// The suggested next step, unless there is none or the message already includes it.
@@ -355,10 +364,10 @@ const EMPTY_SELECTION: &str = "check the selector and --tenant. It matches only 
                                certificate revoke --issuer CA_FILE --serial NUMBER`";
 
 fn refusal_remedy(status: &Status) -> Option<String> {
-    let general = match CauseCode::of(ApiError::from(status.clone()).details.cause.as_ref()) {
-        CauseCode::UnregisteredSerial => Some(UNREGISTERED_SERIAL),
-        CauseCode::EmptySelection => Some(EMPTY_SELECTION),
-        CauseCode::UnknownNode => Some("`revoqctl cluster nodes` lists the broker nodes and replicas"),
+    let general = match cause::of_status(status).unwrap_or_default() {
+        Cause::UnregisteredSerial { .. } => Some(UNREGISTERED_SERIAL),
+        Cause::EmptySelection { .. } => Some(EMPTY_SELECTION),
+        Cause::UnknownNode { .. } => Some("`revoqctl cluster nodes` lists the broker nodes and replicas"),
         _ => tls_remedy(status).or_else(|| status_remedy(status.code())),
     };
     let Some(revision) = repeat::revision(status) else { return general.map(str::to_owned) };
@@ -431,9 +440,11 @@ const FLAGS: [(&str, &str); 11] = [
 /// Describes an invalid field by the flag that sets it.
 fn with_flag(status: &Status) -> Option<String> {
     let details = ApiError::from(status.clone()).details;
-    let (cause, remedy) = details.cause.zip(details.remedy)?;
-    let (_, flag) = FLAGS.iter().find(|(field, _)| *field == cause.field(CauseField::Field))?;
-    Some(match cause.field(CauseField::Value) {
+    let (Cause::InvalidField { field, value }, remedy) = details.cause.zip(details.remedy)? else {
+        return None;
+    };
+    let (_, flag) = FLAGS.iter().find(|(name, _)| *name == field)?;
+    Some(match value.as_str() {
         "" => format!("{flag} is required: {remedy}"),
         value => format!("{flag} `{value}` is not valid: {remedy}"),
     })
@@ -459,7 +470,7 @@ fn status_text(status: &Status) -> String {
 
 #[cfg(test)]
 mod tests {
-    use revoq_proto::cause::SERIAL;
+    use revoq_credentials::ObjectKind;
 
     use super::*;
 
@@ -507,10 +518,23 @@ mod tests {
     }
 
     #[test]
-    fn the_remedy_follows_from_the_cause_or_from_the_text_of_an_earlier_release() {
-        let reworded = Cause::not_found(SERIAL, "1").attach(Status::not_found("reworded"));
-        for status in [reworded, Status::not_found("there is no certificate with serial number `1`")] {
-            assert_eq!(refusal_remedy(&status).as_deref(), Some(UNREGISTERED_SERIAL));
+    fn the_remedy_follows_from_the_cause() {
+        let status =
+            cause::attach(&Cause::not_found(&ObjectKind::Serial, "1"), Status::not_found("reworded"));
+        assert_eq!(refusal_remedy(&status).as_deref(), Some(UNREGISTERED_SERIAL));
+    }
+
+    #[test]
+    fn a_bad_file_and_an_unknown_outcome_have_codes_of_their_own() {
+        let interrupted = |source| Error::BulkInterrupted { done: 1, total: 2, source: Box::new(source) };
+        for (error, code) in [
+            (Error::BulkInput("line 2".to_owned()), "invalid_input"),
+            (Status::deadline_exceeded("late").into(), "outcome_unknown"),
+            (interrupted(Status::unknown("lost").into()), "outcome_unknown"),
+            (Status::unavailable("no replica").into(), "unavailable"),
+            (Error::Unconfirmed { revision: 1, unconfirmed: 1, nodes: 2 }, "unconfirmed"),
+        ] {
+            assert_eq!(error.cause().code(), code);
         }
     }
 

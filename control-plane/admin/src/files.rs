@@ -90,7 +90,7 @@ pub(crate) fn read_issuer(path: &Path) -> Result<Vec<u8>, Error> {
 pub fn read_certificates(path: &Path) -> Result<Vec<Vec<u8>>, Error> {
     let path = &chain_path(path)?;
     let content = read(path)?;
-    if let Some(line) = source_status::denying_line(&input::loose_text(&content)) {
+    if let Some(line) = denying_line(&content).map_err(Error::file("read", path))? {
         let text = format!(
             "line {line} gives the certificate a status other than active. `revoqctl certificate import` keeps the \
              status of JSON. To accept the certificate anyway, give only its PEM block"
@@ -100,11 +100,16 @@ pub fn read_certificates(path: &Path) -> Result<Vec<Vec<u8>>, Error> {
     Ok(pem::der_or_all_pem(&path.display().to_string(), pem::CERTIFICATE, &content)?)
 }
 
+/// Returns the line that marks the certificate of a file as denied.
+pub(crate) fn denying_line(content: &[u8]) -> io::Result<Option<usize>> {
+    if pem::is_der(content) { Ok(None) } else { Ok(source_status::denying_line(&input::text(content)?)) }
+}
+
 /// Reads the private key of a PEM file or of a directory that `certificate issue --out` wrote, without any
 /// surrounding text.
 pub(crate) fn read_private_key(path: &Path) -> Result<String, Error> {
     let path = &file_or_issued(path, &[KEY_FILE])?;
-    let text = input::loose_text(&read(path)?);
+    let text = read_text(path)?;
     let key = pem::private_key(&path.display().to_string(), &text)?;
     Ok(pem::encode(&key.label, &key.der))
 }
@@ -180,10 +185,7 @@ pub fn read_export(path: &Path) -> Result<Vec<u8>, Error> {
 /// [`Error::File`].
 pub fn write(path: &Path, content: &str, mode: u32, replace: bool) -> Result<(), Error> {
     let written = if replace {
-        // Several commands may write the same file concurrently.
-        let name = path.file_name().unwrap_or_default().to_string_lossy();
-        let temporary = path.with_file_name(format!(".{name}.{}", std::process::id()));
-        durable::write_through(&temporary, path, content.as_bytes(), mode)
+        durable::replace(path, content.as_bytes(), mode).map(drop)
     } else {
         durable::write_new(path, content.as_bytes(), mode)
     };

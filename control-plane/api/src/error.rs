@@ -3,8 +3,7 @@
 use std::fmt;
 use std::num::NonZeroU32;
 
-use revoq_credentials::{NameError, Outcome};
-use revoq_proto::cause::Cause;
+use revoq_credentials::{Cause, NameError, Outcome};
 use revoq_proto::convert::ConvertError;
 use revoq_proto::v1;
 

@@ -92,7 +92,7 @@ impl From<ApiError> for Status {
             status.metadata_mut().insert(REASON, reason);
         }
         if let Some(cause) = cause {
-            status = cause.attach(status);
+            status = cause::attach(&cause, status);
         }
         if let Some(response) = unchanged {
             status = repeat::with_unchanged(status, &response);

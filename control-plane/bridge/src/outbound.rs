@@ -293,7 +293,7 @@ impl Outbound {
         progress: &mut ProgressTracker,
     ) -> Result<(), String> {
         let sent = self.window.transmit(now, peer, self.pacer.allowance(now));
-        self.pacer.handle_sent(sent);
+        self.pacer.handle_sent(now, sent);
         self.finish(now, progress);
         self.detect_drops(now, peer);
         // A message that has yet to be read may show that the peer works.

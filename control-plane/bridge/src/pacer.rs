@@ -1,7 +1,9 @@
 //! Spaces outbound messages evenly, at the configured rate or at one that the peer has shown to be its limit.
 
+use revoq_limits::{Rate, RateLimiter};
+
 /// How late a message may be sent without delaying the following ones.
-const SLACK_US: u64 = 10_000;
+const SLACK_MS: u64 = 10;
 const LEARNED_RATE_MIN: u64 = 10;
 /// A learned rate grows by an eighth at this interval, because the peer's limit may have been temporary.
 const RAISE_INTERVAL_MS: u64 = 10_000;
@@ -13,7 +15,7 @@ pub(crate) struct Pacer {
     configured: Option<u64>,
     /// The rate, and when it last changed.
     learned: Option<(u64, u64)>,
-    due_us: u64,
+    limiter: RateLimiter,
     /// The start of the current second, and its acknowledgements.
     second: (u64, u64),
     /// The most acknowledgements in one second since the last drop.
@@ -27,9 +29,8 @@ impl Pacer {
         Pacer { configured: rate.map(u64::from), patience_ms: PATIENCE_FIRST_MS, ..Pacer::default() }
     }
 
-    fn interval_us(&self) -> Option<u64> {
-        let rate = self.configured.into_iter().chain(self.learned.map(|(rate, _)| rate)).min()?;
-        Some(1_000_000_u64.div_ceil(rate.max(1)))
+    fn rate(&self) -> Option<Rate> {
+        self.configured.into_iter().chain(self.learned.map(|(rate, _)| rate)).min().map(Rate::per_second)
     }
 
     /// The number of messages that may be sent now.
@@ -37,17 +38,19 @@ impl Pacer {
         if let Some((rate, _)) = self.learned.filter(|(_, since)| now >= since + RAISE_INTERVAL_MS) {
             self.learned = Some((rate.saturating_add(rate / 8), now));
         }
-        let (Some(interval), now_us) = (self.interval_us(), now * 1_000) else { return u64::MAX };
-        self.due_us = self.due_us.clamp(now_us.saturating_sub(SLACK_US), now_us + interval);
-        now_us.checked_sub(self.due_us).map_or(0, |late| late / interval + 1)
+        let Some(rate) = self.rate() else { return u64::MAX };
+        self.limiter.forgive_after(now + SLACK_MS + rate.cost_ns(1).div_ceil(1_000_000));
+        if self.next_timeout(now).is_some() { 0 } else { self.limiter.room(now, rate, SLACK_MS) + 1 }
     }
 
-    pub(crate) fn handle_sent(&mut self, messages: u64) {
-        self.due_us += messages * self.interval_us().unwrap_or(0);
+    pub(crate) fn handle_sent(&mut self, now: u64, messages: u64) {
+        if let Some(rate) = self.rate() {
+            self.limiter.charge(now, rate, messages);
+        }
     }
 
     pub(crate) fn next_timeout(&self, now: u64) -> Option<u64> {
-        Some(self.due_us.div_ceil(1_000)).filter(|due| *due > now)
+        Some(self.limiter.settled_at(SLACK_MS)).filter(|due| *due > now)
     }
 
     pub(crate) fn handle_ack(&mut self, now: u64) {

@@ -1,7 +1,9 @@
 //! The totals and the health of a bridge, which outlive its connections.
 
 use std::fmt::Display;
+use std::time::Duration;
 
+use revoq_limits::Backoff;
 use revoq_message_log::bridge::{BridgeProgress, LossCause};
 use revoq_message_log::set_aside::{Refusal, RefusalSource};
 use revoq_message_log::webhook::WebhookProgress;
@@ -10,10 +12,10 @@ use crate::refusals::{MessageSummary, RefusalSearch};
 use crate::text::printable;
 
 /// The first and the longest delay before a reconnect.
-const BACKOFF_MS: (u64, u64) = (100, 5_000);
+const BACKOFF: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(5));
 /// The same after a connection that a message may have ended. Setting that message aside takes several connections, and
 /// the whole queue waits for them.
-const SEARCH_BACKOFF_MS: (u64, u64) = (10, 1_000);
+const SEARCH_BACKOFF: Backoff = Backoff::new(Duration::from_millis(10), Duration::from_secs(1));
 /// A connection that lasts this long resets the backoff.
 const STABLE_MS: u64 = 10_000;
 /// The maximum length of a stored error, which may quote the peer.
@@ -100,13 +102,12 @@ impl ProgressTracker {
         }
         self.bridge.problem = None;
         self.set_problem(now, error);
-        let ((first, longest), failures) = if std::mem::take(&mut self.suspects_message) {
-            (SEARCH_BACKOFF_MS, &mut self.search_failures)
+        let (backoff, failures) = if std::mem::take(&mut self.suspects_message) {
+            (SEARCH_BACKOFF, &mut self.search_failures)
         } else {
-            (BACKOFF_MS, &mut self.failures)
+            (BACKOFF, &mut self.failures)
         };
-        let backoff = longest.min(first << (*failures).min(16));
-        let delay = backoff - jitter % (backoff / 2);
+        let delay = u64::try_from(backoff.after(*failures, jitter).as_millis()).unwrap_or(u64::MAX);
         *failures = failures.saturating_add(1);
         self.queue.retry_at = Some(now + delay);
         delay

@@ -11,6 +11,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use revoq_consensus::Group;
 use revoq_credentials::SessionStorageMode;
+use revoq_limits::Backoff;
 use revoq_replica::Error;
 use revoq_replica::plane::ControlPlane;
 use revoq_state::query;
@@ -19,9 +20,8 @@ use tracing::{info, warn};
 
 /// A replica has caught up if it applies everything committed so far within this time.
 const CAUGHT_UP_WITHIN: Duration = Duration::from_secs(1);
-/// The delay between checks doubles from the minimum to the maximum.
-const POLL_INTERVAL_MIN: Duration = Duration::from_millis(10);
-const POLL_INTERVAL_MAX: Duration = Duration::from_millis(250);
+/// The delays between checks.
+const BACKOFF: Backoff = Backoff::new(Duration::from_millis(10), Duration::from_millis(250));
 
 /// Tracks whether a starting replica has caught up.
 pub(crate) struct CatchUpTracker {
@@ -42,26 +42,21 @@ impl CatchUpTracker {
     }
 
     async fn run(self: Arc<Self>, plane: Arc<ControlPlane>) {
-        let mut delay = POLL_INTERVAL_MIN;
+        let mut backoff = BACKOFF;
         while !is_current(&plane.state.group).await {
-            delay = back_off(delay).await;
+            sleep(backoff.fail(rand::random())).await;
         }
-        let mut delay = POLL_INTERVAL_MIN;
+        backoff.reset();
         let mut last_led = Instant::now();
         loop {
             let checked = check_messages(&plane, &mut last_led).await;
             let Some(reason) = checked.unwrap_or_else(|error| Some(error.to_string())) else { break };
             *self.pending.lock() = Some(reason);
-            delay = back_off(delay).await;
+            sleep(backoff.fail(rand::random())).await;
         }
         *self.pending.lock() = None;
         info!("this replica is ready");
     }
-}
-
-async fn back_off(delay: Duration) -> Duration {
-    sleep(delay).await;
-    (2 * delay).min(POLL_INTERVAL_MAX)
 }
 
 async fn is_current(group: &Group) -> bool {

@@ -1,4 +1,4 @@
-//! Divides the connections of a listener among tenants, by the rule of [`revoq_credentials::share`].
+//! Divides the connections of a listener among tenants, by the rule of [`revoq_limits::Pool`].
 //!
 //! A connection counts towards the tenant of its latest authenticated request, so a proxy can reuse it for any tenant.
 //! A full listener replaces the oldest connection that has made no such request. Together, these keep room for nodes
@@ -36,7 +36,7 @@ impl ConnectionPool {
         // Two listeners and the replica's outgoing connections use the same descriptors.
         let descriptors = usize::try_from(open_files::clients_max() / 3).unwrap_or(usize::MAX);
         Arc::new(ConnectionPool {
-            slots: SharedSlots::new(connections_max.min(descriptors)),
+            slots: SharedSlots::beside_cluster(connections_max.min(descriptors)),
             anonymous: Mutex::default(),
             next_number: AtomicU64::new(0),
             metrics,
@@ -81,12 +81,12 @@ impl PooledConnection {
     pub(crate) fn admit(&self, caller: &AuthenticatedCaller) -> Result<(), ApiError> {
         let tenant = caller.bound_to();
         let mut slot = self.slot.lock();
-        let is_counted = slot.as_ref().is_some_and(|slot| slot.holder() == tenant);
+        let is_counted = slot.as_ref().is_some_and(|slot| slot.holder().as_ref() == tenant);
         if is_counted || matches!(caller, AuthenticatedCaller::Anonymous) {
             return Ok(());
         }
         *slot = None;
-        *slot = self.pool.slots.try_take(tenant, 1);
+        *slot = self.pool.slots.try_acquire(tenant.cloned(), 1);
         if slot.is_none() && tenant.is_some() {
             self.is_refused.store(true, Ordering::Relaxed);
             self.pool.metrics.counts.limit(LimitKind::Connections, 1);

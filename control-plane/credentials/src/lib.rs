@@ -8,6 +8,7 @@ pub mod admission;
 pub mod audit;
 pub mod authority_path;
 pub mod bridge;
+pub mod cause;
 mod codec;
 pub mod event;
 pub mod expiry;
@@ -24,7 +25,6 @@ pub mod policy;
 pub mod records;
 pub mod selector;
 pub mod settings;
-pub mod share;
 pub mod state;
 pub mod subordinate;
 pub mod text_encoding;
@@ -37,6 +37,7 @@ pub use admission::{
 pub use authority_path::{
     CertificateChain, IssuerHold, KnownIntermediate, LockoutCause, PathCertificate, PathDenial, RevokedSerial,
 };
+pub use cause::Cause;
 pub use event::{Change, Denial, DeviceDenial, Event, LabelChange, Peer, Rebalance};
 pub use features::Feature;
 pub use first_use::{FirstUse, FirstUseOptions, NotTaken, Taken, Template};
@@ -49,7 +50,7 @@ pub use names::{
     AdministratorName, AuthorityName, CrlSourceName, DeviceName, JwtIssuerName, Label, LabelKey, LabelValue,
     Labels, NameError, NodeName, PolicyName, TenantName, Username,
 };
-pub use outcome::{Outcome, Refusal};
+pub use outcome::{ObjectKind, Outcome, Refusal};
 pub use policy::{
     Attachment, AuthorizationDecision, CompiledPolicyRules, Policy, PolicyError, Subject, TenantPolicies,
     TopicMap,

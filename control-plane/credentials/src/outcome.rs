@@ -1,6 +1,8 @@
 //! The result of a command: an outcome, or a refusal with a remedy.
 
-use minicbor::{Decode, Encode};
+use std::fmt;
+
+use minicbor::{Decode, Decoder, Encode, Encoder, decode, encode};
 
 use crate::ids::{CertificateId, Millis, NodeId, Revision, TokenId};
 use crate::names::{NameError, shorten};
@@ -35,6 +37,69 @@ pub struct Outcome {
     pub token: Option<TokenId>,
 }
 
+/// The kind of a missing object. It is stored as its name, which is frozen like the text of a [`Refusal`].
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum ObjectKind {
+    /// An authority.
+    Authority,
+    /// A broker node.
+    BrokerNode,
+    /// A certificate with a given serial number.
+    Serial,
+    /// A credential that matches a selector.
+    Selection,
+    /// Like [`ObjectKind::Selection`], for a caller that is limited to a tenant.
+    OwnSelection,
+    /// A kind on which no code depends, by its name.
+    Other(String),
+}
+
+impl ObjectKind {
+    fn name(&self) -> &str {
+        match self {
+            ObjectKind::Authority => "authority",
+            ObjectKind::BrokerNode => "broker node",
+            ObjectKind::Serial => "certificate with serial number",
+            ObjectKind::Selection => "credential of",
+            ObjectKind::OwnSelection => "credential of your tenant that matches",
+            ObjectKind::Other(name) => name,
+        }
+    }
+}
+
+impl From<&str> for ObjectKind {
+    fn from(name: &str) -> ObjectKind {
+        ObjectKind::Other(name.to_owned())
+    }
+}
+
+impl fmt::Display for ObjectKind {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.pad(self.name())
+    }
+}
+
+impl<C> Encode<C> for ObjectKind {
+    fn encode<W: encode::Write>(
+        &self,
+        encoder: &mut Encoder<W>,
+        _: &mut C,
+    ) -> Result<(), encode::Error<W::Error>> {
+        encoder.str(self.name())?.ok()
+    }
+}
+
+impl<'b, C> Decode<'b, C> for ObjectKind {
+    fn decode(decoder: &mut Decoder<'b>, _: &mut C) -> Result<ObjectKind, decode::Error> {
+        use ObjectKind::{Authority, BrokerNode, OwnSelection, Selection, Serial};
+        let name = decoder.str()?;
+        let known = [Authority, BrokerNode, Serial, Selection, OwnSelection]
+            .into_iter()
+            .find(|kind| kind.name() == name);
+        Ok(known.unwrap_or_else(|| name.into()))
+    }
+}
+
 /// The reason why a command was refused. A refused command writes only an audit entry.
 ///
 /// The `Display` text, including every field that `apply` fills in, is frozen: it enters the hash-chained
@@ -47,7 +112,7 @@ pub enum Refusal {
     NotFound {
         /// The kind of object.
         #[n(0)]
-        what: String,
+        what: ObjectKind,
         /// The object's name.
         #[n(1)]
         value: String,
@@ -149,8 +214,8 @@ impl Refusal {
 
 #[expect(missing_docs, reason = "each constructs the variant of its name")]
 impl Refusal {
-    pub fn not_found(what: &str, value: &(impl ToString + ?Sized)) -> Refusal {
-        Refusal::NotFound { what: what.to_owned(), value: value.to_string() }
+    pub fn not_found(what: impl Into<ObjectKind>, value: &(impl ToString + ?Sized)) -> Refusal {
+        Refusal::NotFound { what: what.into(), value: value.to_string() }
     }
 
     pub fn exists(what: &str, value: &(impl ToString + ?Sized), remedy: impl Into<String>) -> Refusal {

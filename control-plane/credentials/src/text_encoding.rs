@@ -4,13 +4,14 @@ use std::borrow::Cow;
 use std::io;
 
 /// Decodes UTF-8 with an optional byte-order mark, or UTF-16 with a byte-order mark, as PowerShell writes it.
-/// CRLF and CR line endings are converted to `\n`.
+/// The result is [`normalized`].
 ///
 /// # Errors
 /// [`io::ErrorKind::InvalidData`], with the line number, for any other encoding. The encoding is never
 /// guessed.
 pub fn text(content: &[u8]) -> io::Result<Cow<'_, str>> {
-    let (text, undecoded) = decode(content);
+    let (text, _, is_malformed) = encoding_rs::UTF_8.decode(content);
+    let undecoded = text.find(char::REPLACEMENT_CHARACTER).filter(|_| is_malformed);
     let problem = match (text.find('\0'), undecoded) {
         (Some(at), _) => Some((at, "contains NUL (binary data, or UTF-16 without a byte-order mark)")),
         (None, Some(at)) => Some((at, "is neither UTF-8 nor UTF-16 with a byte-order mark")),
@@ -20,18 +21,21 @@ pub fn text(content: &[u8]) -> io::Result<Cow<'_, str>> {
         let reason = format!("line {} {problem}; save the file as UTF-8", line_at(&text, at));
         return Err(io::Error::new(io::ErrorKind::InvalidData, reason));
     }
-    if !text.contains('\r') {
-        return Ok(text);
-    }
-    Ok(Cow::Owned(text.replace("\r\n", "\n").replace('\r', "\n")))
+    Ok(match normalized(&text) {
+        Cow::Owned(changed) => changed.into(),
+        Cow::Borrowed(_) => text,
+    })
 }
 
-/// A lossy variant of [`text`] for ASCII formats such as PEM, where the surrounding text may be in any
-/// encoding.
+/// Converts line endings to `\n`, and drops the byte-order marks that start lines, as in files that were concatenated or
+/// pasted.
 #[must_use]
-pub fn loose_text(content: &[u8]) -> String {
-    // Dropping NULs recovers ASCII from UTF-16 that has no byte-order mark.
-    decode(content).0.replace('\0', "")
+pub fn normalized(text: &str) -> Cow<'_, str> {
+    if !text.contains(['\r', '\u{feff}']) {
+        return text.into();
+    }
+    let text = text.replace("\r\n", "\n").replace('\r', "\n");
+    text.split_inclusive('\n').map(|line| line.trim_start_matches('\u{feff}')).collect()
 }
 
 /// Returns the one-based number of the line that contains offset `byte`.
@@ -39,35 +43,6 @@ pub fn loose_text(content: &[u8]) -> String {
 pub fn line_at(text: &str, byte: usize) -> usize {
     let before = text.get(..byte).unwrap_or(text).replace("\r\n", "\n");
     1 + before.matches(['\r', '\n']).count()
-}
-
-/// Decodes `content`, replacing invalid sequences with U+FFFD. Also returns the offset of the first
-/// replacement.
-fn decode(content: &[u8]) -> (Cow<'_, str>, Option<usize>) {
-    match content {
-        [0xff, 0xfe, units @ ..] => utf16(units, u16::from_le_bytes),
-        [0xfe, 0xff, units @ ..] => utf16(units, u16::from_be_bytes),
-        _ => {
-            let content = content.strip_prefix(b"\xef\xbb\xbf").unwrap_or(content);
-            let undecoded = std::str::from_utf8(content).err().map(|error| error.valid_up_to());
-            (String::from_utf8_lossy(content), undecoded)
-        }
-    }
-}
-
-fn utf16(bytes: &[u8], unit: fn([u8; 2]) -> u16) -> (Cow<'static, str>, Option<usize>) {
-    let (units, half) = bytes.as_chunks();
-    // Treat a trailing odd byte as an unpaired surrogate, so that it is reported as invalid.
-    let half = (!half.is_empty()).then_some(0xd800);
-    let mut text = String::with_capacity(units.len());
-    let mut undecoded = None;
-    for character in char::decode_utf16(units.iter().copied().map(unit).chain(half)) {
-        if character.is_err() {
-            undecoded.get_or_insert(text.len());
-        }
-        text.push(character.unwrap_or(char::REPLACEMENT_CHARACTER));
-    }
-    (Cow::Owned(text), undecoded)
 }
 
 #[cfg(test)]
@@ -86,6 +61,7 @@ mod tests {
             ["\u{feff}", plain].concat().into_bytes(),
             plain.replace('\n', "\r\n").into_bytes(),
             plain.replace('\n', "\r").into_bytes(),
+            plain.replace("\nname", "\n\u{feff}name").into_bytes(),
             utf16_of(plain, &[0xff, 0xfe], u16::to_le_bytes),
             utf16_of(&plain.replace('\n', "\r\n"), &[0xfe, 0xff], u16::to_be_bytes),
         ] {

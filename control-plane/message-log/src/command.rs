@@ -1,6 +1,7 @@
 //! Commands that change the state of the message log.
 
 use minicbor::{Decode, Encode};
+use revoq_credentials::Cause;
 use revoq_credentials::settings::quota::QuotaSettings;
 
 use crate::events::{ConnectionOrigin, EventBatch, TenantEvent};
@@ -392,6 +393,9 @@ pub enum UpgradeRule {
     /// [deferred](crate::Outcome::Deferred).
     #[n(10)]
     BoundedSteps = 10,
+    /// Disconnects and findings are stored with their causes.
+    #[n(11)]
+    StoredCauses = 11,
 }
 
 /// See [`LogCommand::DecideWills`].
@@ -513,6 +517,9 @@ pub struct DetachCommand<'b> {
     /// Explains `reason`. Under [`UpgradeRule::LastDisconnects`], up to [`DETAIL_BYTES_MAX`] bytes are stored.
     #[b(7)]
     pub detail: Option<&'b str>,
+    /// The cause that `detail` describes. It is stored under [`UpgradeRule::StoredCauses`].
+    #[n(8)]
+    pub cause: Option<Box<Cause>>,
 }
 
 /// The result of the broker node's authorization of a will when the connection ended.

@@ -1,6 +1,9 @@
 //! The findings of the census, stored so that they outlast a restart of any node.
 
 use minicbor::{Decode, Encode};
+use revoq_credentials::cause::DeniedRequest;
+
+use crate::stored_text;
 
 /// How long a finding lasts after its latest evidence, in milliseconds.
 pub const LIFETIME_MS: u64 = 24 * 60 * 60 * 1_000;
@@ -36,9 +39,20 @@ pub struct StoredFinding {
     /// The time of the latest evidence.
     #[n(7)]
     pub last_ms: u64,
+    /// The latest of the denied requests. It is stored under [`UpgradeRule::StoredCauses`](crate::UpgradeRule::StoredCauses).
+    #[n(8)]
+    pub denial: Option<DeniedRequest>,
 }
 
 impl StoredFinding {
+    /// Returns the latest of the denied requests, also if the finding was stored without it.
+    #[must_use]
+    pub fn denied_request(&self) -> Option<DeniedRequest> {
+        let from_text =
+            || stored_text::denied_request(&self.evidence).filter(|_| self.kind == "policy_denials");
+        self.denial.clone().or_else(from_text)
+    }
+
     /// Whether the finding is within [`STORED_BYTES_MAX`].
     #[must_use]
     pub fn fits(&self) -> bool {

@@ -39,6 +39,7 @@ mod records;
 mod refs;
 mod resumption;
 pub mod set_aside;
+mod stored_text;
 mod topics;
 mod transaction;
 pub mod webhook;

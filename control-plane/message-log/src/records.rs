@@ -1,6 +1,7 @@
 //! The rows of the replicated state.
 
 use minicbor::{CborLen, Decode, Encode};
+use revoq_credentials::Cause;
 use revoq_rows::{ReadError, decode_row};
 
 use crate::command::{ClientKey, Fingerprint, InFlightMessage};
@@ -63,6 +64,7 @@ impl SessionRow {
             time,
             reason: "unknown".to_owned(),
             detail: String::new(),
+            cause: None,
         };
         self.disconnect.clone().or_else(|| self.offline_since.map(unknown))
     }
@@ -80,6 +82,8 @@ pub(crate) struct DisconnectRow {
     pub(crate) reason: String,
     #[n(3)]
     pub(crate) detail: String,
+    #[n(4)]
+    pub(crate) cause: Option<Box<Cause>>,
 }
 
 /// A session that expired with queued messages.

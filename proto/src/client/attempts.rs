@@ -13,6 +13,7 @@ use std::time::Duration;
 use futures_util::StreamExt as _;
 use futures_util::future::{BoxFuture, join_all};
 use futures_util::stream::FuturesUnordered;
+use revoq_limits::Backoff;
 use tokio::time::{Instant, sleep};
 use tonic::Status;
 
@@ -20,9 +21,8 @@ use super::persistence::Persistence;
 use super::replica::{ReplicaChannel, SILENCE};
 use super::rotation::Rotation;
 
-/// The initial pause between rounds over all replicas. An election lasts a few such pauses.
-const ROUND_PAUSE_MIN: Duration = Duration::from_millis(50);
-const ROUND_PAUSE_MAX: Duration = Duration::from_millis(500);
+/// The pauses between rounds over all replicas. An election lasts a few of the first.
+const BACKOFF: Backoff = Backoff::new(Duration::from_millis(50), Duration::from_millis(500));
 
 /// The part of one replica in the current round.
 enum Attempt {
@@ -38,6 +38,7 @@ pub(super) struct Attempts<'a> {
     rotation: &'a Rotation,
     persistence: Persistence,
     deadline: Instant,
+    backoff: Backoff,
     pause: Duration,
     attempts: Vec<Attempt>,
     probes: FuturesUnordered<BoxFuture<'a, (usize, Result<(), Status>)>>,
@@ -45,11 +46,13 @@ pub(super) struct Attempts<'a> {
 
 impl<'a> Attempts<'a> {
     pub(super) fn new(rotation: &'a Rotation, persistence: Persistence) -> Attempts<'a> {
+        let mut backoff = BACKOFF;
         Attempts {
             rotation,
             persistence,
             deadline: Instant::now() + persistence.patience,
-            pause: ROUND_PAUSE_MIN,
+            pause: backoff.fail(rand::random()),
+            backoff,
             attempts: rotation.replicas.iter().map(|_| Attempt::Untried).collect(),
             probes: FuturesUnordered::new(),
         }
@@ -170,7 +173,7 @@ impl<'a> Attempts<'a> {
     /// Lets the replicas that failed be tried again, even if the round is still waiting for a silent one.
     fn begin_round(&mut self) {
         let is_last = Instant::now() >= self.deadline;
-        self.pause = (self.pause * 2).min(ROUND_PAUSE_MAX);
+        self.pause = self.backoff.fail(rand::random());
         for attempt in &mut self.attempts {
             if !is_last && matches!(attempt, Attempt::Failed(_)) {
                 *attempt = Attempt::Untried;

@@ -91,12 +91,12 @@ pub fn ping_timeout(configured: Duration) -> Duration {
 /// # Errors
 /// [`Error::Address`] if it is not.
 pub fn check_address(address: &str) -> Result<(), Error> {
-    let wrong = || Error::Address { value: address.to_owned() };
-    let (host, port) = address.rsplit_once(':').ok_or_else(wrong)?;
-    let bracketed = host.starts_with('[') && host.ends_with(']') && host.len() > 2;
-    let plain = !host.is_empty() && !host.contains([':', '/', '@', '[', ']', ' ', '?', '#']);
-    let port_valid = port.parse::<u16>().is_ok_and(|port| port != 0);
-    if (bracketed || plain) && port_valid { Ok(()) } else { Err(wrong()) }
+    let is_valid = address.parse::<http::uri::Authority>().is_ok_and(|authority| {
+        !matches!(authority.host(), "" | "[]")
+            && authority.port_u16().is_some_and(|port| port != 0)
+            && !address.contains('@')
+    });
+    is_valid.then_some(()).ok_or_else(|| Error::Address { value: address.to_owned() })
 }
 
 #[cfg(test)]

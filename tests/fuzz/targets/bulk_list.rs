@@ -13,7 +13,7 @@ use super::EventPairCoverage;
 
 pub(super) fn run(data: &[u8]) -> EventPairCoverage {
     let mut coverage = EventPairCoverage::default();
-    let text = input::loose_text(data);
+    let text = input::normalized(&String::from_utf8_lossy(data)).into_owned();
     let lines = 1..=text.lines().count();
     for has_issuer in [false, true] {
         let mut findings = Findings::default();

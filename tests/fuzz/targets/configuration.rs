@@ -32,7 +32,7 @@ impl References for Secrets {
 
 pub(super) fn run(data: &[u8]) -> EventPairCoverage {
     let mut coverage = EventPairCoverage::default();
-    let rest = input::loose_text(data);
+    let rest = input::normalized(&String::from_utf8_lossy(data)).into_owned();
     for start in STARTS {
         let text = format!("{start}{rest}{}", if start.ends_with("'''") { "'''" } else { "" });
         match parse(&text, &Secrets) {

@@ -65,5 +65,6 @@ pub(super) fn detach(id: &str, claim: Position) -> LogCommand<'_> {
         will_check: None,
         reason: None,
         detail: None,
+        cause: None,
     })
 }

@@ -4,10 +4,9 @@ use std::sync::Arc;
 
 use revoq_credentials::policy::{self, ClientLimits, Value};
 use revoq_credentials::{
-    CompiledPolicyRules, DeviceName, Policy, Principal, SecretKind, Subject, TenantPolicies, View,
+    Cause, CompiledPolicyRules, DeviceName, Policy, Principal, SecretKind, Subject, TenantPolicies, View,
 };
 use revoq_mqtt::{ClientId, QoS, TopicFilter};
-use revoq_proto::cause::{CauseCode, CauseField};
 use revoq_session::{Delivery, Message, TopicMaps};
 
 use crate::config::TopicToken;
@@ -149,11 +148,10 @@ impl ClientRights {
         let rules = self.rules.as_ref()?;
         let decision = Some(decide(rules)).filter(|decision| !decision.allowed)?;
         let Some(index) = decision.by else {
-            return Some(Explanation::new(CauseCode::NoStatement, "no statement allows it"));
+            return Some(Explanation::new(Cause::NoStatement, "no statement allows it"));
         };
         let (Policy { name, .. }, statement) = rules.statement(index)?;
-        let cause =
-            CauseCode::Statement.with(CauseField::Policy, name).with(CauseField::Statement, statement);
+        let cause = Cause::Statement { policy: name.to_string(), statement: statement.to_string() };
         Some(Explanation::new(cause, format!("policy {name}: `{statement}`")))
     }
 
@@ -161,8 +159,8 @@ impl ClientRights {
     pub(crate) fn rate_limits(&self) -> Explanation {
         let own = self.limits.as_deref().map(ClientLimits::rates).filter(|rates| !rates.is_empty());
         match own {
-            Some(rates) => Explanation::new(CauseCode::LimitRate.with(CauseField::Limit, &rates), rates),
-            None => Explanation::new(CauseCode::NodeRate, "the node's publish rate"),
+            Some(rates) => Explanation::new(Cause::LimitRate { limit: rates.clone() }, rates),
+            None => Explanation::new(Cause::NodeRate, "the node's publish rate"),
         }
     }
 

@@ -95,11 +95,8 @@ pub(super) fn origins(text: &str) -> Result<Vec<String>, String> {
     let origins = list(text);
     let is_origin = |origin: &String| {
         origin == "null"
-            || origin.split_once("://").is_some_and(|(scheme, host)| {
-                !scheme.is_empty()
-                    && !host.is_empty()
-                    && host.bytes().all(|byte| byte.is_ascii_graphic() && byte != b'/')
-            })
+            || url::Url::parse(origin)
+                .is_ok_and(|url| url.has_host() && origin.is_ascii() && origin.matches('/').count() == 2)
     };
     match origins.iter().find(|origin| !is_origin(origin)) {
         Some(origin) => Err(format!("{origin:?} is not an origin such as https://console.example.com")),

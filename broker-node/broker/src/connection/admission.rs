@@ -7,12 +7,11 @@ use std::time::Duration;
 use futures_util::TryFutureExt;
 use revoq_credentials::settings::table::SUSPENDED_CLIENTS;
 use revoq_credentials::{
-    AdmissionVerdict, Fingerprint, Principal, QualifiedDevice, RejectionCause, SecretKind,
+    AdmissionVerdict, Cause, Fingerprint, Principal, QualifiedDevice, RejectionCause, SecretKind,
     SessionStorageMode, State, TenantName, TransportCredential, UnregisteredCertificate, View,
 };
 use revoq_mqtt::{ClientId, ReasonCode};
 use revoq_overload::{Request, Share, Step};
-use revoq_proto::cause::{CauseCode, CauseField};
 use revoq_session::{AcceptOptions, ConnectRequest, is_transient, map_will};
 use rustls::CertificateError;
 use tokio::time::Instant;
@@ -151,7 +150,10 @@ pub(super) fn tenant_of_rejected(
     let is_anonymous =
         matches!(peer_info.identity, HandshakeIdentity::Anonymous) && rejection.why.cause.is_suspension();
     let of_listener = || is_anonymous.then(|| peer_info.listener.tenant.clone().unwrap_or_default());
-    let of_authority = || rejection.why.cause.field(CauseField::Tenant).parse().ok();
+    let of_authority = || match &rejection.why.cause {
+        Cause::Denied { tenant, .. } => tenant.clone(),
+        _ => None,
+    };
     owner.map(|device| device.tenant.clone()).or_else(of_authority).or_else(of_listener)
 }
 
@@ -162,7 +164,7 @@ fn check_policies(
 ) -> Result<(), ConnectRejection> {
     if server.denies_connection(entry, rights) {
         return Err(ConnectRejection::new(ReasonCode::NotAuthorized, "connection denied by policy")
-            .because(CauseCode::PolicyDenied));
+            .because(Cause::PolicyDenied));
     }
     let limit = rights.limits.as_ref().and_then(|limits| limits.connections);
     if !server.access.registry.try_count(entry, limit) {
@@ -178,7 +180,7 @@ fn too_many_connections(
     limit: Option<u32>,
 ) -> ConnectRejection {
     let limit = limit.unwrap_or(0);
-    let cause = CauseCode::LimitConnections.with(CauseField::Limit, limit);
+    let cause = Cause::LimitConnections { limit };
     server.record_denial(
         entry,
         "connect",
@@ -186,7 +188,7 @@ fn too_many_connections(
         &Explanation::new(cause, format!("`limit connections {limit}`")),
     );
     ConnectRejection::new(ReasonCode::QuotaExceeded, "connection denied by policy: too many connections")
-        .because(CauseCode::PolicyDenied)
+        .because(Cause::PolicyDenied)
 }
 
 /// Verifies the client's credentials, and checks them against the rules of its listener. Also returns the effective
@@ -225,7 +227,7 @@ async fn identify<'a>(
             bind_to_listener(peer_info, verified.combine_with(principal, request.client_id.as_ref())?)?;
     }
     peer_info.listener.check(&principal).map_err(|text| {
-        ConnectRejection::new(ReasonCode::NotAuthorized, text).because(CauseCode::WrongListener)
+        ConnectRejection::new(ReasonCode::NotAuthorized, text).because(Cause::WrongListener)
     })?;
     Ok((principal, username))
 }
@@ -234,7 +236,7 @@ fn bind_to_listener(peer_info: &PeerInfo, principal: Principal) -> Result<Princi
     let bound = peer_info.listener.bind(principal);
     bound.ok_or_else(|| {
         ConnectRejection::new(ReasonCode::NotAuthorized, "this listener serves another tenant")
-            .because(CauseCode::WrongListener)
+            .because(Cause::WrongListener)
     })
 }
 
@@ -260,7 +262,7 @@ fn own_token(
             ReasonCode::NotAuthorized,
             "the will topic contains a token that does not belong to this client",
         )
-        .because(CauseCode::ForeignToken));
+        .because(Cause::ForeignToken));
     }
     Ok(own)
 }
@@ -355,12 +357,12 @@ async fn claim(
             ReasonCode::ServerBusy,
             "the previous connection with this client ID is still closing",
         )
-        .because(CauseCode::ClientIdInUse),
+        .because(Cause::ClientIdInUse),
         ClaimError::Contested => ConnectRejection::new(
             ReasonCode::ServerBusy,
             "the client closed this connection before CONNACK, and has another one",
         )
-        .because(CauseCode::ClientIdInUse),
+        .because(Cause::ClientIdInUse),
         ClaimError::NoResponse => {
             ConnectRejection::new(ReasonCode::ServerUnavailable, "the message log is not responding")
         }
@@ -494,7 +496,7 @@ pub(super) async fn principal(
         CertificateLookupResult::Registered(principal) => Ok(principal),
         CertificateLookupResult::Denied(state, device) => Err(ConnectRejection { device, ..denied(state) }),
         CertificateLookupResult::AwaitsApproval { tenant, device, id } => {
-            let cause = CauseCode::AwaitingApproval.with(CauseField::Certificate, id);
+            let cause = Cause::AwaitingApproval { certificate: Some(id) };
             let advice = format!("`revoqctl certificate approve {id}` approves it");
             let why = Box::new(Explanation::new(cause, "awaiting approval").detailed(advice));
             Err(ConnectRejection {
@@ -508,7 +510,7 @@ pub(super) async fn principal(
         }
         CertificateLookupResult::Unknown => {
             Err(ConnectRejection::new(ReasonCode::NotAuthorized, "certificate not registered")
-                .because(CauseCode::NotRegistered))
+                .because(Cause::NotRegistered))
         }
     }
 }

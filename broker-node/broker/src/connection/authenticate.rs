@@ -13,10 +13,9 @@ use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use revoq_credentials::login::jwt;
 use revoq_credentials::{
-    Fingerprint, Password, QualifiedDevice, ScramVerifier, TenantName, Username, Verifier,
+    Cause, Fingerprint, Password, QualifiedDevice, ScramVerifier, TenantName, Username, Verifier,
 };
 use revoq_mqtt::{ClientId, ReasonCode};
-use revoq_proto::cause::CauseCode;
 use revoq_session::{AuthenticationRequest, AuthenticationResponse, CloseCause};
 
 use super::admission::principal;
@@ -185,11 +184,12 @@ impl MqttConnection {
         };
         let (Some(known), Some(username)) = (password.known.clone(), username) else {
             authentications.unknown.inc();
-            return Err(not_authorized("unknown username").because(CauseCode::UnknownUsername));
+            return Err(not_authorized("unknown username")
+                .because(Cause::UnknownUsername { username_tag: None, setting: None }));
         };
         let wrong = |text| {
             authentications.wrong.inc();
-            not_authorized(text).because(CauseCode::WrongPassword)
+            not_authorized(text).because(Cause::WrongPassword)
         };
         let Some(verifier) = scram_verifier(&password) else {
             return Err(wrong(
@@ -204,7 +204,8 @@ impl MqttConnection {
             passwords.replaced.record_updated(&client, known.fingerprint);
             self.server.metrics.limits.guesses.inc();
             let why =
-                Explanation::new(CauseCode::TooManyGuesses, "too many wrong passwords").detailed("try again");
+                Explanation::new(Cause::TooManyGuesses { retry_after_s: None }, "too many wrong passwords")
+                    .detailed("try again");
             return Err(ConnectRejection::explained(ReasonCode::NotAuthorized, why));
         }
         // An accepted client cannot change its identity, because the registry indexes it by that identity.
@@ -223,7 +224,7 @@ impl MqttConnection {
         if let Some(principal) = principal {
             self.server.access.usage.record_secret(&principal, now.boot);
         }
-        Ok((known, proof.ok_or_else(|| not_authorized("wrong password").because(CauseCode::WrongPassword))?))
+        Ok((known, proof.ok_or_else(|| not_authorized("wrong password").because(Cause::WrongPassword))?))
     }
 
     /// Returns `true` if a pending stage completed.
@@ -262,7 +263,7 @@ impl MqttConnection {
             }
             Some(AuthStage::Challenged(challenged)) => (why, challenged.password.device()),
             Some(AuthStage::RefreshingJwt(_)) => {
-                let why = Explanation::new(CauseCode::Unavailable, why.text);
+                let why = Explanation::new(Cause::Unavailable, why.text);
                 (why.detailed("the control plane did not respond in time"), self.accepted_device())
             }
             _ => (why, None),

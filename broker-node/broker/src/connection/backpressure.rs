@@ -4,8 +4,8 @@ use std::future::poll_fn;
 use std::sync::atomic::Ordering;
 
 use bytes::{Buf, BytesMut};
+use revoq_credentials::Cause;
 use revoq_mqtt::{Packet, PacketType, Peek, ReasonCode, Version, decode, peek};
-use revoq_proto::cause::CauseCode;
 
 use super::MqttConnection;
 use super::run::MadeProgress;
@@ -115,7 +115,7 @@ impl MqttConnection {
         let Some(entry) = self.accepted.as_ref().map(|client| client.registered.entry()) else { return };
         let device = entry.qualified_device();
         if self.session.awaits_budget_since().is_none() {
-            let why = Explanation::new(CauseCode::Unavailable, ABANDONED);
+            let why = Explanation::new(Cause::Unavailable, ABANDONED);
             self.server.record_rejection(entry.address, Some(entry.shown_id()), &why, device);
         }
         let Some(version) = self.session.version() else { return };

@@ -6,12 +6,12 @@ use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use bytes::Buf;
+use revoq_credentials::Cause;
 use revoq_credentials::SessionStorageMode;
 use revoq_credentials::admission::will::WillDenial;
 use revoq_mqtt::Fault;
 use revoq_mqtt::ReasonCode;
 use revoq_overload::Priority;
-use revoq_proto::cause::CauseCode;
 use revoq_session::{CloseCause, CloseReason, Error, SessionOutput};
 
 use super::effects::unrouted;
@@ -184,12 +184,13 @@ impl MqttConnection {
             let cause = presence_reason(&reason.cause, why);
             // A client whose PINGREQ waits too long closes its connection, or replaces it.
             let throttling = throttling.filter(|_| matches!(cause, "connection_lost" | "taken_over"));
-            let alert =
-                || self.alert.map(|alert| Explanation::new(CauseCode::TlsAlert, describe_alert(alert)));
+            let alert = || {
+                self.alert
+                    .map(|alert| Explanation::new(Cause::TlsAlert { failure: None }, describe_alert(alert)))
+            };
             let explanation = explain(&reason.cause).or(throttling).or_else(alert);
             self.server.record_end(entry, cause, explanation.as_ref());
-            let detail = explanation.map(|explanation| explanation.text);
-            self.server.sessions.detach(entry, subscriptions, unrouted(effects), reason, cause, detail)
+            self.server.sessions.detach(entry, subscriptions, unrouted(effects), reason, cause, explanation)
         } else {
             self.server.record_end(entry, why.map_or("aborted", DisconnectCause::name), None);
             self.server.sessions.end(entry, subscriptions, None, Vec::new());
@@ -248,33 +249,14 @@ fn presence_reason(cause: &CloseCause, why: Option<DisconnectCause>) -> &'static
 }
 
 fn explain(cause: &CloseCause) -> Option<Explanation> {
-    let code = match cause {
+    let typed = match cause {
         CloseCause::Failed(Error::Decode(error)) if error.fault == Fault::PacketTooLarge => {
-            CauseCode::PacketTooLarge
+            Cause::PacketTooLarge
         }
         CloseCause::Failed(Error::Decode(error)) if error.fault == Fault::TopicWildcard => {
-            CauseCode::WildcardInTopic
+            Cause::WildcardInTopic
         }
-        _ => CauseCode::Other,
+        _ => Cause::Other,
     };
-    Some(Explanation::new(code, cause.detail()?))
-}
-
-#[cfg(test)]
-mod tests {
-    use revoq_proto::released_text;
-    use rustls::AlertDescription;
-
-    use super::*;
-
-    /// The message log stores only the text.
-    #[test]
-    fn the_cause_of_a_stored_disconnect_can_be_recovered() {
-        let failed =
-            |fault: Fault| explain(&CloseCause::Failed(Error::Decode(fault.into()))).expect("a detail");
-        let alert = Explanation::new(CauseCode::TlsAlert, describe_alert(AlertDescription::UnknownCA));
-        for why in [failed(Fault::PacketTooLarge), failed(Fault::TopicWildcard), alert] {
-            assert_eq!(released_text::disconnect(&why.text), Some(why.cause));
-        }
-    }
+    Some(Explanation::new(typed, cause.detail()?))
 }

@@ -3,8 +3,8 @@
 use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
+use revoq_credentials::Cause;
 use revoq_mqtt::{QoS, TopicFilter};
-use revoq_proto::cause::CauseCode;
 use revoq_proto::diagnostics::THROTTLED_BY;
 use revoq_session::{LimitCounters, Message, PacketTraffic};
 
@@ -47,7 +47,7 @@ impl AcceptedClient {
 
     fn throttling_limit(&self) -> Explanation {
         if self.is_throttled_by_quota {
-            Explanation::new(CauseCode::RateQuota, "the tenant's rate quota")
+            Explanation::new(Cause::RateQuota, "the tenant's rate quota")
         } else {
             self.subscriptions.rights.rate_limits()
         }
@@ -87,7 +87,7 @@ impl MqttServer {
         let mut counts = activity.counts();
         let duration_ms = now.saturating_sub(activity.since);
         match reason {
-            _ if duration_ms >= SHORT_MS || why.is_some_and(|why| why.cause.kind().is_rate()) => {}
+            _ if duration_ms >= SHORT_MS || why.is_some_and(|why| why.cause.is_rate()) => {}
             "taken_over" => counts.add(now, Count::Takeovers, 1),
             // A meter connects, publishes and leaves.
             "client_disconnect" | "connection_lost" if activity.traffic.total().published > 0 => {}
@@ -118,7 +118,7 @@ impl MqttServer {
         rates: Option<&Explanation>,
     ) {
         let filters = (counts.filters_refused > 0).then(|| {
-            Explanation::new(CauseCode::LimitSubscriptions, "the limit on subscriptions or on topic levels")
+            Explanation::new(Cause::LimitSubscriptions, "the limit on subscriptions or on topic levels")
         });
         for (kind, reason, why, count) in [
             (EventKind::Dropped, "queue_full", None, counts.dropped_queue_full),
@@ -162,7 +162,7 @@ impl MqttServer {
             entry,
             "subscribe",
             filter.as_str(),
-            &Explanation::new(CauseCode::LimitSubscriptions, text),
+            &Explanation::new(Cause::LimitSubscriptions, text),
         );
     }
 
@@ -194,7 +194,7 @@ impl MqttServer {
         if !rights.may_subscribe(filter, qos) {
             let why = rights.denying_statement(|rules| rules.subscribe(filter.as_bytes(), qos.into()));
             let why = why.unwrap_or_else(|| {
-                Explanation::new(CauseCode::NoStatement, "events need a statement that allows them")
+                Explanation::new(Cause::NoStatement, "events need a statement that allows them")
             });
             let event = ClientEvent::new(EventKind::Denied, "subscribe").because(Some(&why));
             let event = ClientEvent { topic: filter.as_str(), is_metered: is_request, ..event };
@@ -218,10 +218,9 @@ fn why_denied(entry: &ConnectionEntry, rights: &ClientRights, message: &Message)
     let topic = message.topic();
     let qos = message.qos().into();
     if topic.is_reserved_for(entry.client_id.as_bytes()) {
-        return Explanation::new(CauseCode::ReservedTopic, "the topic is reserved");
+        return Explanation::new(Cause::ReservedTopic, "the topic is reserved");
     }
     let statement = rights.denying_statement(|rules| rules.publish(topic.as_bytes(), qos, message.retain()));
-    statement.unwrap_or_else(|| {
-        Explanation::new(CauseCode::ForeignToken, "the topic has the token of another client")
-    })
+    statement
+        .unwrap_or_else(|| Explanation::new(Cause::ForeignToken, "the topic has the token of another client"))
 }

@@ -4,11 +4,10 @@ use bytes::Bytes;
 use revoq_credentials::login::jwt::VerifiedJwt;
 use revoq_credentials::settings::table;
 use revoq_credentials::{
-    AnonymousClientPolicy, DeviceName, Fingerprint, Principal, QualifiedDevice, RejectionCause,
+    AnonymousClientPolicy, Cause, DeviceName, Fingerprint, Principal, QualifiedDevice, RejectionCause,
     SecretCredential, SecretKind, TenantName,
 };
 use revoq_mqtt::{ClientId, ReasonCode, Text};
-use revoq_proto::cause::{CauseCode, CauseField};
 use revoq_session::ConnectRequest;
 
 use super::MqttServer;
@@ -171,13 +170,16 @@ pub(super) async fn verify_connect_fields(
 /// The username may be a token, so only a short tag of it is recorded, which tells the attempts of one client from others.
 fn unknown_username(username: &str) -> Explanation {
     let [high, low, ..] = Fingerprint::of(username.as_bytes()).0;
-    let cause = CauseCode::UnknownUsername.with(CauseField::UsernameTag, format_args!("{high:02x}{low:02x}"));
+    let cause = |setting: Option<&str>| Cause::UnknownUsername {
+        username_tag: Some(format!("{high:02x}{low:02x}")),
+        setting: setting.map(str::to_owned),
+    };
     let summary = "unknown username or token";
     if before_query(username).is_none() {
-        return Explanation::new(cause, summary);
+        return Explanation::new(cause(None), summary);
     }
     let key = table::IGNORE_USERNAME_QUERY.key;
-    Explanation::new(cause.with(CauseField::Setting, key), summary).detailed(format_args!(
+    Explanation::new(cause(Some(key)), summary).detailed(format_args!(
         "it ends in a query, such as ?SDK=Python. To ignore that, run `revoqctl setting set {key} on`"
     ))
 }
@@ -230,7 +232,7 @@ pub(super) fn count_outcome(server: &MqttServer, proof: PasswordVerdict) -> Resu
         }
         PasswordVerdict::Wrong => {
             authentications.wrong.inc();
-            Err(bad_credentials("wrong password").because(CauseCode::WrongPassword))
+            Err(bad_credentials("wrong password").because(Cause::WrongPassword))
         }
         PasswordVerdict::Busy => {
             server.metrics.limits.password_hashing.inc();
@@ -242,7 +244,7 @@ pub(super) fn count_outcome(server: &MqttServer, proof: PasswordVerdict) -> Resu
         PasswordVerdict::Throttled(wait) => {
             server.metrics.limits.guesses.inc();
             let seconds = wait.as_secs() + 1;
-            let cause = CauseCode::TooManyGuesses.with(CauseField::RetryAfterS, seconds);
+            let cause = Cause::TooManyGuesses { retry_after_s: Some(seconds) };
             let why = Explanation::new(cause, "too many wrong passwords")
                 .detailed(format_args!("try again in {seconds} s"));
             Err(ConnectRejection::explained(ReasonCode::QuotaExceeded, why))

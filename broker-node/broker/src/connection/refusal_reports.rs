@@ -4,9 +4,9 @@ use std::error::Error as _;
 use std::io;
 use std::net::SocketAddr;
 
+use revoq_credentials::Cause;
 use revoq_credentials::QualifiedDevice;
 use revoq_mqtt::ClientId;
-use revoq_proto::cause::CauseCode;
 use revoq_session::{CloseCause, Error, is_transient};
 
 use super::rejection::ConnectRejection;
@@ -88,10 +88,10 @@ impl MqttConnection {
         Some(match cause {
             CloseCause::Refused(reason) => *ConnectRejection::new(*reason, reason.name()).why,
             CloseCause::Failed(error @ (Error::NotAuthenticated(_) | Error::AuthenticationTimeout(_))) => {
-                Explanation::new(CauseCode::InvalidCredential, error.to_string())
+                Explanation::new(Cause::InvalidCredential, error.to_string())
             }
             CloseCause::Failed(error) if awaits_admission => {
-                let violation = |summary| Explanation::new(CauseCode::ProtocolError, summary);
+                let violation = |summary| Explanation::new(Cause::ProtocolError, summary);
                 match (self.opening.and_then(OpeningBytes::mismatch), error.source()) {
                     (Some(mismatch), _) => violation(mismatch.name.to_owned()).detailed(mismatch.remedy),
                     (None, Some(source)) => violation(error.to_string()).detailed(source),
@@ -100,15 +100,20 @@ impl MqttConnection {
             }
             CloseCause::ConnectionLost => {
                 match (self.alert, self.opening, &self.peer_info.as_ref()?.identity) {
-                    (Some(alert), ..) => Explanation::new(CauseCode::TlsAlert, "refused by the client")
-                        .detailed(describe_alert(alert)),
+                    (Some(alert), ..) => {
+                        Explanation::new(Cause::TlsAlert { failure: None }, "refused by the client")
+                            .detailed(describe_alert(alert))
+                    }
                     (_, Some(_), _) => Explanation::new(
-                        CauseCode::ClientLeft,
+                        Cause::ClientLeft,
                         "the client disconnected before CONNECT or authentication was complete",
                     ),
                     (.., HandshakeIdentity::Issued(..) | HandshakeIdentity::UnknownLeaf { .. }) => {
-                        Explanation::new(CauseCode::TlsAbandoned, "connection closed after the handshake")
-                            .detailed("the client may not accept the server certificate's name")
+                        Explanation::new(
+                            Cause::TlsAbandoned { failure: None },
+                            "connection closed after the handshake",
+                        )
+                        .detailed("the client may not accept the server certificate's name")
                     }
                     _ => return None,
                 }
@@ -126,7 +131,7 @@ impl MqttConnection {
             && self.opening.is_none()
             && error.kind() == io::ErrorKind::InvalidData
         {
-            let why = Explanation::new(CauseCode::ProtocolError, "transport error").detailed(error);
+            let why = Explanation::new(Cause::ProtocolError, "transport error").detailed(error);
             self.server.record_rejection(peer_info.address, None, &why, None);
             // Its end needs no second report.
             self.peer_info = None;

@@ -1,10 +1,9 @@
 //! Why a CONNECT is rejected, and what the client is told.
 
 use revoq_credentials::settings::table::SUSPENDED_CLIENTS;
-use revoq_credentials::{QualifiedDevice, RejectionCause, TenantName, View};
+use revoq_credentials::{Cause, QualifiedDevice, RejectionCause, TenantName, View};
 use revoq_mqtt::ReasonCode;
 use revoq_overload::Bottleneck;
-use revoq_proto::cause::{Cause, CauseCode};
 use revoq_session::AdmissionDecision;
 
 use crate::history::Explanation;
@@ -22,14 +21,14 @@ pub(super) struct ConnectRejection {
 impl ConnectRejection {
     /// Creates a rejection whose cause is no more specific than its reason code.
     pub(super) fn new(reason: ReasonCode, text: impl Into<String>) -> ConnectRejection {
-        let code = match reason {
-            ReasonCode::NotAuthorized | ReasonCode::BadUserNameOrPassword => CauseCode::InvalidCredential,
-            ReasonCode::ClientIdentifierNotValid => CauseCode::InvalidClientId,
-            ReasonCode::QuotaExceeded => CauseCode::QuotaReached,
-            ReasonCode::ServerBusy => CauseCode::Overloaded,
-            _ => CauseCode::Unavailable,
+        let cause = match reason {
+            ReasonCode::NotAuthorized | ReasonCode::BadUserNameOrPassword => Cause::InvalidCredential,
+            ReasonCode::ClientIdentifierNotValid => Cause::InvalidClientId,
+            ReasonCode::QuotaExceeded => Cause::QuotaReached,
+            ReasonCode::ServerBusy => Cause::Overloaded,
+            _ => Cause::Unavailable,
         };
-        ConnectRejection::explained(reason, Explanation::new(code, text))
+        ConnectRejection::explained(reason, Explanation::new(cause, text))
     }
 
     pub(super) fn explained(reason: ReasonCode, why: Explanation) -> ConnectRejection {
@@ -37,8 +36,8 @@ impl ConnectRejection {
     }
 
     /// Replaces the cause with a more specific one.
-    pub(super) fn because(mut self, cause: impl Into<Cause>) -> ConnectRejection {
-        self.why.cause = cause.into();
+    pub(super) fn because(mut self, cause: Cause) -> ConnectRejection {
+        self.why.cause = cause;
         self
     }
 
@@ -46,7 +45,7 @@ impl ConnectRejection {
     pub(super) fn share_used(limit: &str) -> ConnectRejection {
         let summary = format!("the tenant has used its share of {limit} on this node");
         let why =
-            Explanation::new(CauseCode::Overloaded, summary).detailed("raise the limit, or add broker nodes");
+            Explanation::new(Cause::Overloaded, summary).detailed("raise the limit, or add broker nodes");
         ConnectRejection::explained(ReasonCode::ServerBusy, why)
     }
 
@@ -76,7 +75,7 @@ impl From<ConnectRejection> for AdmissionDecision {
     fn from(rejection: ConnectRejection) -> AdmissionDecision {
         // A client that guesses should learn how long to wait.
         let Explanation { cause, summary, text } = *rejection.why;
-        let text = if cause.kind() == CauseCode::TooManyGuesses { text } else { summary };
+        let text = if matches!(cause, Cause::TooManyGuesses { .. }) { text } else { summary };
         AdmissionDecision::Refuse { reason: rejection.reason, text: Some(text) }
     }
 }

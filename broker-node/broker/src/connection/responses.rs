@@ -6,8 +6,8 @@ use std::task::{Context, Poll};
 
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
+use revoq_credentials::Cause;
 use revoq_mqtt::ReasonCode;
-use revoq_proto::cause::CauseCode;
 use revoq_session::{Delivery, PublishAckToken};
 
 use super::MqttConnection;
@@ -126,7 +126,7 @@ impl MqttConnection {
                 if token.is_none() || !entry.version.is_v5() {
                     // The reason cannot be sent to the client, so record it for the operator.
                     let device = entry.qualified_device();
-                    let why = Explanation::new(CauseCode::MessageRefused, cause);
+                    let why = Explanation::new(Cause::MessageRefused, cause);
                     self.server.record_rejection(entry.address, Some(entry.shown_id()), &why, device);
                     if token.is_some() {
                         // In MQTT 3, any acknowledgement means success. Unlike a cut, closing the connection

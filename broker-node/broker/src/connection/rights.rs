@@ -6,9 +6,8 @@ use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use futures_util::FutureExt;
-use revoq_credentials::{CompiledPolicyRules, Principal};
+use revoq_credentials::{Cause, CompiledPolicyRules, Principal};
 use revoq_overload::Share;
-use revoq_proto::cause::CauseCode;
 use revoq_session::{Delivery, Session};
 
 use super::{AcceptedClient, MqttConnection, MqttServer};
@@ -42,7 +41,7 @@ impl MqttServer {
             rights.denying_statement(CompiledPolicyRules::connect).unwrap_or_default()
         } else if is_elsewhere {
             Explanation::new(
-                CauseCode::LimitAddresses,
+                Cause::LimitAddresses,
                 format!("`limit addresses` excludes {}", entry.address.ip()),
             )
         } else {

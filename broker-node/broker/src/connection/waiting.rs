@@ -4,8 +4,8 @@ use std::future::poll_fn;
 use std::task::{Context, Poll, Waker, ready};
 use std::time::Duration;
 
+use revoq_credentials::Cause;
 use revoq_mqtt::{PacketType, ReasonCode};
-use revoq_proto::cause::CauseCode;
 use revoq_session::ConnectRequest;
 use tokio::time::{Instant, sleep_until};
 
@@ -60,7 +60,7 @@ impl<'a> WaitingClient<'a> {
             biased;
             () = left => {
                 let rejection = ConnectRejection::new(ReasonCode::ServerBusy, "the client left before CONNACK");
-                Err(rejection.because(CauseCode::ClientLeft))
+                Err(rejection.because(Cause::ClientLeft))
             }
             result = work => result,
         }

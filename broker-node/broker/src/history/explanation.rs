@@ -2,7 +2,8 @@
 
 use std::fmt::Display;
 
-use revoq_proto::cause::{Cause, CauseField};
+use revoq_credentials::Cause;
+use revoq_proto::v1;
 
 /// Why a client or its request was refused, slowed or disconnected.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -20,10 +21,9 @@ impl Explanation {
         Explanation { cause: cause.into(), text: summary.clone(), summary }
     }
 
-    /// Creates the explanation for a cause that has its summary in a field, unless the client may be told all of `text`.
-    pub(crate) fn with_text(mut cause: Cause, text: String) -> Explanation {
-        let summary = cause.take(CauseField::Summary).unwrap_or_else(|| text.clone());
-        Explanation { cause, summary, text }
+    /// Converts a replica's refusal. Unless it has a summary, the client may be told all of `text`.
+    pub(crate) fn from_replica(cause: &v1::Cause, text: String) -> Explanation {
+        Explanation { cause: cause.into(), summary: cause.summary().unwrap_or(&text).to_owned(), text }
     }
 
     /// Adds details or advice for the operator.

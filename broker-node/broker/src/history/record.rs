@@ -4,7 +4,7 @@ use std::borrow::Cow;
 use std::net::SocketAddr;
 
 use prost::Message as _;
-use revoq_proto::cause::Cause;
+use revoq_credentials::Cause;
 use revoq_proto::v1;
 
 use super::Explanation;
@@ -143,7 +143,7 @@ impl ClientRecord {
         self.events.push(StoredEvent {
             kind,
             texts,
-            cause: event.cause.map_or_default(Cause::encode_to_vec).into(),
+            cause: event.cause.map_or_default(|cause| v1::Cause::from(cause).encode_to_vec()).into(),
             client_id,
             address,
             count,
@@ -180,7 +180,7 @@ impl ClientRecord {
                 address: event.address.to_string(),
                 node_name: String::new(),
                 duration_ms: event.duration_ms,
-                typed_cause: Cause::decode(&*event.cause).ok().filter(|_| !event.cause.is_empty()),
+                typed_cause: v1::Cause::decode(&*event.cause).ok().filter(|_| !event.cause.is_empty()),
             }
         })
     }

@@ -7,9 +7,8 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
 use parking_lot::Mutex;
-use revoq_credentials::{Fingerprint, Millis, QualifiedDevice, TenantName};
+use revoq_credentials::{Cause, Fingerprint, Millis, QualifiedDevice, TenantName};
 use revoq_mqtt::ClientId;
-use revoq_proto::cause::CauseCode;
 use revoq_proto::diagnostics::ClientKey;
 use revoq_proto::v1;
 
@@ -55,7 +54,11 @@ impl RefusedClient {
 
     /// Returns the text without a waiting time, in which repeats differ.
     fn lasting_cause(&self) -> &str {
-        if self.why.cause.kind() == CauseCode::TooManyGuesses { &self.why.summary } else { &self.why.text }
+        if matches!(self.why.cause, Cause::TooManyGuesses { .. }) {
+            &self.why.summary
+        } else {
+            &self.why.text
+        }
     }
 
     pub(crate) fn into_wire(self) -> v1::Refusal {
@@ -69,7 +72,7 @@ impl RefusedClient {
             device: device.unwrap_or_default(),
             client_id,
             cause: self.why.text,
-            typed_cause: Some(self.why.cause),
+            typed_cause: Some(self.why.cause.into()),
             ..v1::Refusal::default()
         }
     }
@@ -201,7 +204,7 @@ mod tests {
 
     fn refusal(number: u32, cause: &str) -> RefusedClient {
         let address = SocketAddr::from((Ipv4Addr::from_bits(number), 1));
-        let why = Explanation::new(CauseCode::Other, cause);
+        let why = Explanation::new(Cause::Other, cause);
         RefusedClient {
             time: Millis(number.into()),
             address,

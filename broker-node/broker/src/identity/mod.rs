@@ -11,6 +11,7 @@ use std::time::Duration;
 use rcgen::{CertificateParams, DnType, KeyPair, PKCS_ECDSA_P256_SHA256};
 use revoq_credentials::x509::{Field, Fields};
 use revoq_credentials::{NodeId, features, pem};
+use revoq_limits::Backoff;
 use revoq_proto::client::{ControlChannel, Identity, Options, Persistence, Tls, endpoint};
 use revoq_proto::secret::{Secret, Sharers};
 use revoq_proto::token::JoinToken;
@@ -24,8 +25,7 @@ pub(crate) use predecessors::report_exits;
 pub(crate) use renewal::IdentityRenewal;
 use runtime_directory::RuntimeDirectory;
 
-const BACKOFF_MIN: Duration = Duration::from_millis(200);
-const BACKOFF_MAX: Duration = Duration::from_secs(5);
+const BACKOFF: Backoff = Backoff::new(Duration::from_millis(200), Duration::from_secs(5));
 
 /// A member of the cluster.
 pub(crate) struct ClusterMembership {
@@ -94,9 +94,7 @@ async fn request_join_token(config: &Config, secret: &Secret) -> Result<JoinToke
 
 fn from_files(config: &Config, files: &IdentityFiles) -> Result<ClusterMembership, Error> {
     let read = |what: &'static str, path: &Path| -> Result<String, Error> {
-        let content = input::read(path);
-        let content = content.map_err(|source| Error::File { what, path: path.to_owned(), source })?;
-        Ok(input::loose_text(&content))
+        input::read_text(path).map_err(|source| Error::File { what, path: path.to_owned(), source })
     };
     let identity = Identity {
         certificates_pem: read("node certificate", &files.certificate)?,
@@ -187,15 +185,14 @@ async fn retry_until_final<T, F>(hint: Option<&str>, mut send: impl FnMut() -> F
 where
     F: Future<Output = Result<Response<T>, Status>>,
 {
-    let mut pause = BACKOFF_MIN;
+    let mut backoff = BACKOFF;
     loop {
         match send().await {
             Ok(response) => return Ok(response.into_inner()),
             Err(status) if is_final(&status) => return Err(Error::Join(status.message().to_owned())),
             Err(status) => tracing::warn!(reason = status.message(), hint, "cannot join yet"),
         }
-        tokio::time::sleep(pause).await;
-        pause = (pause * 2).min(BACKOFF_MAX);
+        tokio::time::sleep(backoff.fail(rand::random())).await;
     }
 }
 

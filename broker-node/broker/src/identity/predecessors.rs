@@ -7,6 +7,7 @@ use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use revoq_limits::Backoff;
 use revoq_proto::client::{ControlChannel, Persistence};
 use revoq_proto::v1::ExitProof;
 use revoq_proto::v1::node_client::NodeClient;
@@ -14,28 +15,27 @@ use tonic::{Code, Status};
 
 use super::runtime_directory::{ExitProofStatus, RuntimeDirectory};
 
-const BACKOFF_MIN: Duration = Duration::from_millis(50);
-const BACKOFF_MAX: Duration = Duration::from_secs(2);
+const BACKOFF: Backoff = Backoff::new(Duration::from_millis(50), Duration::from_secs(2));
+const QUIET_ATTEMPTS: u32 = 6;
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Runs until the directory has no file of another process. A predecessor may still be exiting when this
 /// process starts.
 pub(crate) async fn report_exits(directory: RuntimeDirectory, channel: ControlChannel) {
-    let mut pause = BACKOFF_MIN;
+    let mut backoff = BACKOFF;
     let mut has_warned = false;
     loop {
         match report_once(&directory, &channel).await {
             Ok(0) => return,
             Ok(_) => {}
             // The first attempts can reach a replica that has not applied this node's join yet.
-            Err(error) if pause == BACKOFF_MAX && !has_warned => {
+            Err(error) if backoff.failures() >= QUIET_ATTEMPTS && !has_warned => {
                 tracing::warn!(%error, "cannot report the exit of an earlier process, so fences wait for it; retrying");
                 has_warned = true;
             }
             Err(error) => tracing::debug!(%error, "cannot report the exit of an earlier process yet"),
         }
-        tokio::time::sleep(pause).await;
-        pause = (pause * 2).min(BACKOFF_MAX);
+        tokio::time::sleep(backoff.fail(rand::random())).await;
     }
 }
 

@@ -12,7 +12,7 @@
 
 use std::fs::{self, DirBuilder, File, TryLockError};
 use std::io::{self, Read as _, Write as _};
-use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _, OpenOptionsExt as _};
+use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _};
 use std::path::{Path, PathBuf};
 use std::time::UNIX_EPOCH;
 
@@ -106,16 +106,12 @@ impl RuntimeDirectory {
     /// The file gets its final name only when it is locked and complete. It needs no `fsync`, because it is
     /// useless after a reboot.
     fn write_locked(&self, proof: &ExitProof) -> io::Result<(PathBuf, File)> {
-        let draft = self.path.join(format!("{:032x}", rand::random::<u128>()));
-        let mut file = File::options().write(true).create_new(true).mode(0o600).open(&draft)?;
-        let path = draft.with_extension(EXTENSION);
-        let mut complete = || {
-            file.lock()?;
-            let content = [self.identity(&file)?.into_bytes(), proof.encode_to_vec()].concat();
-            file.write_all(&content)?;
-            fs::rename(&draft, &path)
-        };
-        complete().inspect_err(|_| _ = fs::remove_file(&draft))?;
+        let path = self.path.join(format!("{:032x}.{EXTENSION}", rand::random::<u128>()));
+        let mut draft = revoq_proto::durable::draft(&path, 0o600)?;
+        draft.as_file().lock()?;
+        let content = [self.identity(draft.as_file())?.into_bytes(), proof.encode_to_vec()].concat();
+        draft.write_all(&content)?;
+        let file = draft.persist(&path)?;
         Ok((path, file))
     }
 

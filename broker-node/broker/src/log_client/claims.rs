@@ -29,6 +29,7 @@ use super::{
 };
 use crate::clock;
 use crate::gate::DisconnectCause;
+use crate::history::Explanation;
 use crate::pool::PoolPermit;
 use crate::registry::ConnectionEntry;
 
@@ -122,7 +123,7 @@ pub(crate) struct SessionClaim {
     /// See [`revoq_message_log::DetachCommand::reason`].
     pub(crate) reason: Option<&'static str>,
     /// See [`revoq_message_log::DetachCommand::detail`].
-    pub(crate) detail: Option<Box<str>>,
+    pub(crate) detail: Option<Box<Explanation>>,
     streams_opened: u32,
     last_message: LastMessage,
     /// Counts up to [`CONNECT_COMMANDS`].
@@ -138,7 +139,7 @@ pub(crate) struct SessionClaim {
 }
 
 /// The will report, the reason and its detail.
-type ConnectionEnd = (WillReport, Option<&'static str>, Option<Box<str>>);
+type ConnectionEnd = (WillReport, Option<&'static str>, Option<Box<Explanation>>);
 
 /// The link to the task that waits for a claim, and then holds it.
 struct ProvisionalClaim {
@@ -238,7 +239,7 @@ impl LogClient {
         let will = request.will.as_ref().map_or(0, |(will, _)| will.size());
         let bytes = CLAIM_BYTES + entry.client_id.as_bytes().len() + will;
         let share = Share::of(&entry.tenant);
-        if self.claim_bytes.is_exhausted_for(share, bytes) {
+        if self.claim_bytes.is_exhausted_for(&share, bytes) {
             self.metrics.limits.pending_claims.inc();
         }
         self.claim_bytes.acquire(share, bytes).await

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::Stream;
+use revoq_limits::Backoff;
 use revoq_message_log::webhook::is_webhook_filter;
 use revoq_message_log::{
     COMMAND_BYTES_PORTABLE, DEFAULT_SHARE, FrameDecoder, LeaderToNode, NodeToLeader, Position,
@@ -30,9 +31,8 @@ use crate::gate::DisconnectCause;
 use crate::mesh::{log_filter_notice, log_group_notice};
 use crate::receive_progress::{ObservedChannel, ReceiveProgress};
 
-const BACKOFF_MIN: Duration = Duration::from_millis(20);
 /// Short compared with an election, because clients wait during this backoff.
-const BACKOFF_MAX: Duration = Duration::from_millis(200);
+const BACKOFF: Backoff = Backoff::new(Duration::from_millis(20), Duration::from_millis(200));
 /// A replica that does not open the stream within this time is considered unavailable.
 const OPEN_TIMEOUT: Duration = Duration::from_secs(5);
 /// The number of renewals per lease duration.
@@ -177,7 +177,7 @@ impl LogClient {
 
     /// Keeps a stream open to the current leader. Never returns.
     async fn follow_leader(self: &Arc<LogClient>) {
-        let mut backoff = BACKOFF_MIN;
+        let mut backoff = BACKOFF;
         let mut sequence = 0;
         let mut resumption = StreamResumption::default();
         let mut announced = self.announced_leader.subscribe();
@@ -199,7 +199,7 @@ impl LogClient {
                     reason = status.message(),
                     "the stream to the message log ended"
                 );
-                backoff = BACKOFF_MIN;
+                backoff.reset();
             } else {
                 tracing::debug!(
                     replica = address,
@@ -212,8 +212,7 @@ impl LogClient {
             if !leader_hint.is_some_and(|leader| self.leader.prefer(leader)) {
                 self.leader.failed(address);
             }
-            _ = timeout(backoff.mul_f64(rand::random_range(0.5..1.5)), announced.changed()).await;
-            backoff = (backoff * 2).min(BACKOFF_MAX);
+            _ = timeout(backoff.fail(rand::random()), announced.changed()).await;
         }
     }
 

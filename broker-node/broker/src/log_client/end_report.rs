@@ -7,6 +7,7 @@ use revoq_message_log::{Client, DETAIL_BYTES_MAX, DetachCommand, LogCommand, Pos
 use revoq_mqtt::ClientId;
 
 use super::{EncodedCommand, WillReport};
+use crate::history::Explanation;
 
 /// Authorizes a will again. It runs while the log client is locked, and must not call it.
 pub(crate) type WillCheck = Box<dyn FnOnce(LogClock) -> WillReport + Send + Sync>;
@@ -35,7 +36,7 @@ pub(super) struct EndReport {
     pub(super) claim: Position,
     pub(super) expiry_s: u32,
     pub(super) reason: Option<&'static str>,
-    pub(super) detail: Option<Box<str>>,
+    pub(super) detail: Option<Box<Explanation>>,
     pub(super) streams_opened: u32,
 }
 
@@ -49,7 +50,11 @@ impl EndReport {
             is_will_void: will.is_void,
             will_check: will.check,
             reason: self.reason,
-            detail: self.detail.as_deref().map(|text| &text[..text.floor_char_boundary(DETAIL_BYTES_MAX)]),
+            detail: self
+                .detail
+                .as_ref()
+                .map(|why| &why.text[..why.text.floor_char_boundary(DETAIL_BYTES_MAX)]),
+            cause: self.detail.as_ref().map(|why| Box::new(why.cause.clone())),
             streams_opened: self.streams_opened,
         });
         EncodedCommand::new(&command).following(self.claim)

@@ -104,8 +104,8 @@ impl ReadAheadBudget {
     /// A page may exceed the reserve, unless it is a further page of one of several tenants.
     fn may_borrow(&self, class: &SizeClass, share: Share, bytes: usize) -> bool {
         let borrowed = class.borrowed.lock();
-        let amount = if self.tenancy.is_shared() && borrowed.of(share) > 0 { bytes } else { 0 };
-        borrowed.admits(&self.tenancy, self.tracker.bytes_max() / RESERVE_DIVISOR, share, amount)
+        let amount = if self.tenancy.is_shared() && borrowed.of(&share) > 0 { bytes } else { 0 };
+        borrowed.admits(&self.tenancy, self.tracker.bytes_max() / RESERVE_DIVISOR, &share, amount)
     }
 }
 
@@ -119,7 +119,7 @@ impl PageReservation {
 impl Drop for PageReservation {
     fn drop(&mut self) {
         self.finish_read();
-        self.budget.classes[self.class].borrowed.lock().remove(self.share, self.borrowed);
+        self.budget.classes[self.class].borrowed.lock().remove(&self.share, self.borrowed);
     }
 }
 

@@ -47,7 +47,7 @@ impl CommandShares {
     }
 
     pub(super) fn remove_waiting(&mut self, share: Share, memory: usize) {
-        self.waiting.remove(share, memory);
+        self.waiting.remove(&share, memory);
     }
 
     pub(super) fn add_in_flight(&mut self, share: Share, number: u64, bytes: usize) {
@@ -60,7 +60,7 @@ impl CommandShares {
 
     pub(super) fn remove_in_flight(&mut self, number: u64) {
         if let Some((share, weight)) = self.commands.remove(&number) {
-            self.in_flight.remove(share, weight);
+            self.in_flight.remove(&share, weight);
         }
         if self.commands.is_empty() {
             self.weight_max = 0;
@@ -75,25 +75,25 @@ impl CommandShares {
 
     /// Whether a tenant may have another command in flight. It may always have one.
     pub(super) fn may_send(&self, share: Share) -> bool {
-        self.in_flight.of(share) == 0
-            || self.in_flight.admits(&self.tenancy, CommandQueue::WEIGHT_MAX, share, self.next_weight(share))
+        self.in_flight.of(&share) == 0
+            || self.in_flight.admits(&self.tenancy, CommandQueue::WEIGHT_MAX, &share, self.next_weight(share))
     }
 
     /// Whether a tenant uses less than half of what it may, in a cluster with several tenants.
     pub(super) fn has_spare_room(&self, share: Share) -> bool {
-        let amount = self.in_flight.of(share) + 2 * self.next_weight(share);
-        self.is_shared() && self.in_flight.admits(&self.tenancy, CommandQueue::WEIGHT_MAX, share, amount)
+        let amount = self.in_flight.of(&share) + 2 * self.next_weight(share);
+        self.is_shared() && self.in_flight.admits(&self.tenancy, CommandQueue::WEIGHT_MAX, &share, amount)
     }
 
     /// Whether a tenant's waiting commands take less memory than a quarter of those in flight may.
     pub(super) fn has_spare_room_to_wait(&self, share: Share) -> bool {
-        self.waiting.of(share) < CommandQueue::WEIGHT_MAX / 4
+        self.waiting.of(&share) < CommandQueue::WEIGHT_MAX / 4
     }
 
     /// Whether a tenant may add to the waiting commands, which may have `bytes_max` together.
     pub(super) fn may_wait(&self, share: Share, bytes_max: usize) -> bool {
-        self.waiting.of(share) == 0
-            || self.waiting.admits(&self.tenancy, bytes_max, share, 2 * self.next_weight(share))
+        self.waiting.of(&share) == 0
+            || self.waiting.admits(&self.tenancy, bytes_max, &share, 2 * self.next_weight(share))
     }
 
     fn next_weight(&self, share: Share) -> usize {

@@ -5,9 +5,8 @@ use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
 use revoq_credentials::login::jwt::{JwtBasis, VerifiedJwt};
-use revoq_credentials::{DeviceName, Fingerprint, Millis, TenantName, View};
+use revoq_credentials::{Cause, DeviceName, Fingerprint, Millis, TenantName, View};
 use revoq_overload::Share;
-use revoq_proto::cause::CauseCode;
 use revoq_proto::v1;
 use revoq_proto::v1::jwt_login_client::JwtLoginClient;
 use revoq_proto::v1::jwt_login_response::Missing;
@@ -42,7 +41,7 @@ pub(super) type CachedJwt = (Arc<JwtLookupResult>, u64);
 impl JwtLookupResult {
     /// The result for a password that no issuer can have signed.
     pub(crate) fn unrecognized(why: String) -> JwtLookupResult {
-        let why = Explanation::new(CauseCode::InvalidCredential, why);
+        let why = Explanation::new(Cause::InvalidCredential, why);
         JwtLookupResult::Rejected { why, device: None, missing: Missing::Issuer }
     }
 
@@ -135,7 +134,7 @@ fn decode(tenant: &TenantName, found: Found) -> Option<JwtLookupResult> {
     let Some(accepted) = response.accepted else {
         let cause = response.typed_cause?;
         return Some(JwtLookupResult::Rejected {
-            why: Explanation::new(cause, response.refusal),
+            why: Explanation::from_replica(&cause, response.refusal),
             device,
             missing,
         });

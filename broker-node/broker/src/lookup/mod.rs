@@ -192,7 +192,8 @@ impl CredentialLookupClient {
             }
             // This is not cached, because it depends on the intermediates, and on the view during the handshake.
             Err(why) => {
-                let why = Box::new(Explanation::with_text((&why).into(), why.to_string()));
+                let (cause, summary) = why.cause();
+                let why = Box::new(Explanation { cause, summary, text: why.to_string() });
                 return Ok(CertificateLookupResult::Rejected { why, device: None });
             }
         };
@@ -347,7 +348,7 @@ fn decode(
         let device = response.refused_device;
         let device = device.and_then(|of| qualified_device(&of.tenant, &of.name));
         let cause = response.typed_cause?;
-        let why = Box::new(Explanation::with_text(cause, response.refusal));
+        let why = Box::new(Explanation::from_replica(&cause, response.refusal));
         return Some(CertificateLookupResult::Rejected { why, device });
     };
     let denied = |state| {
@@ -464,13 +465,14 @@ mod tests {
         let suspended = decode(ONE, response(v1::State::Suspended));
         assert!(matches!(suspended, Some(CertificateLookupResult::Denied(State::Suspended, Some(_)))));
         assert_eq!(decode(ONE, v1::LookUpResponse::default()), Some(CertificateLookupResult::Unknown));
-        let cause = revoq_proto::cause::Cause::from(&NotTaken::NotRegistered);
+        let (cause, summary) = NotTaken::NotRegistered.cause();
+        let cause = v1::Cause::with_summary(cause, summary);
         let refused = v1::LookUpResponse {
             refusal: "no; because".into(),
             typed_cause: Some(cause.clone()),
             ..Default::default()
         };
-        let why = Box::new(Explanation::with_text(cause, "no; because".into()));
+        let why = Box::new(Explanation::from_replica(&cause, "no; because".into()));
         assert_eq!(decode(ONE, refused), Some(CertificateLookupResult::Rejected { why, device: None }));
         let mut waiting = v1::LookUpResponse { awaits_approval: true, ..response(v1::State::Suspended) };
         assert_eq!(decode(ONE, waiting.clone()), None, "the certificate has no id");

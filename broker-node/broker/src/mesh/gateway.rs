@@ -10,6 +10,7 @@ use arc_swap::ArcSwap;
 use futures_util::{Stream, StreamExt};
 use hyper_util::rt::TokioIo;
 use revoq_credentials::{Fingerprint, NodeId, View};
+use revoq_limits::Backoff;
 use revoq_mqtt::PACKET_SIZE_MAX;
 use revoq_proto::net;
 use revoq_proto::v1::MeshFrame;
@@ -42,8 +43,7 @@ use crate::scheduler::Scheduler;
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long a reachable peer may take for the TLS handshake, and again to open the stream.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(3);
-const BACKOFF_MIN: Duration = Duration::from_millis(50);
-const BACKOFF_MAX: Duration = Duration::from_millis(800);
+const BACKOFF: Backoff = Backoff::new(Duration::from_millis(50), Duration::from_millis(800));
 const OUTAGE_WARNING_DELAY: Duration = Duration::from_secs(1);
 /// The maximum number of concurrent incoming handshakes. Further connections wait in the kernel's backlog.
 const HANDSHAKES_MAX: usize = 64;
@@ -128,12 +128,12 @@ impl MeshGateway {
 impl MeshLinkContext {
     /// Connects to a peer, and keeps reconnecting until it leaves the cluster.
     async fn maintain_link(&self, peer: Arc<MeshPeer>) {
-        let mut backoff = BACKOFF_MIN;
+        let mut backoff = BACKOFF;
         let mut outage = LinkOutage::default();
         while !peer.gone.is_cancelled() {
             let ended = match self.link(&peer).await {
                 Ok((stream, frames)) => {
-                    backoff = BACKOFF_MIN;
+                    backoff.reset();
                     outage.end(&peer);
                     self.serve(&peer, stream, frames).await
                 }
@@ -142,8 +142,7 @@ impl MeshLinkContext {
             if let Err(status) = ended {
                 outage.record_failure(&peer, &status);
             }
-            tokio::time::sleep(backoff.mul_f64(rand::random_range(0.5..1.0))).await;
-            backoff = (backoff * 2).min(BACKOFF_MAX);
+            tokio::time::sleep(backoff.fail(rand::random())).await;
         }
     }
 

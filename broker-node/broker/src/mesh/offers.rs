@@ -91,7 +91,7 @@ impl OutstandingOffers {
         };
         let share = Share::of(&offered.tenant);
         if offered.message.qos() > QoS::AtMostOnce
-            && self.counts.admits(&self.tenancy, OUTSTANDING_MAX, share, 1)
+            && self.counts.admits(&self.tenancy, OUTSTANDING_MAX, &share, 1)
         {
             self.counts.add(share, 1);
             self.last += 1;
@@ -153,7 +153,7 @@ impl OutstandingOffers {
 
     fn remove(&mut self, id: u64) -> Option<OpenOffer> {
         let offer = self.open.remove(&id)?;
-        self.counts.remove(Share::of(&offer.offered.tenant), 1);
+        self.counts.remove(&Share::of(&offer.offered.tenant), 1);
         if let Some(members) = offer.downgraded
             && let Some(ids) = self.downgraded.get_mut(&members)
         {

@@ -202,7 +202,7 @@ impl MeshOutbox {
             return Err(OutboxFull);
         }
         let tenant = share.map(|_| stable_hash(publish.tenant.as_str().as_bytes()));
-        let may_overtake = |share| size <= BATCH_SIZE && self.weights.is_below_average(share);
+        let may_overtake = |share| size <= BATCH_SIZE && self.weights.is_below_average(&share);
         let place =
             tenant.filter(|_| share.is_some_and(may_overtake)).and_then(|tenant| self.early_place(tenant));
         let before = self.bytes;
@@ -255,8 +255,8 @@ impl MeshOutbox {
         let Some(share) = share else { return fits_in(if qos == QoS::AtMostOnce { 2 } else { 1 }) };
         let weight = self.weight(size);
         // At QoS 0, the tenant's messages count twice.
-        let amount = if qos == QoS::AtMostOnce { self.weights.of(share) + 2 * weight } else { weight };
-        fits_in(1) && self.weights.admits(tenancy, *bytes_max, share, amount)
+        let amount = if qos == QoS::AtMostOnce { self.weights.of(&share) + 2 * weight } else { weight };
+        fits_in(1) && self.weights.admits(tenancy, *bytes_max, &share, amount)
     }
 
     /// The room that a message takes. Messages that weigh at most `bytes_max` are also within [`ITEMS_MAX`].
@@ -345,7 +345,7 @@ impl MeshOutbox {
             self.items -= batch.content.items;
             self.bytes -= batch.bytes.len();
             for (share, weight) in batch.content.weights {
-                self.weights.remove(share, weight);
+                self.weights.remove(&share, weight);
             }
             self.sent = self.sent.saturating_sub(1);
         }
@@ -404,7 +404,7 @@ impl MeshOutbox {
 
     /// Whether this tenant's publishers get backpressure. Those of a tenant with a small part of the backlog do not.
     pub(super) fn is_backlogged_by(&self, tenant: &TenantName) -> bool {
-        self.is_backlogged() && !self.weights.is_below_average(Share::of(tenant))
+        self.is_backlogged() && !self.weights.is_below_average(&Share::of(tenant))
     }
 
     /// Returns the number of queued items and their size in bytes.

@@ -18,6 +18,7 @@ use revoq_session::{CloseCause, CloseReason, Delivery, Message, SessionState};
 use crate::access::{AccessControl, ClientRights, RightsUpdate};
 use crate::clock;
 use crate::gate::DisconnectCause;
+use crate::history::Explanation;
 use crate::log_client::{ClaimError, ClaimRequest, LogClient, PendingPublish, StorageResponse};
 use crate::metrics::Metrics;
 use crate::registry::ConnectionEntry;
@@ -137,7 +138,7 @@ impl SessionManager {
         unrouted: Vec<PendingPublish>,
         mut reason: CloseReason,
         cause: &'static str,
-        detail: Option<String>,
+        detail: Option<Explanation>,
     ) -> Option<StorageResponse> {
         let view = self.view.load();
         let principal = entry.principal();
@@ -145,7 +146,7 @@ impl SessionManager {
             subscriptions.renew(&view, &principal, &entry.client_id) == RightsUpdate::TopicsRemapped;
         if let Some(mut claim) = subscriptions.take_claim() {
             claim.reason = Some(cause);
-            claim.detail = detail.map(String::into_boxed_str);
+            claim.detail = detail.map(Box::new);
             let expiry_s = reason.session.as_ref().map_or(0, |state| state.expiry_s());
             let is_disconnect = matches!(reason.cause, CloseCause::Disconnected(_));
             let recorded = is_disconnect.then(|| claim.until_expiry_changed(expiry_s)).flatten();

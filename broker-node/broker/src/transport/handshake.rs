@@ -9,7 +9,6 @@ use std::time::Duration;
 use arc_swap::ArcSwap;
 use revoq_credentials::{UnregisteredCertificate, View};
 use revoq_overload::{Share, Step};
-use revoq_proto::cause::{CauseCode, CauseField};
 use rustls::pki_types::CertificateDer;
 use rustls::{HandshakeKind, ProtocolVersion, ServerConnection};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
@@ -20,8 +19,8 @@ use super::limiter::{canonical, network};
 use super::quic::QuicConnection;
 use super::slots::HandshakeSlot;
 use super::tls::{
-    CertificateIdentity, CertificateRejection, ClientTlsAcceptor, ClientTrustStore, HandshakeFailureCause,
-    TlsSocket, WRITE_BUFFER_MAX,
+    CertificateIdentity, CertificateRejection, ClientTlsAcceptor, ClientTrustStore, FailureKind,
+    HandshakeFailureCause, TlsSocket, WRITE_BUFFER_MAX,
 };
 use super::websocket::{self, WebSocketOptions};
 use super::{
@@ -248,7 +247,7 @@ impl<'a> HandshakeAttempt<'a> {
         if let Err(bottleneck) = turn {
             let name = overload::describe(bottleneck);
             let remedy = "if this lasts, see `revoqctl cluster status`";
-            let cause = HandshakeFailureCause::new(name, remedy).with_code(CauseCode::Overloaded);
+            let cause = HandshakeFailureCause::new(name, remedy).of_kind(FailureKind::Overloaded);
             record_failure(&self.handshake.refusals, self.address, None, cause, None, &"connection closed");
             return Err(HandshakeFailure::Closed);
         }
@@ -393,13 +392,9 @@ pub(super) fn record_failure(
     detail: Option<&str>,
     error: &dyn Display,
 ) {
-    let HandshakeFailureCause { name, remedy, code } = failure;
-    let cause = match code {
-        CauseCode::Denied => code.with(CauseField::Subject, "certificate"),
-        _ => code.with(CauseField::Failure, name),
-    };
+    let HandshakeFailureCause { name, remedy, .. } = failure;
     let now = clock::now();
-    let why = detail.into_iter().fold(Explanation::new(cause, name), Explanation::detailed);
+    let why = detail.into_iter().fold(Explanation::new(failure.cause(), name), Explanation::detailed);
     let (device, certificate) = rejection.map_or_default(|of| (of.device(), of.certificate()));
     let refusal = RefusedClient {
         time: now.millis(),

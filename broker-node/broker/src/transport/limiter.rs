@@ -6,13 +6,12 @@ use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use parking_lot::Mutex;
-use revoq_proto::cause::CauseCode;
-use revoq_session::RateLimiter;
+use revoq_limits::{Rate, RateLimiter};
 
 use super::handshake::record_failure;
 use super::newcomers::{Newcomer, Newcomers};
 use super::slots::HandshakeSlots;
-use super::tls::HandshakeFailureCause;
+use super::tls::{FailureKind, HandshakeFailureCause};
 use crate::cache::SharedCache;
 use crate::clock;
 use crate::config::{Limits, QUIC_WEIGHT};
@@ -179,7 +178,7 @@ impl ConnectionLimiter {
         };
         counter.inc();
         let cause = HandshakeFailureCause::new(name, "raise the limit, or add broker nodes")
-            .with_code(CauseCode::Overloaded);
+            .of_kind(FailureKind::Overloaded);
         record_failure(&self.refusals, peer, None, cause, None, &"connection closed");
     }
 
@@ -187,8 +186,9 @@ impl ConnectionLimiter {
     fn is_within_address_rate(&self, address: SocketAddr) -> bool {
         let Some(rate_max) = self.rate_per_address_max else { return true };
         let now = clock::tick(clock::now());
-        let is_within_address_rate =
-            self.rates.update(network(address.ip()), |rate| rate.try_acquire(now, Some(rate_max)));
+        let is_within_address_rate = self.rates.update(network(address.ip()), |rate| {
+            rate.try_take(now.0, Rate::per_second(rate_max.into()), 1_000)
+        });
         if !is_within_address_rate {
             self.refuse(address, ConnectionLimit::RatePerAddress);
         }
@@ -201,7 +201,9 @@ impl ConnectionLimiter {
     }
 
     fn is_within_node_rate(&self) -> bool {
-        self.rate_max.is_none() || self.rate.lock().try_acquire(clock::tick(clock::now()), self.rate_max)
+        let now = clock::tick(clock::now());
+        self.rate_max
+            .is_none_or(|rate_max| self.rate.lock().try_take(now.0, Rate::per_second(rate_max.into()), 1_000))
     }
 
     /// Returns whether spoofed addresses could use up permits that others need: when many handshakes are in

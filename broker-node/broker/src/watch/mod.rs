@@ -18,8 +18,8 @@ use std::sync::Arc;
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
-use rand::RngExt as _;
 use revoq_credentials::NodeId;
+use revoq_limits::Backoff;
 use revoq_proto::client::ControlChannel;
 use tokio::runtime::{Builder, Handle};
 use tokio::sync::{broadcast, watch};
@@ -38,8 +38,7 @@ use crate::transport::tls::{ClientTrustStore, SessionTicketKeys};
 use notices::NoticeReceiver;
 use stream::{WatchEndReason, WatchState};
 
-const BACKOFF_MIN: Duration = Duration::from_millis(20);
-const BACKOFF_MAX: Duration = Duration::from_secs(1);
+const BACKOFF: Backoff = Backoff::new(Duration::from_millis(20), Duration::from_secs(1));
 /// If no replica has recognized this node for this long, it was removed while partitioned. A node that has
 /// just joined may be known to only some replicas.
 const UNKNOWN_NODE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -146,7 +145,7 @@ impl WatchDriver {
     async fn keep_watching(&self) {
         // The channels' tasks run on this thread too.
         let channel = self.channel.separate();
-        let mut pause = BACKOFF_MIN;
+        let mut backoff = BACKOFF;
         let mut unknown_since = None;
         let mut state = self.receive_notices(&channel);
         loop {
@@ -169,9 +168,9 @@ impl WatchDriver {
                 WatchEndReason::Removed => return self.removed.cancel(),
                 WatchEndReason::Lost { reason, served, is_unknown } => {
                     tracing::warn!(replica = address, %reason, "lost the watch stream to the control plane");
-                    // The leader fences a node that is silent for a lease, which would undo each attempt.
-                    let pause_max = BACKOFF_MAX.min(self.context.access.view.load().settings().lease / 2);
-                    pause = if served { BACKOFF_MIN } else { (pause * 2).min(pause_max) };
+                    if served {
+                        backoff.reset();
+                    }
                     unknown_since = is_unknown.then(|| unknown_since.unwrap_or_else(Instant::now));
                     if unknown_since.is_some_and(|since| since.elapsed() > UNKNOWN_NODE_TIMEOUT)
                         && self.context.access.not_ready_reason().is_some()
@@ -182,11 +181,11 @@ impl WatchDriver {
                 }
             }
             channel.failed(address);
-            // Add jitter, so that the brokers of a failed replica do not all reconnect to the next one at
-            // once.
-            let jitter = rand::rng().random_range(0.5..1.5);
+            // The leader fences a node that is silent for a lease, which would undo each attempt.
+            let pause =
+                backoff.fail(rand::random()).min(self.context.access.view.load().settings().lease / 2);
             tokio::select! {
-                () = tokio::time::sleep(pause.mul_f64(jitter)) => {}
+                () = tokio::time::sleep(pause) => {}
                 () = self.farewell.cancelled() => return,
             }
         }

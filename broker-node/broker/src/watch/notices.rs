@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use parking_lot::Mutex;
+use revoq_limits::Backoff;
 use revoq_proto::client::ControlChannel;
 use revoq_proto::v1;
 use revoq_proto::v1::notices_client::NoticesClient;
@@ -13,9 +14,7 @@ use tokio::sync::watch;
 
 use crate::log_client::LogClient;
 
-/// The delay after a failed request doubles from the minimum to the maximum.
-const RETRY_DELAY_MIN: Duration = Duration::from_millis(100);
-const RETRY_DELAY_MAX: Duration = Duration::from_secs(2);
+const BACKOFF: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(2));
 
 /// Receives the notices of all replicas.
 pub(super) struct NoticeReceiver {
@@ -38,14 +37,14 @@ impl NoticeReceiver {
 
     async fn follow<'a>(&self, address: &'a str, claims: &LeaderClaims<'a>) {
         let mut request = v1::NoticeRequest::default();
-        let mut delay = RETRY_DELAY_MIN;
+        let mut backoff = BACKOFF;
         while let Some(replica) = self.channel.to(address) {
             let notice = NoticesClient::new(replica).next(request).await.map(tonic::Response::into_inner);
             request.messages_term = notice.as_ref().map_or(0, |notice| notice.messages_term);
             self.record_claim(claims, address, request.messages_term);
             match notice {
                 Ok(notice) => {
-                    delay = RETRY_DELAY_MIN;
+                    backoff.reset();
                     self.overdue.send_if_modified(|()| notice.is_overdue);
                 }
                 Err(status) => {
@@ -54,8 +53,7 @@ impl NoticeReceiver {
                         reason = status.message(),
                         "no notices from a replica"
                     );
-                    tokio::time::sleep(delay.mul_f64(rand::random_range(0.5..1.5))).await;
-                    delay = (delay * 2).min(RETRY_DELAY_MAX);
+                    tokio::time::sleep(backoff.fail(rand::random())).await;
                 }
             }
         }

@@ -2,11 +2,13 @@
 
 use std::sync::Arc;
 
+use revoq_limits::{Rate, RateLimiter};
 use revoq_mqtt::{Packet, PacketType};
 
 use super::connected::ConnectedState;
 use super::{ConnectionState, Session, SessionCore};
-use crate::{MonotonicMillis, PublishBudget, PublishTurns, RateLimiter};
+use crate::budget::paused_until;
+use crate::{MonotonicMillis, PublishBudget, PublishTurns};
 
 /// The longest time between two checks of an overdrawn budget, in milliseconds. Each check lets the driver notice
 /// that the client has left.
@@ -114,8 +116,13 @@ impl ConnectedState {
         }
         let throttle = self.throttle.get_or_insert_default();
         throttle.has_turn = false;
-        throttle.own[0].charge(core.now, 1, messages_per_s);
-        throttle.own[1].charge(core.now, bytes as u64, bytes_per_s);
+        for (limiter, (per_s, units)) in
+            throttle.own.iter_mut().zip([(messages_per_s, 1), (bytes_per_s, bytes as u64)])
+        {
+            if let Some(per_s) = per_s {
+                limiter.charge(core.now.0, Rate::per_second(per_s.into()), units);
+            }
+        }
         if let Some(budget) = &throttle.budget {
             budget.charge(core.now, bytes as u64);
         }
@@ -129,6 +136,6 @@ impl ConnectedState {
     pub(super) fn paused_until(&self, now: MonotonicMillis) -> Option<MonotonicMillis> {
         let throttle = self.throttle.as_ref()?;
         let recheck_at = throttle.current_wait(now).map(|wait| wait.recheck_at);
-        throttle.own.iter().filter_map(|rate| rate.paused_until(now)).chain(recheck_at).max()
+        throttle.own.iter().filter_map(|rate| paused_until(*rate, now)).chain(recheck_at).max()
     }
 }

@@ -73,7 +73,7 @@ pub fn read_certificates(
         return from_directory(path, options, findings);
     }
     let content = files::read_large(path, FILE_MIB_MAX)?;
-    if !has_extension(path, &["csv", "tsv"]) && !is_table(&input::loose_text(&content)) {
+    if !has_extension(path, &["csv", "tsv"]) && !input::text(&content).is_ok_and(|text| is_table(&text)) {
         return Ok(parse_certificates(path, &content, options, findings));
     }
     if !options.manifest_signers.is_empty() {
@@ -110,7 +110,9 @@ fn from_directory(
     let mut unrelated = Vec::new();
     for file in files_below(path)? {
         if file.ends_with(INDEX_FILE) {
-            bundle.denials.add_index(&input::loose_text(&files::read_large(&file, FILE_MIB_MAX)?));
+            bundle.denials.add_index(
+                &input::text(&files::read_large(&file, FILE_MIB_MAX)?).map_err(Error::file("read", &file))?,
+            );
         } else if !has_extension(&file, &EXTENSIONS) {
             others.push(Location::of(&file));
         } else if !add_file(&mut bundle, &file, &files::read_large(&file, FILE_MIB_MAX)?, findings) {
@@ -150,8 +152,7 @@ fn files_below(directory: &Path) -> Result<Vec<PathBuf>, Error> {
 /// Returns false for JSON that has nothing to do with certificates.
 fn add_file(bundle: &mut Bundle<'_>, path: &Path, content: &[u8], findings: &mut Findings) -> bool {
     let file = Location::of(path);
-    // No text starts like a long DER sequence.
-    if let [0x30, 0x80..=0x84, ..] = content {
+    if pem::is_der(content) {
         match pem::der_or_pem("DER", pem::CERTIFICATE, content) {
             Ok(_) if has_extension(path, &["crl"]) => bundle.add_crl(file, content, findings),
             Ok(_) => bundle.add_der(file, content.to_vec(), SourceStatus::Accepted, findings),
@@ -159,7 +160,14 @@ fn add_file(bundle: &mut Bundle<'_>, path: &Path, content: &[u8], findings: &mut
         }
         return true;
     }
-    let text = input::loose_text(content);
+    let text = match input::text(content) {
+        Ok(text) => text,
+        // The file may hold a denial, so it cannot be skipped.
+        Err(error) => {
+            findings.reject_status(file, error.to_string());
+            return true;
+        }
+    };
     if json_records::is_json(&text) {
         match json_records::parse(&text) {
             Ok(records) => return add_records(bundle, &file, &records, findings),
@@ -251,7 +259,8 @@ fn from_row(
         _ => input::read(&location.file.with_file_name("").join(certificate.replace('\\', "/")))
             .map_err(|error| format!("`{certificate:.40}` is not PEM, base64 or a readable file: {error}"))?,
     };
-    if source_status::denying_line(&input::loose_text(&content)).is_some() && status == SourceStatus::Accepted
+    if files::denying_line(&content).map_err(|error| error.to_string())?.is_some()
+        && status == SourceStatus::Accepted
     {
         return Err(
             "the certificate's file marks it as denied: give its status in a `status` column".to_owned()

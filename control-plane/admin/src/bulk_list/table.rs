@@ -157,8 +157,7 @@ impl<const N: usize> Table<N> {
 
     /// Returns `None` for an empty row and for the header, which concatenated files repeat.
     fn row(&self, location: &Location, row: &str) -> Result<Option<Row<N>>, &'static str> {
-        let fields =
-            self.dialect.quotable_fields(row.trim_start_matches('\u{feff}').trim_end_matches(' '))?;
+        let fields = self.dialect.quotable_fields(row.trim_end_matches(' '))?;
         let cells: Vec<_> = fields.iter().map(|field| cell(field)).collect();
         if cells == self.titles || cells.iter().all(|cell| cell.is_empty()) {
             return Ok(None);
@@ -190,8 +189,7 @@ fn is_comment(line: &str) -> bool {
 
 /// Removes padding, and the formula `="0123"` with which exports mark a number as text.
 fn cell(field: &str) -> &str {
-    let field =
-        field.trim_matches(|c: char| c.is_whitespace() || matches!(c, '\u{feff}' | '\u{200b}' | '\u{200e}'));
+    let field = field.trim_matches(|c: char| c.is_whitespace() || matches!(c, '\u{200b}' | '\u{200e}'));
     field.strip_prefix("=\"").and_then(|text| text.strip_suffix('"')).unwrap_or(field)
 }
 

@@ -5,7 +5,6 @@ use clap::{Args, Subcommand};
 use revoq_credentials::pem;
 use revoq_credentials::x509;
 use revoq_proto::context::Bundle;
-use revoq_proto::input;
 use serde::Serialize;
 
 use crate::app::CommandContext;
@@ -202,7 +201,7 @@ fn add(
 /// Reads the certificates of a PEM file, without any surrounding text.
 fn certificates(path: &Path) -> Result<String, Error> {
     let path = &files::chain_path(path)?;
-    let text = input::loose_text(&files::read(path)?);
+    let text = files::read_text(path)?;
     let chain = pem::decode_all(&path.display().to_string(), pem::CERTIFICATE, &text)?;
     Ok(pem::encode_certificates(&chain))
 }

@@ -7,7 +7,6 @@ pub mod bridges;
 pub mod certificates;
 mod changed;
 pub mod cluster;
-mod compat;
 pub mod completion;
 pub mod configuration;
 pub mod context;

@@ -251,7 +251,7 @@ fn jwt_issuer(table: &mut Table<'_>) -> Object {
 fn jwt_key(value: Value<'_>) -> Option<Vec<u8>> {
     let content = value.content()?;
     // A symmetric JWK is a secret.
-    if input::loose_text(&content).contains("\"oct\"") {
+    if input::text(&content).is_ok_and(|text| text.contains("\"oct\"")) {
         value.reference()?;
     }
     Some(content)
@@ -285,8 +285,10 @@ fn bridge(table: &mut Table<'_>) -> Object {
         password: table.read("password", Value::secret),
         certificate: table.read("certificate", Value::pem),
         key: table.read("key", |value| {
-            let key = value
-                .check(pem::private_key("the value", &input::loose_text(&value.reference()?.content()?)))?;
+            let key = value.check(pem::private_key(
+                "the value",
+                &value.check(input::text(&value.reference()?.content()?))?,
+            ))?;
             Some(pem::encode(&key.label, &key.der))
         }),
         ca: table.read("ca", Value::pem),

@@ -226,7 +226,7 @@ impl<'a> Value<'a> {
             DeValue::Table(_) => self.dereference()?,
             other => self.expect(other.as_str(), &format!("text in quotes, {REFERENCE}"))?.into(),
         };
-        let is_blank = input::loose_text(&content).trim().is_empty();
+        let is_blank = input::text(&content).is_ok_and(|text| text.trim().is_empty());
         self.check(if is_blank {
             Err("the value is empty; give one, or remove the line")
         } else {

@@ -174,10 +174,8 @@ impl PasswordList {
 /// Removes the header, the rows above it, and its repetitions in concatenated files. Returns the numbers
 /// of the removed lines, except the header's.
 fn remove_header(rows: &mut Vec<NumberedLine<'_>>, header: NumberedLine<'_>) -> Vec<usize> {
-    let is_removed = |row: &mut NumberedLine<'_>| {
-        row.number < header.number
-            || row.text.trim_start_matches('\u{feff}').eq_ignore_ascii_case(header.text)
-    };
+    let is_removed =
+        |row: &mut NumberedLine<'_>| row.number < header.number || row.text.eq_ignore_ascii_case(header.text);
     rows.extract_if(.., is_removed).map(|row| row.number).filter(|number| *number != header.number).collect()
 }
 

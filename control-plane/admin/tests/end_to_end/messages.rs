@@ -167,6 +167,7 @@ impl MessageLogCluster {
             will_check: None,
             reason: None,
             detail: None,
+            cause: None,
         })])
         .await;
     }

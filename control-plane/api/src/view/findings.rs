@@ -1,8 +1,8 @@
 //! Filters and groups a list of findings, in the same way for every interface.
 
-use std::collections::HashMap;
+use std::collections::BTreeMap;
 
-use revoq_proto::cause::{Cause, CauseField};
+use revoq_credentials::Cause;
 use revoq_proto::v1;
 
 /// The most findings that one request returns.
@@ -24,10 +24,10 @@ pub fn select_findings(
 /// cause.
 pub fn findings_by_cause(findings: &[v1::Finding]) -> Vec<(&v1::Finding, Vec<&v1::ClientName>)> {
     let mut causes: Vec<(&v1::Finding, Vec<&v1::ClientName>)> = Vec::new();
-    let mut positions = HashMap::new();
+    let mut positions = BTreeMap::new();
     for finding in findings {
-        let key = denial_cause(finding)
-            .map(|cause| (finding.client.as_ref().map(|name| &name.tenant), cause.code, cause.fields));
+        let tenant = finding.client.as_ref().map(|name| &name.tenant);
+        let key = finding.typed_cause.as_ref().map(|cause| (tenant, Cause::from(cause)));
         let position = key.map_or(causes.len(), |key| *positions.entry(key).or_insert(causes.len()));
         match causes.get_mut(position) {
             Some((_, others)) => others.extend(finding.client.as_ref()),
@@ -37,33 +37,31 @@ pub fn findings_by_cause(findings: &[v1::Finding]) -> Vec<(&v1::Finding, Vec<&v1
     causes
 }
 
-/// Returns the cause of a denial, without the request.
-fn denial_cause(finding: &v1::Finding) -> Option<Cause> {
-    let mut cause = finding.typed_cause.clone()?;
-    cause.take(CauseField::Action);
-    cause.take(CauseField::Topic);
-    Some(cause)
-}
-
 #[cfg(test)]
 mod tests {
+    use revoq_credentials::cause::DeniedRequest;
+
     use super::*;
 
     #[test]
     fn one_policy_mistake_is_one_entry_and_hides_no_clone() {
-        let finding = |kind: &str, typed_cause: Option<Cause>, last_ms| v1::Finding {
+        let finding = |kind: &str, typed_cause: Option<v1::Cause>, last_ms| v1::Finding {
             client: Some(v1::ClientName::default()),
             kind: kind.to_owned(),
             typed_cause,
             last_ms,
             ..Default::default()
         };
-        let mut findings =
-            Vec::from_iter((0..105).map(|n| {
-                finding("policy_denials", Some(Cause::named("mistake").with(CauseField::Topic, n)), 3)
-            }));
+        let mut findings = Vec::from_iter((0..105).map(|n| {
+            let denied = DeniedRequest {
+                cause: Cause::NoStatement,
+                action: "publish".to_owned(),
+                topic: format!("{n}"),
+            };
+            finding("policy_denials", Some(denied.into()), 3)
+        }));
         findings.extend([
-            finding("policy_denials", Some(Cause::named("other")), 2),
+            finding("policy_denials", Some(Cause::ReservedTopic.into()), 2),
             finding("cloned_credential", None, 1),
         ]);
         findings.sort_by_key(v1::Finding::rank);

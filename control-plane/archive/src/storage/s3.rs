@@ -173,13 +173,13 @@ fn configure(variables: Vec<(String, String)>) -> Result<AmazonS3Builder, String
         return Ok(builder);
     };
     let allows_http = value(&Key::Client(ClientConfigKey::AllowHttp)).is_some_and(|value| value != "false");
-    match endpoint.to_ascii_lowercase().split_once("://") {
-        Some(("https", _)) => Ok(builder),
+    match url::Url::parse(&endpoint).as_ref().map(url::Url::scheme) {
+        Ok("https") => Ok(builder),
         // Plain HTTP must also work on a system without CA certificates.
-        Some(("http", _)) if allows_http && value(&Key::AccessKeyId).is_some() => {
+        Ok("http") if allows_http && value(&Key::AccessKeyId).is_some() => {
             Ok(builder.with_config(Key::Client(ClientConfigKey::NoSystemCertificates), "true"))
         }
-        Some(("http", _)) if allows_http => Ok(builder),
+        Ok("http") if allows_http => Ok(builder),
         _ => {
             Err("AWS_ENDPOINT_URL must start with https://, or with http:// if AWS_ALLOW_HTTP is true"
                 .to_owned())

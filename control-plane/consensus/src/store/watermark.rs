@@ -6,8 +6,8 @@
 //! process leaves the watermark intact, and a power loss can only revert it to an older value. The watermark
 //! also records the manifest, which lists all other files, so that a truncated manifest is detected too. It
 //! is likewise recorded only after an fdatasync.
-use std::fs::{File, OpenOptions};
-use std::io::{self, ErrorKind, Write as _};
+use std::fs::File;
+use std::io::{self, ErrorKind};
 use std::os::unix::fs::FileExt as _;
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -95,14 +95,9 @@ impl DurabilityWatermark {
 
     /// Atomically and durably replaces the file with one that holds `point`.
     pub(super) fn create(path: &Path, point: DurablePoint) -> io::Result<Self> {
-        let temporary = path.with_extension("new");
-        let mut file = OpenOptions::new().write(true).create(true).truncate(true).open(&temporary)?;
         let mut content = vec![0; usize::try_from(SLOTS * SLOT_BYTES).map_err(io::Error::other)?];
         content[..RECORD_BYTES].copy_from_slice(&record(point));
-        file.write_all(&content)?;
-        file.sync_all()?;
-        std::fs::rename(&temporary, path)?;
-        File::open(path.parent().unwrap_or(Path::new(".")))?.sync_all()?;
+        let file = revoq_proto::durable::replace(path, &content, 0o666)?;
         Ok(Self { file, state: Mutex::new((point, 1)), unsynced: AtomicBool::new(false) })
     }
 

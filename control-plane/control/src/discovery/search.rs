@@ -4,8 +4,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use revoq_credentials::Cause;
 use revoq_pki::AcceptedSecrets;
-use revoq_proto::cause::{self, CauseCode};
+use revoq_proto::cause;
 use revoq_proto::secret::Sharers;
 use revoq_proto::v1;
 use revoq_proto::v1::founding_server::FoundingServer;
@@ -140,7 +141,7 @@ impl DiscoveryClient<'_> {
     fn awaits_rollout(&self, answers: &[(&str, &str, Result<v1::MeetResponse, Status>)]) -> bool {
         let may_have_cluster = answers.iter().any(|(.., answer)| match answer {
             Ok(answer) => !answer.cluster.is_empty(),
-            Err(status) => CauseCode::of(cause::of_status(status).as_ref()) == CauseCode::OtherSecret,
+            Err(status) => cause::of_status(status) == Some(Cause::OtherSecret),
         });
         !may_have_cluster && answers.iter().any(|(name, _, answer)| *name < self.name && answer.is_err())
     }

@@ -4,9 +4,10 @@ use std::error::Error as _;
 use std::time::Duration;
 
 use revoq_api::{Api, AuthenticatedCaller};
+use revoq_credentials::Cause;
 use revoq_operations::{NodeOperations, check_proof};
 use revoq_pki::AcceptedSecrets;
-use revoq_proto::cause::{Cause, CauseCode};
+use revoq_proto::cause;
 use revoq_proto::client::{Options, ReplicaDialer};
 use revoq_proto::secret::{Secret, Sharers};
 use revoq_proto::v1;
@@ -74,7 +75,7 @@ pub(super) async fn call<T, F: Future<Output = Result<Response<T>, Status>>>(
             response => return response.map(Response::into_inner),
         }
     }
-    Err(Cause::from(CauseCode::OtherSecret).attach(Status::unavailable(OTHER_SECRET)))
+    Err(cause::attach(&Cause::OtherSecret, Status::unavailable(OTHER_SECRET)))
 }
 
 /// The server's key is derived from its secret, so a different secret fails the handshake.

@@ -278,7 +278,7 @@ pub(crate) struct AccessLayer {
 
 impl AccessLayer {
     pub(crate) fn new(access: Arc<GrpcAccess>) -> AccessLayer {
-        AccessLayer { access, calls: SharedSlots::new(TENANT_CALLS_MAX) }
+        AccessLayer { access, calls: SharedSlots::beside_cluster(TENANT_CALLS_MAX) }
     }
 }
 
@@ -305,7 +305,7 @@ impl<S> AccessControlledService<S> {
             info.connection.admit_or_abort(caller)?;
         }
         let Some(tenant) = caller.bound_to() else { return Ok(None) };
-        self.calls.try_take(Some(tenant), 1).map(Some).ok_or_else(|| {
+        self.calls.try_acquire(Some(tenant.clone()), 1).map(Some).ok_or_else(|| {
             self.access.state.counts.limit(LimitKind::Calls, 1);
             Status::resource_exhausted(
                 "the tenant has used its share of this replica's concurrent calls; end some streams, or use another replica",

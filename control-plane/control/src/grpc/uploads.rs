@@ -22,7 +22,7 @@ pub(super) struct UploadService<S> {
 
 impl<S> UploadService<S> {
     pub(super) fn new(inner: S) -> UploadService<S> {
-        UploadService { inner, slots: SharedSlots::new(UPLOADS_MAX) }
+        UploadService { inner, slots: SharedSlots::beside_cluster(UPLOADS_MAX) }
     }
 }
 
@@ -46,7 +46,7 @@ where
     fn call(&mut self, request: Request<Body>) -> Self::Future {
         let holder =
             request.extensions().get::<AuthenticatedCaller>().and_then(AuthenticatedCaller::bound_to);
-        let slot = self.slots.try_take(holder, 1);
+        let slot = self.slots.try_acquire(holder.cloned(), 1);
         let response = self.inner.call(request);
         Box::pin(async move {
             let Some(_slot) = slot else {

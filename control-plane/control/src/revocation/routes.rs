@@ -1,7 +1,7 @@
 //! CRLs (RFC 2585) and OCSP (RFC 6960 appendix A) over HTTP.
 
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use axum::Router;
 use axum::body::{Body, Bytes, to_bytes};
@@ -12,6 +12,7 @@ use axum::routing::{get, post};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD_NO_PAD;
 use parking_lot::Mutex;
+use revoq_limits::{Rate, RateLimiter};
 use revoq_operations::{AuthorityId, StatusPublisher};
 use revoq_pki::signer::ocsp::OcspFailure;
 use revoq_replica::Error;
@@ -24,14 +25,16 @@ use crate::metrics::Metrics;
 
 struct Responder {
     publisher: Arc<StatusPublisher>,
-    rate: Mutex<RateLimit>,
+    rate: Rate,
+    limiter: Mutex<RateLimiter>,
+    started: Instant,
     metrics: Arc<Metrics>,
 }
 
 type Shared = State<Arc<Responder>>;
 
 pub(super) fn router(publisher: Arc<StatusPublisher>, per_second: usize, metrics: Arc<Metrics>) -> Router {
-    let rate = Mutex::new(RateLimit { per_second, since: Instant::now(), used: 0 });
+    let rate = Rate::per_second(per_second as u64);
     Router::new()
         .route("/crl/{tenant}/{file}", get(crl))
         .route("/ocsp/{tenant}/{name}", post(ocsp_post))
@@ -40,7 +43,13 @@ pub(super) fn router(publisher: Arc<StatusPublisher>, per_second: usize, metrics
         .fallback(async || {
             (StatusCode::NOT_FOUND, "use /crl/TENANT/AUTHORITY.crl or /ocsp/TENANT/AUTHORITY\n")
         })
-        .with_state(Arc::new(Responder { publisher, rate, metrics }))
+        .with_state(Arc::new(Responder {
+            publisher,
+            rate,
+            limiter: Mutex::default(),
+            started: Instant::now(),
+            metrics,
+        }))
 }
 
 async fn crl(State(responder): Shared, Path((tenant, file)): Path<(String, String)>) -> Response {
@@ -91,7 +100,8 @@ impl Responder {
 
     /// Applies the rate limit, and parses the authority in a path.
     fn admit(&self, tenant: &str, name: &str) -> Result<AuthorityId, OcspFailure> {
-        if !self.rate.lock().admits(Instant::now()) {
+        let now = u64::try_from(self.started.elapsed().as_millis()).unwrap_or(u64::MAX);
+        if !self.limiter.lock().try_take(now, self.rate, 1_000) {
             self.metrics.counts.limit(LimitKind::RevocationRequests, 1);
             return Err(OcspFailure::TryLater);
         }
@@ -127,36 +137,4 @@ fn failure(error: Error) -> OcspFailure {
 /// A proxy must not answer from its cache, because that could hide a revocation.
 fn content(media_type: &'static str, der: Bytes) -> Response {
     ([(header::CONTENT_TYPE, media_type), (header::CACHE_CONTROL, "no-cache")], der).into_response()
-}
-
-/// Counts requests in windows of one second.
-struct RateLimit {
-    per_second: usize,
-    since: Instant,
-    used: usize,
-}
-
-impl RateLimit {
-    fn admits(&mut self, now: Instant) -> bool {
-        if now.duration_since(self.since) >= Duration::from_secs(1) {
-            self.since = now;
-            self.used = 0;
-        }
-        self.used += 1;
-        self.used <= self.per_second
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn published_status_requests_are_limited_per_second() {
-        let start = Instant::now();
-        let mut limit = RateLimit { per_second: 2, since: start, used: 0 };
-        let admitted =
-            [0, 1, 999, 1_000, 1_001, 1_002].map(|ms| limit.admits(start + Duration::from_millis(ms)));
-        assert_eq!(admitted, [true, true, false, true, true, false]);
-    }
 }

@@ -1,5 +1,4 @@
-//! Finds PEM blocks in text, even if email, a word processor or source code has altered the dashes and line
-//! endings.
+//! Finds PEM blocks in text, even if it is indented, quoted or on a single line.
 
 /// The maximum length of a label in characters.
 const LABEL_MAX: usize = 64;
@@ -12,7 +11,7 @@ pub(super) struct RawPemBlock<'a> {
     pub(super) label: String,
     /// The byte offset of the block in the text.
     pub(super) start: usize,
-    /// The text between the boundaries, or `None` if one of them is missing.
+    /// The text between the boundaries, or `None` if one of them is missing or lacks its five dashes.
     pub(super) body: Option<&'a str>,
 }
 
@@ -24,6 +23,7 @@ struct PemBoundary {
     end: usize,
     /// Whether the boundary conforms to RFC 7468 section 2, ignoring surrounding whitespace.
     exact: bool,
+    has_dashes: bool,
 }
 
 /// Returns all blocks in order. An inexact boundary may be part of a comment, so it starts a block only if
@@ -43,7 +43,8 @@ pub(super) fn blocks(text: &str) -> Vec<RawPemBlock<'_>> {
         if first.begins && (first.exact || is_content(&text[first.end..])) {
             let end = boundaries.next_if(|end| !end.begins && end.label == first.label);
             last = end.as_ref().map_or(first.end, |end| end.end);
-            let body = end.map(|end| between(first.end, end.start));
+            let body =
+                end.filter(|end| first.has_dashes && end.has_dashes).map(|end| between(first.end, end.start));
             blocks.push(RawPemBlock { label: first.label, start: first.start, body });
         } else {
             // Report a block that lost its BEGIN line. If it were skipped, the caller would use the next
@@ -73,17 +74,14 @@ pub(super) fn base64(body: &str) -> String {
 }
 
 impl PemBoundary {
-    /// Parses the boundary around `word` at offset `at`. Dashes may be altered or missing, but at least one
-    /// must remain.
+    /// Parses the boundary around `word` at offset `at`. One without its dashes is kept, so that its block is reported and
+    /// not skipped.
     fn read(text: &str, at: usize, word: &str) -> Option<PemBoundary> {
         let after = &text[at + word.len()..];
         let (label, after) = split_label(after)?;
         let before = text[..at].trim_end_matches(is_blank);
-        let lead = before.trim_end_matches(is_dash);
-        let rest = after.trim_start_matches(is_dash);
-        if lead.len() == before.len() && rest.len() == after.len() {
-            return None;
-        }
+        let lead = before.trim_end_matches(is_decoration);
+        let rest = after.trim_start_matches(is_decoration);
         let line = lead.trim_end_matches(is_blank);
         let stands_alone = (line.is_empty() || line.ends_with(is_line_end))
             && rest.trim_start_matches(is_blank).chars().next().is_none_or(is_line_end);
@@ -94,6 +92,7 @@ impl PemBoundary {
             start: lead.len(),
             end: text.len() - rest.len(),
             exact: stands_alone && has_five,
+            has_dashes: text[..at].ends_with("-----") && after.starts_with("-----"),
         })
     }
 }
@@ -111,8 +110,7 @@ fn split_label(text: &str) -> Option<(&str, &str)> {
     };
     let length = text.chars().take(LABEL_MAX).take_while(of_label).map(char::len_utf8).sum();
     let (label, rest) = text.split_at(length);
-    let ends = |next: char| is_dash(next) || is_line_end(next) || matches!(next, '\\' | '"');
-    let is_label = !label.trim_matches(is_blank).is_empty() && rest.chars().next().is_none_or(ends);
+    let is_label = !label.trim_matches(is_blank).is_empty() && !rest.starts_with(char::is_alphanumeric);
     is_label.then_some((label, rest))
 }
 
@@ -150,11 +148,10 @@ fn is_line_end(character: char) -> bool {
 /// Matches whitespace other than line breaks, and zero-width characters.
 fn is_blank(character: char) -> bool {
     !is_line_end(character) && character.is_whitespace()
-        || matches!(character, '\u{ad}' | '\u{200b}' | '\u{2060}' | '\u{feff}')
+        || matches!(character, '\u{ad}' | '\u{200b}' | '\u{2060}')
 }
 
-/// Matches a hyphen, or a dash that word processors substitute for hyphens. U+FFFD stands for a dash in an
-/// unknown encoding.
-fn is_dash(character: char) -> bool {
-    matches!(character, '-' | '\u{2010}'..='\u{2015}' | '\u{2212}' | '\u{fffd}')
+/// Matches a hyphen, and whatever a word processor may have made of it.
+fn is_decoration(character: char) -> bool {
+    character == '-' || !(character.is_ascii() || character.is_alphanumeric() || character.is_whitespace())
 }

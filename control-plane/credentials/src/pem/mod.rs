@@ -112,7 +112,9 @@ pub fn decode_each(text: &str) -> Vec<(usize, Result<Block, String>)> {
         let block = match body.map(|body| BASE64.decode(armor::base64(body))) {
             Some(Ok(der)) => Ok(Block { label, der }),
             Some(Err(error)) => Err(format!("the PEM block {label} is not base64: {error}")),
-            None => Err(format!("the PEM block {label} is truncated: it needs a BEGIN and an END line")),
+            None => Err(format!(
+                "the PEM block {label} is truncated: it needs a BEGIN and an END line, with five hyphens on each side"
+            )),
         };
         (line, block)
     };
@@ -131,7 +133,13 @@ pub fn decode_all(what: &str, label: &str, text: &str) -> Result<Vec<Vec<u8>>, P
     if found.is_empty() { Err(missing(what, label, &blocks)) } else { Ok(found) }
 }
 
-/// Returns DER input unchanged, or decodes the first block with this label from PEM text in any encoding.
+/// Whether input starts like a SEQUENCE of 128 bytes or more (X.690 section 8.1.3.5), as certificates do and no text does.
+#[must_use]
+pub fn is_der(bytes: &[u8]) -> bool {
+    matches!(bytes, [0x30, 0x80..=0x84, ..])
+}
+
+/// Returns DER input unchanged, or decodes the first block with this label from PEM [text](text_encoding::text).
 ///
 /// # Errors
 /// See [`decode_all`].
@@ -154,17 +162,22 @@ pub fn der_or_all_pem(what: &str, label: &str, bytes: &[u8]) -> Result<Vec<Vec<u
         true => Err(error(&format!("expected {label}, found a PKCS#7 bundle"))),
         false => Ok(vec![der]),
     };
-    // Check for DER first, because it may contain PEM text. No text starts like a SEQUENCE of 128 bytes or
-    // more (X.690 section 8.1.3.5).
-    if let [0x30, length @ 0x80..=0x84, rest @ ..] = bytes {
-        let inside = rest.get(usize::from(length - 0x80)..).unwrap_or_default();
+    // Check for DER first, because it may contain PEM text.
+    if is_der(bytes) {
+        let inside = bytes.get(2 + usize::from(bytes[1] - 0x80)..).unwrap_or_default();
         return if inside.starts_with(&PKCS12_VERSION) {
             Err(error(REMEDY_PKCS12))
         } else {
             unbundle(bytes.to_vec())
         };
     }
-    let text = text_encoding::loose_text(bytes);
+    let text = match text_encoding::text(bytes) {
+        // A short SEQUENCE starts with the digit 0 and its exact length.
+        Err(_) if matches!(bytes, [0x30, length, rest @ ..] if rest.len() == usize::from(*length)) => {
+            return Ok(vec![bytes.to_vec()]);
+        }
+        text => text.map_err(|problem| error(&format!("it is neither DER nor PEM: {problem}")))?,
+    };
     let blocks = armor::blocks(&text);
     if blocks.is_empty() {
         let request = (label == CERTIFICATE_REQUEST).then(|| keygen::signing_request(&text)).flatten();

@@ -34,8 +34,6 @@ fn the_leaf_comes_first_in_every_supported_text_format() {
         ("byte-order marks between blocks", plain.replace("-----BEGIN", "\u{feff}-----BEGIN").into_bytes()),
         ("UTF-16", utf16(&plain, &[0xff, 0xfe], u16::to_le_bytes)),
         ("UTF-16, big-endian", utf16(&plain, &[0xfe, 0xff], u16::to_be_bytes)),
-        ("UTF-16 without a BOM", utf16(&plain, &[], u16::to_le_bytes)),
-        ("a comment in Latin-1", [b"# Ger\xe4t\n", plain.as_bytes()].concat()),
         ("Windows line endings", plain.replace('\n', "\r\n").into_bytes()),
         ("old Mac line endings", plain.replace('\n', "\r").into_bytes()),
         ("trailing spaces", plain.replace('\n', " \t\n").into_bytes()),
@@ -51,19 +49,29 @@ fn the_leaf_comes_first_in_every_supported_text_format() {
         ("one line", plain.replace('\n', " ").into_bytes()),
         ("no line breaks", plain.replace('\n', "").into_bytes()),
         ("no-break spaces", plain.replace(' ', "\u{a0}").into_bytes()),
-        ("joined dashes", plain.replace("-----", "\u{2014}\u{2014}-").into_bytes()),
-        (
-            "Windows-1252 dashes",
-            plain.replace("-----", "---").bytes().map(|b| if b == b'-' { 0x97 } else { b }).collect(),
-        ),
-        ("lost dashes", plain.trim_matches(['-', '\n']).as_bytes().to_vec()),
         ("lost padding", plain.replace('=', "").into_bytes()),
     ] {
         let first =
             der_or_pem("chain.pem", CERTIFICATE, &saved).unwrap_or_else(|error| panic!("{form}: {error}"));
         assert_eq!(first, der(1), "{form}");
-        let all = decode_all("chain.pem", CERTIFICATE, &text_encoding::loose_text(&saved)).expect(form);
+        let all =
+            decode_all("chain.pem", CERTIFICATE, &text_encoding::text(&saved).expect(form)).expect(form);
         assert_eq!(all, [der(1), der(2)], "{form}");
+    }
+}
+
+#[test]
+fn a_damaged_leaf_is_refused_and_not_replaced_by_its_issuer() {
+    let plain = chain();
+    for (saved, cause) in [
+        (plain.encode_utf16().flat_map(u16::to_le_bytes).collect(), "UTF-16 without a byte-order mark"),
+        ([b"# Ger\xe4t\n", plain.as_bytes()].concat(), "line 1 is neither UTF-8"),
+        (plain.replacen("-----", "\u{2014}\u{2014}-", 4).into_bytes(), "line 1: the PEM block CERTIFICATE"),
+        (plain.replacen("-----", "\u{2014}", 4).into_bytes(), "line 1: the PEM block CERTIFICATE"),
+        (plain.replacen("-----", "", 4).into_bytes(), "line 1: the PEM block CERTIFICATE"),
+    ] {
+        let error = der_or_pem("chain.pem", CERTIFICATE, &saved).expect_err(cause).to_string();
+        assert!(error.contains(cause), "{error}");
     }
 }
 

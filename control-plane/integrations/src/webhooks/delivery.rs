@@ -1,13 +1,15 @@
 //! Decides what a webhook sends next, and when. Sans-IO: times are Unix milliseconds.
 
+use std::time::Duration;
+
+use revoq_limits::Backoff;
 use revoq_message_log::Position;
 use revoq_message_log::set_aside::{Refusal, RefusalSource};
 use revoq_message_log::webhook::WebhookProgress;
 
 use crate::outbound::{PostFailure, PostFailureKind, PostResponse};
 
-const BACKOFF_FIRST_MS: u64 = 500;
-const BACKOFF_MAX_MS: u64 = 60_000;
+const BACKOFF: Backoff = Backoff::new(Duration::from_millis(500), Duration::from_secs(60));
 const RETRY_AFTER_MAX_MS: u64 = 3_600_000;
 /// The maximum length of a stored error, which may quote the receiver's certificate.
 const ERROR_CHARACTERS_MAX: usize = 256;
@@ -278,9 +280,9 @@ impl Delivery {
 
     fn fail(&mut self, now: u64, jitter: u64, error: &str, retry_after_ms: u64) -> RequestOutcome {
         self.set_error(now, error);
-        let backoff = BACKOFF_MAX_MS.min(BACKOFF_FIRST_MS << self.failures.min(16));
+        let backoff = u64::try_from(BACKOFF.after(self.failures, jitter).as_millis()).unwrap_or(u64::MAX);
         let requested = retry_after_ms.min(RETRY_AFTER_MAX_MS);
-        self.progress.retry_at = Some(now + requested.max(backoff - jitter % (backoff / 2)));
+        self.progress.retry_at = Some(now + requested.max(backoff));
         self.progress.failing_since.get_or_insert(now);
         self.failures = self.failures.saturating_add(1);
         RequestOutcome::Failed

@@ -216,14 +216,14 @@ fn a_failed_batch_is_repeated_unchanged_after_the_backoff_or_retry_after() {
     let mut delivery = new();
     for (queued, delay) in (3..).zip([500, 1000, 2000, 4000, 8000, 16_000, 32_000, 60_000, 60_000]) {
         assert_eq!(send(&mut delivery, queued, |_| response(503)), (1..4, RequestOutcome::Failed));
-        assert_eq!(delivery.progress().retry_at, Some(delay));
+        assert!(delivery.progress().retry_at.is_some_and(|at| (delay / 2..=delay).contains(&at)));
     }
-    for (seconds, delay) in [(0, 500), (120, 120_000), (u64::MAX, 3_600_000)] {
+    for (seconds, delay) in [(0, 250..=500), (120, 120_000..=120_000), (u64::MAX, 3_600_000..=3_600_000)] {
         delivery.handle_change();
         assert_eq!(delivery.progress().retry_at, None);
         let retry_after = Some(Duration::from_secs(seconds));
         send(&mut delivery, 9, |_| PostResponse { retry_after, ..response(429) });
-        assert_eq!(delivery.progress().retry_at, Some(delay));
+        assert!(delivery.progress().retry_at.is_some_and(|at| delay.contains(&at)));
     }
     assert_eq!(send(&mut delivery, 99, |_| response(200)).0, 1..4);
     assert_eq!(send(&mut delivery, 99, |_| response(200)).0, 4..100);

@@ -3,7 +3,7 @@
 use revoq_rows::{ReadError, Reader as _, decode_row};
 
 use super::{
-    CommandOrigin, compat, disconnects, events, groups, handovers, progress, session_space, sessions, wills,
+    CommandOrigin, disconnects, events, formats, groups, handovers, progress, session_space, sessions, wills,
 };
 use crate::command::{
     ClaimCommand, Client, DetachCommand, Fingerprint, ReplaceCredentialsCommand, Session, WillAuthorization,
@@ -40,7 +40,7 @@ pub(super) fn claim(
     let stored = transaction.row::<SessionRow>(&key)?;
     let connected = stored.as_ref().filter(|stored| stored.holder.is_some()).map(|stored| stored.claim);
     if claim.yields_after.is_some_and(|known| connected > Some(known))
-        && !compat::lacks_handovers(transaction)?
+        && !formats::lacks_handovers(transaction)?
     {
         return Ok(Outcome::Contested);
     }
@@ -106,7 +106,7 @@ fn defer(
     tenant: &str,
     session: &SessionRow,
 ) -> Result<Option<Outcome>, ReadError> {
-    if compat::has_unbounded_steps(transaction)? {
+    if formats::has_unbounded_steps(transaction)? {
         return Ok(None);
     }
     let progress = transaction.row::<DeliveryProgressRow>(&keys::progress(tenant, session.number))?;
@@ -137,7 +137,7 @@ fn is_device_at_limit(
 ) -> Result<bool, ReadError> {
     let Some(limit) = claim.connections_max else { return Ok(false) };
     let is_countable = !claim.client.device.is_empty() && limit as usize <= COUNTED_SESSIONS_MAX;
-    if !is_countable || compat::ignores_connection_limits(transaction)? {
+    if !is_countable || formats::ignores_connection_limits(transaction)? {
         return Ok(false);
     }
     let of_device = keys::session(&Client { id: "", ..claim.client });
@@ -155,7 +155,7 @@ fn stored_will(
     claim: &ClaimCommand<'_>,
 ) -> Result<Option<WillRow>, ReadError> {
     let will = match claim.denied_will {
-        Some(will) if !compat::skips_will_authorization(transaction)? => Some(will),
+        Some(will) if !formats::skips_will_authorization(transaction)? => Some(will),
         _ => claim.will,
     };
     Ok(will.map(|will| WillRow {
@@ -240,7 +240,7 @@ fn begin_takeover(
     let received = || query::in_flight(transaction, tenant, session.number).map(|state| state.received);
     let received = has_ended.then(received).transpose()?;
     let row = WillRow { message, delay_s, due: Some(due), author, received };
-    let Some(row) = compat::wills::takeover_row(transaction, row, has_will)? else { return Ok(()) };
+    let Some(row) = formats::wills::takeover_row(transaction, row, has_will)? else { return Ok(()) };
     let key = keys::takeover_will(tenant, session.claim);
     transaction.mark(keys::timer(due, &key));
     transaction.put(key, &row);
@@ -279,7 +279,7 @@ pub(super) fn end_takeovers(
     if takeovers.len() > TAKEOVERS_MAX {
         return Ok(Outcome::Unknown);
     }
-    let is_ordered = !compat::lacks_handovers(transaction)?;
+    let is_ordered = !formats::lacks_handovers(transaction)?;
     let disposition = if is_ordered { WillDisposition::Undecided } else { WillDisposition::Held };
     for Takeover { client, claim } in takeovers {
         if keys::client(&client.0).is_ok() {
@@ -403,7 +403,7 @@ pub(super) fn detach(
         end_takeover(transaction, &key, detach.claim, disposition)?;
         return Ok(Outcome::TakenOver);
     };
-    disconnects::record(transaction, &key, &mut session, detach.reason.unwrap_or("aborted"), detach.detail)?;
+    disconnects::record(transaction, &key, &mut session, detach.reason.unwrap_or("aborted"), Some(detach))?;
     session.expiry_s = detach.expiry_s;
     session.streams_opened = session.streams_opened.max(detach.streams_opened);
     match disposition {
@@ -435,7 +435,7 @@ fn will_disposition(
     detach: &DetachCommand<'_>,
 ) -> Result<WillDisposition, ReadError> {
     Ok(match detach.will_check {
-        Some(check) if !compat::skips_will_authorization(transaction)? => match check {
+        Some(check) if !formats::skips_will_authorization(transaction)? => match check {
             WillAuthorization::AuthorizedUntil(until) if transaction.time < until => {
                 WillDisposition::Authorized
             }

@@ -2,10 +2,10 @@
 
 use revoq_rows::ReadError;
 
-use super::{compat, events};
+use super::{events, formats};
 use crate::records::{DisconnectRow, SessionRow};
 use crate::transaction::LogEntryTransaction;
-use crate::{Client, DETAIL_BYTES_MAX, keys};
+use crate::{Client, DETAIL_BYTES_MAX, DetachCommand, keys};
 
 /// Records the end of a connection in its session and as a presence event. The caller stores or ends the session.
 pub(super) fn record(
@@ -13,15 +13,20 @@ pub(super) fn record(
     key: &[u8],
     session: &mut SessionRow,
     reason: &str,
-    detail: Option<&str>,
+    detach: Option<&DetachCommand<'_>>,
 ) -> Result<(), ReadError> {
-    if !compat::forgets_disconnects(transaction)? {
-        let detail = detail.unwrap_or_default();
+    if !formats::forgets_disconnects(transaction)? {
+        let detail = detach.and_then(|detach| detach.detail).unwrap_or_default();
+        let cause = match detach.and_then(|detach| detach.cause.as_ref()) {
+            Some(cause) if !formats::forgets_causes(transaction)? => Some(cause.clone()),
+            _ => None,
+        };
         session.disconnect = Some(DisconnectRow {
             position: transaction.last(),
             time: transaction.time,
             reason: reason.to_owned(),
             detail: detail[..detail.floor_char_boundary(DETAIL_BYTES_MAX)].to_owned(),
+            cause,
         });
     }
     events::disconnected(transaction, key, session, reason)
@@ -33,7 +38,7 @@ pub(super) fn store_for_device(
     session_key: &[u8],
     session: &SessionRow,
 ) -> Result<(), ReadError> {
-    if compat::forgets_disconnects(transaction)? {
+    if formats::forgets_disconnects(transaction)? {
         return Ok(());
     }
     let Client { tenant, device, .. } = keys::client(session_key)?;

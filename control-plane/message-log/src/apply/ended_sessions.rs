@@ -6,7 +6,7 @@
 
 use revoq_rows::{ReadError, Reader as _};
 
-use super::{compat, groups, progress, subscriptions};
+use super::{formats, groups, progress, subscriptions};
 use crate::transaction::{LogEntryTransaction, REMOVED_ROWS_MAX};
 use crate::{SessionRef, keys};
 
@@ -20,7 +20,7 @@ pub(super) fn remove(
     transaction: &mut LogEntryTransaction<'_>,
     session: SessionRef<'_>,
 ) -> Result<(), ReadError> {
-    if compat::has_unbounded_steps(transaction)? {
+    if formats::has_unbounded_steps(transaction)? {
         remove_rows(transaction, session, usize::MAX)?;
         return progress::delete(transaction, session);
     }

@@ -7,7 +7,7 @@
 
 use revoq_rows::ReadError;
 
-use super::{compat, wills};
+use super::{formats, wills};
 use crate::events::{
     AuditCursor, ConnectionOrigin, EVENTS_MAX, EventBatch, EventBody, Presence, TenantEvent,
 };
@@ -20,7 +20,7 @@ pub(super) fn origin(
     transaction: &mut LogEntryTransaction<'_>,
     claim: &ClaimCommand<'_>,
 ) -> Result<Option<ConnectionOrigin>, ReadError> {
-    let is_needed = transaction.has_events(claim.client.tenant)? && !compat::omits_origins(transaction)?;
+    let is_needed = transaction.has_events(claim.client.tenant)? && !formats::omits_origins(transaction)?;
     Ok(claim.origin.as_ref().filter(|_| is_needed).cloned())
 }
 

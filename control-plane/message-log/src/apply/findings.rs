@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use revoq_rows::{ReadError, Reader as _, decode_row};
 
+use super::formats;
 use crate::findings::{LIFETIME_MS, STORED_PER_KIND_MAX, StoredFinding};
 use crate::transaction::LogEntryTransaction;
 use crate::{Client, MAINTENANCE_BATCH_MAX, Outcome, keys};
@@ -26,7 +27,8 @@ pub(super) fn store(
             None => _ = grown.insert(keys::findings(&finding.tenant, &finding.kind)),
         }
         transaction.mark(timer(finding.last_ms, &key));
-        transaction.put(key, finding);
+        let denial = if formats::forgets_causes(transaction)? { None } else { finding.denial.clone() };
+        transaction.put(key, &StoredFinding { denial, ..finding.clone() });
     }
     grown.into_iter().try_for_each(|prefix| delete_excess(transaction, prefix))?;
     Ok(Outcome::Done)

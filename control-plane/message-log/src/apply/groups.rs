@@ -13,7 +13,7 @@ use revoq_mqtt::{Topic, TopicFilter, matches};
 use revoq_rows::{ReadError, Reader as _, decode_row, prefix};
 
 use super::publishing::Publication;
-use super::{POSITIONS_PER_STEP, QueueRejectionHandling, STEP_ROWS, compat, publishing, queues};
+use super::{POSITIONS_PER_STEP, QueueRejectionHandling, STEP_ROWS, formats, publishing, queues};
 use crate::keys;
 use crate::query::in_flight_qos2;
 use crate::records::{DeliveryProgressRow, MessageRow, QueueRow, SharedSubscriptionRow};
@@ -95,7 +95,7 @@ fn has_former_members(
     row: &SharedSubscriptionRow,
 ) -> Result<bool, ReadError> {
     let members = row.members as usize;
-    Ok(!compat::strands_former_members(transaction)?
+    Ok(!formats::strands_former_members(transaction)?
         && transaction.scan_prefix(keys::members(tenant, group), members + 1)?.len() > members)
 }
 
@@ -310,7 +310,7 @@ fn only_offline_member(
     group: u64,
     row: &SharedSubscriptionRow,
 ) -> Result<Option<QueueRow>, ReadError> {
-    if row.members > 1 || row.present > 0 || compat::limits_member_search(transaction)? {
+    if row.members > 1 || row.present > 0 || formats::limits_member_search(transaction)? {
         return Ok(None);
     }
     Ok(transaction.queue(&keys::member(tenant, group, row.last))?.filter(|queue| queue.subscribers > 0))
@@ -352,7 +352,7 @@ fn first_member(
             }
             from = number.0 + 1;
         }
-        if numbers.len() < most || from == to || compat::limits_member_search(transaction)? {
+        if numbers.len() < most || from == to || formats::limits_member_search(transaction)? {
             return Ok(None);
         }
     }

@@ -8,7 +8,7 @@
 
 use revoq_rows::ReadError;
 
-use super::{compat, wills};
+use super::{formats, wills};
 use crate::records::WillRow;
 use crate::transaction::LogEntryTransaction;
 use crate::{Client, ClientKey, Effect, Position, keys};
@@ -19,7 +19,7 @@ pub(super) fn begin_step(
     client: &[u8],
     step: Position,
 ) -> Result<(), ReadError> {
-    if !compat::lacks_handovers(transaction)? {
+    if !formats::lacks_handovers(transaction)? {
         let key = keys::handover(client)?;
         let mut steps: Vec<Position> = transaction.row(&key)?.unwrap_or_default();
         steps.push(step);
@@ -62,7 +62,7 @@ pub(super) fn report(
     if is_takeover
         || transaction.exists(&keys::handover(&session)?)?
         || (transaction.has_events(client.tenant)? && transaction.exists(&keys::presence(&session)?)?)
-        || compat::wills::is_pending(transaction, client)?
+        || formats::wills::is_pending(transaction, client)?
     {
         transaction.effects.push(Effect::HandoverPending(ClientKey(session)));
     }

@@ -4,7 +4,7 @@
 use revoq_rows::{ReadError, Reader as _};
 
 use super::{
-    STEP_ROWS, claims, compat, discards, disconnects, ended_sessions, events, groups, is_step_full,
+    STEP_ROWS, claims, discards, disconnects, ended_sessions, events, formats, groups, is_step_full,
     publishing, queues, quotas, sessions, wills,
 };
 use crate::command::{LogCommand, PurgeCredentialCommand};
@@ -22,7 +22,7 @@ pub(super) fn perform(
     command: &LogCommand<'_>,
 ) -> Result<Outcome, ReadError> {
     match command {
-        _ if compat::is_unknown(transaction, command)? => Ok(Outcome::Unknown),
+        _ if formats::is_unknown(transaction, command)? => Ok(Outcome::Unknown),
         LogCommand::RegisterProcess(process) => register_process(transaction, *process),
         LogCommand::Tick => tick(transaction),
         LogCommand::ProcessLost(process) => handle_process_lost(transaction, process),
@@ -34,7 +34,7 @@ pub(super) fn perform(
             transaction.put(keys::purge_cursor(), cursor);
             Ok(Outcome::Done)
         }
-        LogCommand::CountSessions => compat::session_counts::count_existing(transaction),
+        LogCommand::CountSessions => formats::session_counts::count_existing(transaction),
         LogCommand::Discard(discard) => discards::perform(transaction, discard),
         LogCommand::Enable(rule) => {
             transaction.enable(*rule);
@@ -125,7 +125,7 @@ fn tick(transaction: &mut LogEntryTransaction<'_>) -> Result<Outcome, ReadError>
     }
     // The removal of an ended session's rows must not pause until the next tick.
     let is_due_again = transaction.step_rows > 0
-        && !compat::has_unbounded_steps(transaction)?
+        && !formats::has_unbounded_steps(transaction)?
         && crate::query::is_due(transaction, transaction.time)?;
     Ok(if due.len() == STEP_ROWS || is_due_again { Outcome::More } else { Outcome::Done })
 }

@@ -6,13 +6,13 @@
 
 mod bridges;
 mod claims;
-mod compat;
 mod copies;
 mod discards;
 mod disconnects;
 mod ended_sessions;
 mod events;
 mod findings;
+mod formats;
 mod groups;
 mod handovers;
 mod maintenance;
@@ -152,7 +152,7 @@ fn must_defer(transaction: &LogEntryTransaction<'_>, command: &LogCommand<'_>) -
         LogCommand::FetchRetained(_) | LogCommand::PublishShared(_) => return Ok(!transaction.may_copy()),
         _ => return Ok(false),
     };
-    if (groups.len() > GROUPS_MAX || routed.is_some()) && !compat::truncates_groups(transaction)? {
+    if (groups.len() > GROUPS_MAX || routed.is_some()) && !formats::truncates_groups(transaction)? {
         return Ok(!transaction.may_copy() || transaction.positions_left() <= POSITIONS_PER_STEP);
     }
     Ok(!groups.is_empty() && !transaction.may_copy())
@@ -201,7 +201,7 @@ fn apply_leader_batch(
 
 /// Whether a leader command must leave its remaining items to another step, because earlier ones had many rows.
 fn is_step_full(transaction: &LogEntryTransaction<'_>) -> Result<bool, ReadError> {
-    Ok(transaction.step_rows >= STEP_ROWS && !compat::has_unbounded_steps(transaction)?)
+    Ok(transaction.step_rows >= STEP_ROWS && !formats::has_unbounded_steps(transaction)?)
 }
 
 /// Applies a new command of a broker node. For `verified`, see [`publishing::publish`].
@@ -217,7 +217,7 @@ fn perform<'b>(
     }
     let position = origin.position;
     match command {
-        _ if compat::is_unknown(transaction, command)? => Ok(Outcome::Unknown),
+        _ if formats::is_unknown(transaction, command)? => Ok(Outcome::Unknown),
         LogCommand::Claim(claim) => claims::claim(transaction, origin, claim),
         LogCommand::ReplaceCredentials(replace) => claims::replace_credentials(transaction, replace),
         LogCommand::Detach(detach) => claims::detach(transaction, detach),

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use revoq_rows::ReadError;
 
-use super::{compat, copies, handovers, offline_counts, queues};
+use super::{copies, formats, handovers, offline_counts, queues};
 use crate::command::{InFlightMessage, Session};
 use crate::keys;
 use crate::records::{ConsumerActivity, DeliveryProgressRow, QueueMembership, SessionTally};
@@ -37,7 +37,7 @@ pub(super) fn claim(
     taken_over: Option<Position>,
 ) -> Result<Vec<(u64, Position)>, ReadError> {
     let key = keys::progress(session.tenant, session.number);
-    let tally = (!compat::lacks_session_counts(transaction)?).then(SessionTally::default);
+    let tally = (!formats::lacks_session_counts(transaction)?).then(SessionTally::default);
     let new = DeliveryProgressRow { floor: session.claim, tally, ..DeliveryProgressRow::default() };
     let mut row = if session.number == session.claim { new } else { transaction.row(&key)?.unwrap_or(new) };
     row.claim = session.claim;
@@ -140,7 +140,7 @@ pub(super) fn sent(
             // Every connection reports the whole window again, which must not cost a read for each message.
             if let Some(message) = new.message
                 && (known.get(&new.packet_id) != Some(&*new)
-                    || compat::repeats_expiry_cancellation(transaction)?)
+                    || formats::repeats_expiry_cancellation(transaction)?)
             {
                 queues::cancel_expiry(transaction, session.tenant, message)?;
             }
@@ -148,7 +148,7 @@ pub(super) fn sent(
         displace(transaction, session, row, &accepted)?;
         row.exchanges.extend(added);
         if !row.exchanges.iter().all(InFlightMessage::is_numbered) {
-            let is_kept = !compat::drops_displaced_exchanges(transaction)?;
+            let is_kept = !formats::drops_displaced_exchanges(transaction)?;
             let numbered = row.exchanges.iter().filter(|exchange| exchange.is_numbered());
             let mut messages: BTreeSet<_> = numbered.map(|exchange| exchange.message).collect();
             row.exchanges
@@ -214,7 +214,7 @@ pub(super) fn advance(
         let mut sorted = if row.exchanges.is_empty() { Vec::new() } else { finished.to_vec() };
         sorted.sort_unstable();
         // A late final report may have reused an identifier for which this connection resent PUBREL.
-        let spares_qos_1 = !completed.is_empty() && !compat::drops_displaced_exchanges(transaction)?;
+        let spares_qos_1 = !completed.is_empty() && !formats::drops_displaced_exchanges(transaction)?;
         let completed: BTreeSet<_> = completed.iter().collect();
         row.exchanges.retain(|exchange| {
             (!resent.is_empty() && is_open(exchange))

@@ -8,7 +8,7 @@ use revoq_message::{ClockEpoch, ExpiryState, Message, MonotonicMillis};
 use revoq_mqtt::QoS;
 use revoq_rows::{ReadError, Reader as _, decode_row};
 
-use super::{QueueRejectionHandling, compat, groups, handovers, progress, quotas};
+use super::{QueueRejectionHandling, formats, groups, handovers, progress, quotas};
 use crate::bridge::{self, LoopMark};
 use crate::command::{GROUPS_MAX, PublishCommand, Session, SharedPublishCommand};
 use crate::quota::cost;
@@ -96,7 +96,7 @@ fn is_superseded(
     claim: Position,
 ) -> Result<bool, ReadError> {
     Ok(transaction.row::<SessionRow>(&keys::session(client))?.is_none_or(|session| session.claim > claim)
-        && !compat::lacks_handovers(transaction)?
+        && !formats::lacks_handovers(transaction)?
         && !handovers::is_in_progress(transaction, client.tenant, claim)?)
 }
 
@@ -109,7 +109,7 @@ fn select_groups<'a>(
     listed: &'a [u64],
     routed: Option<&[u64]>,
 ) -> Result<Option<Cow<'a, [u64]>>, ReadError> {
-    if (listed.len() <= GROUPS_MAX && routed.is_none()) || compat::truncates_groups(transaction)? {
+    if (listed.len() <= GROUPS_MAX && routed.is_none()) || formats::truncates_groups(transaction)? {
         return Ok(Some(Cow::Borrowed(&listed[..listed.len().min(GROUPS_MAX)])));
     }
     let selected: Cow<'a, [u64]> = match routed.zip(parse(message)) {
@@ -275,7 +275,7 @@ pub(super) fn enqueue_message(
     let filters = if transaction.has_quotas() {
         quotas::enqueue(transaction, tenant, position, queues, cost(message.len()), admission)?
     } else {
-        compat::limits::enqueue(transaction, tenant, position, queues, message.len())?
+        formats::limits::enqueue(transaction, tenant, position, queues, message.len())?
     };
     if filters.is_empty() {
         return Ok(Outcome::Full);
@@ -324,7 +324,7 @@ pub(super) fn fetch(
     let key = keys::retained(tenant, topic.as_bytes());
     let Some(bytes) = transaction.get(&key)? else { return Ok(()) };
     let RetainedRow { position, message, expires } = decode_row(&key, &bytes)?;
-    if position != read || !(has_quotas || compat::limits::may_queue(transaction, tenant, message.len())?) {
+    if position != read || !(has_quotas || formats::limits::may_queue(transaction, tenant, message.len())?) {
         return Ok(());
     }
     let position = transaction.advance();
@@ -434,7 +434,7 @@ fn exceeds_retained_quota(
         usage.retained - freed_messages < quota.retained_messages
             && usage.retained_usage() - freed_bytes + cost(len) <= quota.retained_bytes
     };
-    if fits(0, 0) || compat::loses_replaced_retained(transaction)? {
+    if fits(0, 0) || formats::loses_replaced_retained(transaction)? {
         return Ok(false);
     }
     let key = keys::retained(tenant, parsed.topic().as_bytes());
@@ -484,7 +484,7 @@ fn may_retain(
     replaced: usize,
 ) -> Result<bool, ReadError> {
     let Some(quota) = transaction.quota(tenant)? else {
-        return compat::limits::may_retain(transaction, tenant, len);
+        return formats::limits::may_retain(transaction, tenant, len);
     };
     let usage = transaction.usage(tenant)?;
     let fits = len <= replaced

@@ -2,7 +2,7 @@
 
 use revoq_rows::{ReadError, Reader as _, decode_row};
 
-use super::{compat, is_step_full};
+use super::{formats, is_step_full};
 use crate::command::SweepQueueCommand;
 use crate::records::{MessageRow, QueueMembership};
 use crate::transaction::LogEntryTransaction;
@@ -106,7 +106,7 @@ pub(super) fn schedule_sweep(
     filter: Position,
 ) -> Result<(), ReadError> {
     let key = keys::sweep_candidate(tenant, filter);
-    if !transaction.exists(&key)? && !compat::lacks_sweep_index(transaction)? {
+    if !transaction.exists(&key)? && !formats::lacks_sweep_index(transaction)? {
         transaction.mark(key);
     }
     Ok(())

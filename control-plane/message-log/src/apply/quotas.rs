@@ -3,7 +3,7 @@
 use revoq_credentials::settings::quota::QueueOverflowPolicy;
 use revoq_rows::{ReadError, Reader as _};
 
-use super::{compat, queues};
+use super::{formats, queues};
 use crate::backlog::{self, ConsumerState};
 use crate::command::{EVICTED_QUEUES_MAX, EvictCommand};
 use crate::records::{QueueMembership, QueueRow};
@@ -215,7 +215,7 @@ fn evict_oldest(
                 queues::remove(transaction, tenant, row.first, |queued| queued.filter == row.number)?;
             // The message was also looked up in each of its other queues.
             let lookups = (transaction.step_rows - rows_before) / LOOKUPS_PER_EVICTION;
-            let extra = if lookups > 0 && !compat::has_unbounded_steps(transaction)? { lookups } else { 0 };
+            let extra = if lookups > 0 && !formats::has_unbounded_steps(transaction)? { lookups } else { 0 };
             *budget = EvictionBudget {
                 messages: budget.messages.saturating_sub(1 + extra),
                 bytes: budget.bytes.saturating_sub(len as u64),

@@ -2,10 +2,10 @@
 //!
 //! Each session and subscription stores its charge, so a row from before the rule releases nothing.
 
-use revoq_credentials::share::Pool;
+use revoq_limits::Pool;
 use revoq_rows::ReadError;
 
-use super::compat;
+use super::formats;
 use crate::command::ClaimCommand;
 use crate::records::SessionRow;
 use crate::transaction::LogEntryTransaction;
@@ -52,7 +52,7 @@ pub(super) fn charge(
     tenant: &str,
     bytes: usize,
 ) -> Result<Option<u64>, ReadError> {
-    if compat::ignores_session_space(transaction)? {
+    if formats::ignores_session_space(transaction)? {
         return Ok(None);
     }
     *transaction.usage(tenant)?.session_bytes.get_or_insert(0) += bytes as u64;

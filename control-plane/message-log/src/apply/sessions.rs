@@ -2,7 +2,7 @@
 
 use revoq_rows::ReadError;
 
-use super::{compat, disconnects, ended_sessions, groups, progress, session_space, wills};
+use super::{disconnects, ended_sessions, formats, groups, progress, session_space, wills};
 use crate::records::{ExpiredSession, SessionRow};
 use crate::transaction::LogEntryTransaction;
 use crate::{Client, Fingerprint, SessionRef, keys, query};
@@ -103,7 +103,7 @@ fn record_expiry(
 ) -> Result<(), ReadError> {
     let Some(time) = session.expires_at.filter(|time| *time <= transaction.time) else { return Ok(()) };
     let Client { tenant, device, id } = keys::client(key)?;
-    if device.is_empty() || compat::forgets_expired_sessions(transaction)? {
+    if device.is_empty() || formats::forgets_expired_sessions(transaction)? {
         return Ok(());
     }
     let of = SessionRef { tenant, number: session.number };
@@ -124,7 +124,7 @@ pub(super) fn index_credentials(
     before: &[Fingerprint],
     after: &[Fingerprint],
 ) -> Result<(), ReadError> {
-    if before != after || compat::rewrites_unchanged_rows(transaction)? {
+    if before != after || formats::rewrites_unchanged_rows(transaction)? {
         let entry = |fingerprint| [&keys::credential_sessions(fingerprint), key].concat();
         before.iter().for_each(|fingerprint| transaction.delete(entry(fingerprint)));
         after.iter().for_each(|fingerprint| transaction.mark(entry(fingerprint)));

@@ -5,7 +5,7 @@ use revoq_message::SubscriptionParameters;
 use revoq_mqtt::{QoS, TopicFilter};
 use revoq_rows::{ReadError, Reader as _};
 
-use super::{compat, groups, offline_counts, progress, publishing, queues, session_space};
+use super::{formats, groups, offline_counts, progress, publishing, queues, session_space};
 use crate::command::{FETCHED_MAX, FetchRetainedCommand, RetainedRef, Session, SubscribeCommand};
 use crate::keys;
 use crate::query::{DropCounts, retained};
@@ -35,7 +35,7 @@ pub(super) fn subscribe(
         && is_queued
         && !has_retained
         && stored == terms
-        && !compat::rewrites_unchanged_rows(transaction)?
+        && !formats::rewrites_unchanged_rows(transaction)?
     {
         return Ok(Outcome::Subscribed { filter: *filter, is_new, since: *since });
     }
@@ -286,7 +286,7 @@ pub(super) fn fetch(
     fetch: &FetchRetainedCommand<'_>,
 ) -> Result<Outcome, ReadError> {
     let FetchRetainedCommand { session, filter, messages, next } = fetch;
-    if messages.is_empty() && !compat::lacks_cursor_updates(transaction)? {
+    if messages.is_empty() && !formats::lacks_cursor_updates(transaction)? {
         if progress::reported_by(transaction, session)?.is_none() {
             return Ok(Outcome::TakenOver);
         }

@@ -8,7 +8,7 @@ use revoq_message::{ClockEpoch, Message, MonotonicMillis, PublisherStamp};
 use revoq_rows::{ReadError, decode_row};
 
 use super::publishing::Publication;
-use super::{QueueRejectionHandling, compat, handovers, publishing};
+use super::{QueueRejectionHandling, formats, handovers, publishing};
 use crate::records::{PendingWillRow, UnconfirmedWillRow, WillAuthor};
 use crate::transaction::LogEntryTransaction;
 use crate::{Client, ClientKey, Effect, Fingerprint, Outcome, Position, WILLS_MAX, WillDecision, keys};
@@ -49,7 +49,7 @@ pub(super) fn fire_as(
     will: &[u8],
 ) -> Result<(), ReadError> {
     let client = author.as_ref().map(|author| session_key(tenant, author));
-    if compat::skips_will_authorization(transaction)? {
+    if formats::skips_will_authorization(transaction)? {
         return publish(transaction, tenant, client.as_deref(), will);
     }
     if decode(will).is_none() {
@@ -60,7 +60,7 @@ pub(super) fn fire_as(
     if let Some(client) = &client {
         handovers::begin_step(transaction, client, position)?;
     }
-    compat::wills::index(transaction, &row, position)?;
+    formats::wills::index(transaction, &row, position)?;
     transaction.put(keys::pending_will(position), &row);
     transaction.effects.push(Effect::WillPending(position));
     Ok(())
@@ -80,7 +80,7 @@ pub(super) fn decide(
         let key = keys::pending_will(*will);
         let Some(row) = transaction.row::<PendingWillRow>(&key)? else { continue };
         transaction.delete(key);
-        compat::wills::unindex(transaction, &row, *will)?;
+        formats::wills::unindex(transaction, &row, *will)?;
         let client = row.author.as_ref().map(|author| session_key(&row.tenant, author));
         if *is_authorized && let Some(mut message) = decode(&row.message) {
             if let Some(stamped) = presented.and_then(|bits| with_publisher(&row, bits, transaction.time)) {
@@ -136,7 +136,7 @@ pub(super) fn publish_at(
     }
     client.into_iter().try_for_each(|client| handovers::begin_step(transaction, client, position))?;
     let author = client.map(|client| ClientKey(client.to_vec()));
-    let is_ordered = !compat::lacks_handovers(transaction)?;
+    let is_ordered = !formats::lacks_handovers(transaction)?;
     let since = transaction.time;
     let stored_author = author.clone().filter(|_| is_ordered);
     let row = UnconfirmedWillRow { tenant, message: &message, since, author: stored_author };

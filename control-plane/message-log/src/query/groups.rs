@@ -3,7 +3,7 @@
 use revoq_rows::{ReadError, Reader, decode_row};
 
 use super::pages::queue;
-use super::{MessageLimits, QueuedMessage, compat, each_with_prefix, message, row};
+use super::{MessageLimits, QueuedMessage, each_with_prefix, formats, message, row};
 use crate::records::{DeliveryProgressRow, QueueRow, SharedSubscriptionRow};
 use crate::{Position, QueueRef, keys};
 
@@ -22,7 +22,7 @@ pub fn offline_member_messages(
     let mut messages = Vec::new();
     let mut bytes = 0;
     let shared = row::<SharedSubscriptionRow>(reader, &keys::group(tenant, group))?;
-    if shared.is_none_or(|shared| shared.present > 0) || !compat::reassigns_shared_messages(reader)? {
+    if shared.is_none_or(|shared| shared.present > 0) || !formats::reassigns_shared_messages(reader)? {
         return Ok(messages);
     }
     each_with_prefix(reader, keys::members(tenant, group), |key, member| {

@@ -1,8 +1,8 @@
 //! Read-only queries, which any replica can serve. Each sees the reader's single consistent state.
 
-pub mod compat;
 mod events;
 mod findings;
+pub mod formats;
 mod groups;
 mod maintenance;
 mod occupied;

@@ -1,10 +1,11 @@
 //! The connection state and last disconnect of a device.
 
+use revoq_credentials::Cause;
 use revoq_rows::{ReadError, Reader, decode_row};
 
 use super::row;
 use crate::records::{DisconnectRow, ExpiredSession, SessionRow};
-use crate::{Client, keys};
+use crate::{Client, keys, stored_text};
 
 /// The maximum number of sessions that are read for one device.
 const DEVICE_SESSIONS_MAX: usize = 100;
@@ -30,6 +31,8 @@ pub struct LastDisconnect {
     pub reason: String,
     /// As in [`DetachCommand`](crate::DetachCommand); empty if there is none.
     pub detail: String,
+    /// The cause that `detail` describes.
+    pub cause: Option<Cause>,
 }
 
 /// Summarizes a device's ended sessions, and the first 100 of its current sessions by client ID.
@@ -48,8 +51,10 @@ pub fn device_presence(reader: &dyn Reader, tenant: &str, device: &str) -> Resul
             presence.persistent_clients.push(keys::client(&key)?.id.to_owned());
         }
     }
-    presence.last_disconnect =
-        last.map(|DisconnectRow { time, reason, detail, .. }| LastDisconnect { time, reason, detail });
+    presence.last_disconnect = last.map(|DisconnectRow { time, reason, detail, cause, .. }| {
+        let cause = cause.map(|cause| *cause).or_else(|| stored_text::disconnect(&detail));
+        LastDisconnect { time, reason, detail, cause }
+    });
     Ok(presence)
 }
 

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use revoq_rows::{ReadError, Reader, decode_row, prefix};
 
 use super::pages::scan_page;
-use super::{compat, each_with_prefix, occupied, row, tenants};
+use super::{each_with_prefix, formats, occupied, row, tenants};
 use crate::records::{DeliveryProgressRow, QueueRow};
 use crate::{Position, SweepQueueCommand, keys};
 
@@ -69,7 +69,7 @@ impl SweepFinder {
     /// # Errors
     /// Fails if a row cannot be read.
     pub fn find(&mut self, reader: &dyn Reader) -> Result<Vec<SweepableQueue>, ReadError> {
-        let is_unindexed = !compat::has_incremental_maintenance(reader)?;
+        let is_unindexed = !formats::has_incremental_maintenance(reader)?;
         let scans_all = std::mem::replace(&mut self.was_unindexed, is_unindexed) || is_unindexed;
         let tenants = tenants(reader)?;
         let mut found = self.candidates(reader)?;

@@ -73,7 +73,7 @@ pub(crate) struct LogEntryTransaction<'a> {
     pub(crate) presence_due: Vec<Vec<u8>>,
     /// The results of [`Self::is_enabled`].
     rules: RefCell<Vec<(UpgradeRule, bool)>>,
-    /// A cache for `apply::compat::wills`.
+    /// A cache for `apply::formats::wills`.
     pub(crate) unordered_wills: Option<bool>,
     /// The results of [`Self::has_events`], by tenant.
     event_settings: BTreeMap<String, bool>,

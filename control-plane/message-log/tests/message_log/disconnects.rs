@@ -1,6 +1,7 @@
 //! The last disconnect of a device.
 
 use minicbor::Decode;
+use revoq_credentials::Cause;
 use revoq_credentials::settings::quota::QueueOverflowPolicy;
 use revoq_message_log::{
     ClaimCommand, Client, DetachCommand, DiscardTarget, Fingerprint, LogCommand, Outcome, Position,
@@ -41,7 +42,7 @@ fn a_disconnect_outlasts_its_session_but_not_its_tenant() {
         connect_and_end(&mut log, client("c"), expiry_s, "protocol_error", Some(&detail));
         let reason = "protocol_error".to_owned();
         let detail = detail[..119].to_owned();
-        let expected = query::LastDisconnect { time: log.time, reason, detail };
+        let expected = query::LastDisconnect { time: log.time, reason, detail, cause: None };
         assert_eq!(last(&log), expected);
         assert!(!presence(&log).is_connected);
         log.tick(200);
@@ -50,6 +51,28 @@ fn a_disconnect_outlasts_its_session_but_not_its_tenant() {
         assert_eq!(log.apply_as_leader(LogCommand::Discard(tenant)), Outcome::Done);
         assert_eq!(log.tables("t"), "");
     }
+}
+
+#[test]
+fn a_cause_is_stored_under_its_rule_and_recovered_from_the_text_before() {
+    let mut log = enabled_log();
+    let cause_after = |log: &mut TestLog, detail| {
+        let session = log.claim(A, claim("c"));
+        let cause = Some(Box::new(Cause::WildcardInTopic));
+        let end = DetachCommand {
+            reason: Some("protocol_error"),
+            detail: Some(detail),
+            cause,
+            ..detach(client("c"), &session)
+        };
+        assert_eq!(log.request(A, LogCommand::Detach(end)), Outcome::Done);
+        last(log).cause
+    };
+    let too_large = "the packet exceeds the maximum packet size";
+    assert_eq!(cause_after(&mut log, too_large), Some(Cause::PacketTooLarge));
+    assert_eq!(cause_after(&mut log, "reworded"), None);
+    log.apply_as_leader(LogCommand::Enable(UpgradeRule::StoredCauses));
+    assert_eq!(cause_after(&mut log, too_large), Some(Cause::WildcardInTopic));
 }
 
 #[test]
@@ -116,8 +139,12 @@ fn nothing_is_stored_before_the_rule() {
         log
     });
     assert!(log.store.rows().eq(other.store.rows()));
-    let expected =
-        query::LastDisconnect { time: log.time, reason: "unknown".to_owned(), detail: String::new() };
+    let expected = query::LastDisconnect {
+        time: log.time,
+        reason: "unknown".to_owned(),
+        detail: String::new(),
+        cause: None,
+    };
     assert_eq!(last(&log), expected);
     log.apply_as_leader(ENABLE);
     log.tick(200);

@@ -299,6 +299,7 @@ pub(crate) fn detach<'b>(client: Client<'b>, session: &Session<'_>) -> DetachCom
         will_check: None,
         reason: None,
         detail: None,
+        cause: None,
     }
 }
 

@@ -68,6 +68,7 @@ fn the_rows_of_a_reconnect_are_predicted() {
             will_check: Some(WillAuthorization::AuthorizedUntil(u64::MAX)),
             reason: None,
             detail: None,
+            cause: None,
             streams_opened: 0,
         })
     });

@@ -5,11 +5,12 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use revoq_credentials::TenantName;
+use revoq_limits::{Rate, RateLimiter};
 
 /// The longest that a request waits for its turn before it is refused.
 const CHANGE_WAIT_MAX: Duration = Duration::from_secs(1);
-/// One change, in the unit of which a rate of one change per minute repays one every millisecond.
-const CHANGE: u64 = 60_000;
+/// A tenant may make the changes of one minute at once.
+const BURST_MS: u64 = 60_000;
 
 /// A tenant's quota at one moment.
 #[derive(Clone, Copy)]
@@ -39,19 +40,17 @@ pub(crate) struct ChangeRates(Mutex<HashMap<TenantName, Bucket>>);
 
 #[derive(Default)]
 struct Bucket {
-    /// In units of which a change takes [`CHANGE`].
-    level: u64,
-    updated: u64,
-    /// The quota at that time.
+    limiter: RateLimiter,
+    /// The quota with which it was charged.
     per_minute: u64,
 }
 
 impl ChangeRates {
     /// Decides on a request, and counts its changes unless it is refused.
     pub(crate) fn request(&self, quota: ChangeQuota<'_>, changes: u64) -> Turn {
-        self.with_bucket(quota, |bucket| match bucket.wait() {
+        self.with_bucket(quota, |bucket| match bucket.wait(quota.now) {
             wait if wait <= CHANGE_WAIT_MAX => {
-                bucket.add(changes);
+                bucket.add(quota.now, changes);
                 Turn::After(wait)
             }
             wait => Turn::Refused(wait),
@@ -60,43 +59,38 @@ impl ChangeRates {
 
     /// Counts changes that cannot be refused.
     pub(crate) fn charge(&self, quota: ChangeQuota<'_>, changes: u64) {
-        self.with_bucket(quota, |bucket| bucket.add(changes));
+        self.with_bucket(quota, |bucket| bucket.add(quota.now, changes));
     }
 
     /// Whether a change would have to wait.
     pub(crate) fn is_exhausted(&self, quota: ChangeQuota<'_>) -> bool {
-        self.with_bucket(quota, |bucket| !bucket.wait().is_zero())
+        self.with_bucket(quota, |bucket| !bucket.wait(quota.now).is_zero())
     }
 
     fn with_bucket<T>(&self, quota: ChangeQuota<'_>, update: impl FnOnce(&mut Bucket) -> T) -> T {
         let mut buckets = self.0.lock();
         if !buckets.contains_key(quota.tenant) {
-            buckets.retain(|_, bucket| bucket.level_at(quota.now) > 0);
+            buckets.retain(|_, bucket| bucket.limiter.settled_at(0) > quota.now);
         }
         let bucket = buckets.entry(quota.tenant.clone()).or_default();
         // Changes that a higher quota allowed must not become a long debt.
         if bucket.per_minute != quota.per_minute {
             *bucket = Bucket { per_minute: quota.per_minute, ..Bucket::default() };
         }
-        bucket.level = bucket.level_at(quota.now);
-        bucket.updated = bucket.updated.max(quota.now);
         update(bucket)
     }
 }
 
 impl Bucket {
-    fn level_at(&self, now: u64) -> u64 {
-        self.level.saturating_sub(now.saturating_sub(self.updated).saturating_mul(self.per_minute))
-    }
-
     /// Returns the time until there is room for a change.
-    fn wait(&self) -> Duration {
-        let level_max = (self.per_minute - 1).saturating_mul(CHANGE);
-        Duration::from_millis(self.level.saturating_sub(level_max).div_ceil(self.per_minute))
+    fn wait(&self, now: u64) -> Duration {
+        Duration::from_millis(
+            self.limiter.has_room_at(Rate::per_minute(self.per_minute), BURST_MS).saturating_sub(now),
+        )
     }
 
-    fn add(&mut self, changes: u64) {
-        self.level = self.level.saturating_add(changes.saturating_mul(CHANGE));
+    fn add(&mut self, now: u64, changes: u64) {
+        self.limiter.charge(now, Rate::per_minute(self.per_minute), changes);
     }
 }
 

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use parking_lot::Mutex;
+use revoq_limits::{Rate, RateLimiter};
 use revoq_replica::cluster::Cluster;
 use revoq_state::Operation;
 use tracing::debug;
@@ -14,33 +15,7 @@ const PER_SECOND: u64 = 5;
 /// Records rejected calls in the audit log.
 #[derive(Default)]
 pub(super) struct RejectionAuditor {
-    bucket: Mutex<TokenBucket>,
-}
-
-struct TokenBucket {
-    /// In thousandths of an entry.
-    tokens: u64,
-    /// The time of the last refill, in milliseconds since boot.
-    filled: u64,
-}
-
-impl Default for TokenBucket {
-    fn default() -> TokenBucket {
-        TokenBucket { tokens: BURST * 1_000, filled: 0 }
-    }
-}
-
-impl TokenBucket {
-    fn take(&mut self, now: u64) -> bool {
-        let gained = now.saturating_sub(self.filled).saturating_mul(PER_SECOND);
-        self.tokens = self.tokens.saturating_add(gained).min(BURST * 1_000);
-        self.filled = now;
-        let full = self.tokens >= 1_000;
-        if full {
-            self.tokens -= 1_000;
-        }
-        full
-    }
+    limiter: Mutex<RateLimiter>,
 }
 
 impl RejectionAuditor {
@@ -54,7 +29,7 @@ impl RejectionAuditor {
         code: &str,
         detail: &str,
     ) {
-        if !self.bucket.lock().take(now) {
+        if !self.limiter.lock().try_take(now, Rate::per_second(PER_SECOND), BURST * 1_000 / PER_SECOND) {
             debug!(actor, action, "a rejected call was not audited: rate limit exceeded");
             return;
         }
@@ -71,21 +46,5 @@ impl RejectionAuditor {
                 debug!(%error, "cannot audit a rejected call");
             }
         });
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn the_bucket_allows_a_burst_and_then_a_steady_rate() {
-        let mut bucket = TokenBucket::default();
-        let taken = |bucket: &mut TokenBucket, now| (0..1_000).filter(|_| bucket.take(now)).count();
-        assert_eq!(taken(&mut bucket, 1), 50);
-        assert_eq!(taken(&mut bucket, 1_001), 5);
-        assert_eq!(taken(&mut bucket, 1_101), 0, "half an entry");
-        assert_eq!(taken(&mut bucket, 1_201), 1, "two halves");
-        assert_eq!(taken(&mut bucket, 10_000_000), 50, "never more than the burst");
     }
 }

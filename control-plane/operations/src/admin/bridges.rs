@@ -34,7 +34,8 @@ impl BridgeTarget<'_> {
     }
 
     fn read(&self, reader: &dyn Reader) -> Result<Bridge, Error> {
-        let missing = || Error::NotFound { what: "bridge", value: format!("{}/{}", self.tenant, self.name) };
+        let missing =
+            || Error::NotFound { what: "bridge".into(), value: format!("{}/{}", self.tenant, self.name) };
         query::bridge(reader, &self.tenant, &self.name)?.ok_or_else(missing)
     }
 }

@@ -12,7 +12,6 @@ pub(crate) mod certificates;
 mod change_rate;
 mod cluster;
 mod commit_marker;
-mod compat;
 mod configuration;
 mod diagnostics;
 mod dispatch;
@@ -23,6 +22,7 @@ mod outbound_queues;
 mod pages;
 mod policies;
 mod proposed_state;
+mod recovery;
 mod revocation;
 mod sessions;
 mod tenants;
@@ -306,7 +306,7 @@ fn common_name(text: &str) -> Result<&str, Error> {
 fn ensure_tenant_exists(reader: &dyn Reader, tenant: &TenantName) -> Result<(), Error> {
     match revoq_state::query::tenant(reader, tenant)? {
         Some(_) => Ok(()),
-        None => Err(Error::NotFound { what: "tenant", value: tenant.to_string() }),
+        None => Err(Error::NotFound { what: "tenant".into(), value: tenant.to_string() }),
     }
 }
 

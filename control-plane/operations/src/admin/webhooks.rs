@@ -33,7 +33,8 @@ impl WebhookTarget<'_> {
     }
 
     fn read(&self, reader: &dyn Reader) -> Result<Webhook, Error> {
-        let missing = || Error::NotFound { what: "webhook", value: format!("{}/{}", self.tenant, self.name) };
+        let missing =
+            || Error::NotFound { what: "webhook".into(), value: format!("{}/{}", self.tenant, self.name) };
         query::webhook(reader, &self.tenant, &self.name)?.ok_or_else(missing)
     }
 }

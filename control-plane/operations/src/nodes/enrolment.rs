@@ -119,7 +119,7 @@ impl NodeOperations {
 /// Returns an issued certificate, followed by its issuers.
 fn chain(reader: &dyn Reader, id: &CertificateId) -> Result<Vec<Bytes>, Error> {
     let leaf = query::certificate_by_id(reader, id)?;
-    let leaf = leaf.ok_or_else(|| Error::NotFound { what: "certificate", value: id.to_string() })?;
+    let leaf = leaf.ok_or_else(|| Error::NotFound { what: "certificate".into(), value: id.to_string() })?;
     let issuer = query::certificate_statuses(reader, &leaf)?.authority;
     let issuers = issuer.iter().flat_map(Authority::chain).map(Bytes::copy_from_slice);
     Ok([leaf.der.into()].into_iter().chain(issuers).collect())

@@ -5,7 +5,6 @@ use async_recursion::async_recursion as boxed;
 use revoq_api::AuthenticatedCaller;
 use revoq_credentials::{DeviceName, Fingerprint, Millis, Revision, TenantName, UnregisteredCertificate};
 use revoq_pki::signer::device;
-use revoq_proto::cause::{Cause, CauseField};
 use revoq_proto::v1;
 use revoq_replica::Error;
 use revoq_replica::cluster::ACTOR;
@@ -39,7 +38,7 @@ struct SubmittedLeaf {
     /// The device that the certificate would belong to. It is not set for one that was already registered.
     device: Option<v1::DeviceName>,
     /// Why no rule accepts the certificate.
-    refusal: Option<(Cause, String)>,
+    refusal: Option<(v1::Cause, String)>,
 }
 
 impl NodeOperations {
@@ -132,7 +131,8 @@ impl FirstUseBatch {
         let matched = match self.planner.match_rule(&chain, snapshot.now) {
             Ok(matched) => matched,
             Err(not_taken) => {
-                leaf.refusal = Some(((&not_taken).into(), not_taken.to_string()));
+                let (cause, summary) = not_taken.cause();
+                leaf.refusal = Some((v1::Cause::with_summary(cause, summary), not_taken.to_string()));
                 return Ok(());
             }
         };
@@ -189,7 +189,7 @@ impl SubmittedLeaf {
         let refusal = match failure {
             None => self.refusal,
             Some(error @ (Error::Refused(_) | Error::LowDisk)) => Some((
-                error.cause().with(CauseField::Summary, "certificate not registered"),
+                v1::Cause::with_summary(error.cause(), "certificate not registered".to_owned()),
                 error.to_string(),
             )),
             Some(error) => return Err(error),

@@ -4,9 +4,8 @@ use async_recursion::async_recursion as boxed;
 use bytes::Bytes;
 use revoq_api::AuthenticatedCaller;
 use revoq_credentials::login::jwt::{InvalidJwt, VerifiedJwt};
-use revoq_credentials::{Fingerprint, State, TenantName};
+use revoq_credentials::{Cause, Fingerprint, State, TenantName};
 use revoq_pki::Seal as _;
-use revoq_proto::cause::{Cause, CauseCode};
 use revoq_proto::convert::parse;
 use revoq_proto::v1;
 use revoq_proto::v1::jwt_login_response::{Accepted, Missing};
@@ -98,7 +97,7 @@ fn respond(evaluated: JwtEvaluation) -> Result<v1::JwtLoginResponse, Error> {
     if let Err(error @ Error::LowDisk) = evaluated {
         return Ok(v1::JwtLoginResponse {
             refusal: error.to_string(),
-            typed_cause: Some(error.cause()),
+            typed_cause: Some(error.cause().into()),
             ..Default::default()
         });
     }
@@ -142,11 +141,11 @@ fn rejected(rejection: &JwtRejection) -> v1::JwtLoginResponse {
         JwtRejection::Denied(_, cause) => (*cause).into(),
         JwtRejection::Deleted(..) => Cause::denied("jwt", State::Deleted),
         JwtRejection::DeviceQuota(_, refusal) => refusal.into(),
-        JwtRejection::UnknownDevice(_) => CauseCode::NotRegistered.into(),
-        _ => CauseCode::InvalidCredential.into(),
+        JwtRejection::UnknownDevice(_) => Cause::NotRegistered,
+        _ => Cause::InvalidCredential,
     };
     v1::JwtLoginResponse {
-        typed_cause: Some(cause),
+        typed_cause: Some(cause.into()),
         accepted: None,
         device: device.map_or_default(ToString::to_string),
         refusal: rejection.to_string(),

@@ -87,7 +87,7 @@ impl StatusPublisher {
         }
         match query::authority(&reader, tenant, name)? {
             Some(authority) if authority.sealed_key.is_some() => Ok((reader, authority)),
-            _ => Err(Error::NotFound { what: "issuing authority", value: format!("{tenant}/{name}") }),
+            _ => Err(Error::NotFound { what: "issuing authority".into(), value: format!("{tenant}/{name}") }),
         }
     }
 }

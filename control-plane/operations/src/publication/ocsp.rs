@@ -37,7 +37,7 @@ impl StatusPublisher {
         let (reader, authority) = self.read(id).await?;
         if !query.is_for(&authority)? {
             return Err(Error::NotFound {
-                what: "such issuer at authority",
+                what: "such issuer at authority".into(),
                 value: authority.name.to_string(),
             });
         }

@@ -73,7 +73,7 @@ pub fn parse_published(content: &[u8], is_spiffe: bool) -> Result<KeySet, KeyErr
 
 /// Parses a key file in any supported format. Symmetric JWKs are sealed with `keyring`.
 pub fn parse_file(content: &[u8], keyring: &Keyring, is_spiffe: bool) -> Result<KeySet, KeyError> {
-    let keys = if input::loose_text(content).trim_start().starts_with('{') {
+    let keys = if input::text(content).is_ok_and(|text| text.trim_start().starts_with('{')) {
         let document = json(content)?;
         if document.get("kty").is_none() {
             return parse_set(&document, Some(keyring), is_spiffe);
@@ -91,7 +91,7 @@ pub fn seal_secret(secret: &[u8], keyring: &Keyring) -> Result<JwtKey, KeyError>
         return Err(KeyError::SecretLength(secret.len()));
     }
     // Anyone could sign with a public key that is mistaken for a secret (RFC 8725 section 2.1).
-    let text = input::loose_text(secret);
+    let text = input::text(secret).unwrap_or_else(|_| String::from_utf8_lossy(secret));
     if text.contains("-----BEGIN") || text.contains("\"kty\"") {
         return Err(KeyError::other("this is a key file, not a secret: give it as a key"));
     }

@@ -45,7 +45,9 @@ pub fn signing_request(
 
 /// Verifies a CSR in DER, PEM or base64 with any white space (RFC 8951), and returns its key.
 fn public_key(csr: &[u8]) -> Result<PublicKey, Error> {
-    let decoded = STANDARD.decode(input::loose_text(csr).split_whitespace().collect::<String>());
+    let decoded = input::text(csr)
+        .ok()
+        .and_then(|text| STANDARD.decode(text.split_whitespace().collect::<String>()).ok());
     Ok(VerifiedCsr::parse(decoded.as_deref().unwrap_or(csr))?.public_key)
 }
 

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use revoq_credentials::{Millis, NodeKind};
 use revoq_rows::{ReadError, Reader};
-use revoq_state::compat::NodeRemoval;
+use revoq_state::formats::NodeRemoval;
 use revoq_state::query;
 
 /// How long an absent broker node postpones the features of a new release.

@@ -85,7 +85,7 @@ struct CrlFile {
 
 impl CrlLoader {
     pub(crate) fn new(cluster: Arc<Cluster>, tasks: Tasks) -> CrlLoader {
-        let [large, requests] = [LARGE_CRLS_MAX, REQUESTS_MAX].map(SharedSlots::new);
+        let [large, requests] = [LARGE_CRLS_MAX, REQUESTS_MAX].map(SharedSlots::beside_cluster);
         CrlLoader { cluster, tasks, large, requests }
     }
 
@@ -354,7 +354,9 @@ impl CrlLoader {
     }
 
     async fn acquire(&self, slots: &SharedSlots, tenant: &TenantName) -> Slot {
-        slots.take(Some(tenant), || _ = self.cluster.state.counts.crls.waits.inc()).await
+        slots
+            .acquire_noting_wait(Some(tenant.clone()), 1, || _ = self.cluster.state.counts.crls.waits.inc())
+            .await
     }
 }
 

@@ -173,7 +173,7 @@ impl Census {
             first_ms: earlier.map_or(last_ms, |earlier| earlier.first_ms),
             last_ms,
             suspend_command: String::new(),
-            typed_cause: cause,
+            typed_cause: cause.map(Into::into),
         })
     }
 

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use revoq_api::shortened;
 use revoq_credentials::Labels;
-use revoq_proto::cause::{Cause, CauseField};
+use revoq_credentials::cause::DeniedRequest;
 use revoq_proto::diagnostics::{
     DISMISS_ALWAYS, DISMISS_PREFIX, FINDING_KINDS, NEWEST_CLOSED, OLDEST_OPEN, SHARED_LOGIN, network_id,
 };
@@ -34,7 +34,7 @@ const SETTLING_MS: u64 = 1_000;
 pub(super) struct Confirmation {
     pub(super) evidence: String,
     pub(super) next_step: String,
-    pub(super) cause: Option<Cause>,
+    pub(super) cause: Option<DeniedRequest>,
     /// The time of the latest evidence.
     pub(super) last_ms: u64,
 }
@@ -104,7 +104,6 @@ pub(super) fn confirm(kind: &str, report: &v1::ClientReport) -> Option<Confirmat
         _ => {
             let v1::ClientEvent { reason, topic, detail, last_ms, typed_cause, .. } = latest("denied")?;
             let request = format!("{reason} {topic}");
-            // The message log stores only this text, from which `released_text` recovers the cause.
             let evidence = format!(
                 "Within 10 minutes, {} requests were denied. The last was `{}` ({detail}).",
                 recent.denials,
@@ -112,9 +111,11 @@ pub(super) fn confirm(kind: &str, report: &v1::ClientReport) -> Option<Confirmat
             );
             let next_step =
                 "Correct the client or its policy. If it has no reason for such requests, suspend it.";
-            let cause = typed_cause
-                .clone()
-                .map(|cause| cause.with(CauseField::Action, reason).with(CauseField::Topic, topic));
+            let cause = typed_cause.as_ref().map(|cause| DeniedRequest {
+                cause: cause.into(),
+                action: reason.clone(),
+                topic: topic.clone(),
+            });
             Some(Confirmation { evidence, next_step: next_step.to_owned(), cause, last_ms: *last_ms })
         }
     }
@@ -259,21 +260,6 @@ mod tests {
                 "{address} {token}"
             );
         }
-    }
-
-    #[test]
-    fn the_cause_of_denials_can_be_recovered_from_the_stored_evidence() {
-        let [kind, reason, topic, detail] =
-            ["denied", "publish", "a", "policy p: `deny publish a`"].map(str::to_owned);
-        let mut history = vec![v1::ClientEvent { kind, reason, topic, detail, ..Default::default() }];
-        revoq_proto::released_text::complete_event(&mut history[0]);
-        let found = confirm("policy_denials", &v1::ClientReport { history, ..Default::default() })
-            .expect("a finding");
-        let mut stored =
-            v1::Finding { kind: "policy_denials".into(), evidence: found.evidence, ..Default::default() };
-        revoq_proto::released_text::complete_finding(&mut stored);
-        assert_eq!(stored.typed_cause, found.cause);
-        assert_eq!(found.cause.expect("a cause").field(CauseField::Statement), "deny publish a");
     }
 
     #[test]

@@ -3,7 +3,6 @@
 use revoq_message_log::findings::{LIFETIME_MS, StoredFinding};
 use revoq_message_log::{Client, query};
 use revoq_proto::diagnostics::FINDING_KINDS;
-use revoq_proto::released_text;
 use revoq_proto::v1;
 use revoq_rows::{ReadError, Reader};
 
@@ -32,15 +31,25 @@ pub fn of_client(log: &dyn Reader, name: &v1::ClientName, now: u64) -> Result<Ve
 pub(super) fn copy(finding: &v1::Finding) -> Option<StoredFinding> {
     let v1::Finding { client, kind, evidence, next_step, first_ms, last_ms, .. } = finding.clone();
     let v1::ClientName { tenant, device, client_id } = client?;
-    Some(StoredFinding { tenant, device, client_id, kind, evidence, next_step, first_ms, last_ms })
+    let denial = finding.typed_cause.as_ref().map(Into::into);
+    Some(StoredFinding { tenant, device, client_id, kind, evidence, next_step, first_ms, last_ms, denial })
         .filter(StoredFinding::fits)
 }
 
 fn current(stored: StoredFinding, now: u64) -> Option<v1::Finding> {
-    let StoredFinding { tenant, device, client_id, kind, evidence, next_step, first_ms, last_ms } = stored;
+    let typed_cause = stored.denied_request().map(Into::into);
+    let StoredFinding { tenant, device, client_id, kind, evidence, next_step, first_ms, last_ms, .. } =
+        stored;
     let client = Some(v1::ClientName { tenant, device, client_id });
-    let mut finding =
-        v1::Finding { client, kind, evidence, next_step, first_ms, last_ms, ..Default::default() };
-    released_text::complete_finding(&mut finding);
+    let finding = v1::Finding {
+        client,
+        kind,
+        evidence,
+        next_step,
+        first_ms,
+        last_ms,
+        typed_cause,
+        ..Default::default()
+    };
     (now < last_ms + LIFETIME_MS).then_some(finding)
 }

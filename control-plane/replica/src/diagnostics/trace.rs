@@ -28,13 +28,13 @@ pub struct TraceSlots(SharedSlots);
 
 impl Default for TraceSlots {
     fn default() -> TraceSlots {
-        TraceSlots(SharedSlots::new(TRACES_MAX))
+        TraceSlots(SharedSlots::beside_cluster(TRACES_MAX))
     }
 }
 
 impl TraceSlots {
     pub fn acquire(&self, holder: Option<&TenantName>) -> Result<Slot, Error> {
-        self.0.try_take(holder, 1).ok_or(Error::Limit {
+        self.0.try_acquire(holder.cloned(), 1).ok_or(Error::Limit {
             name: "the number of traces",
             limit: TRACES_MAX as u64,
             remedy: "a tenant gets only its share, so stop another trace first",

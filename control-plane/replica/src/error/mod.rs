@@ -7,7 +7,7 @@ use std::{fmt, io};
 
 use revoq_api::shortened;
 use revoq_credentials::pem::PemError;
-use revoq_credentials::{NameError, Outcome, Refusal, Revision};
+use revoq_credentials::{NameError, ObjectKind, Outcome, Refusal, Revision};
 use revoq_proto::convert::ConvertError;
 use revoq_rows::ReadError;
 
@@ -117,7 +117,7 @@ pub enum Error {
     #[error("there is no {what} `{value}`")]
     NotFound {
         /// The kind of resource.
-        what: &'static str,
+        what: ObjectKind,
         /// Its name.
         value: String,
     },
@@ -279,7 +279,7 @@ impl From<revoq_pki::Error> for Error {
     fn from(error: revoq_pki::Error) -> Error {
         match error {
             revoq_pki::Error::Invalid { field, value, remedy } => Error::invalid(field, value, remedy),
-            revoq_pki::Error::NotFound { what, value } => Error::NotFound { what, value },
+            revoq_pki::Error::NotFound { what, value } => Error::NotFound { what: what.into(), value },
             revoq_pki::Error::Precondition(text) => Error::Precondition(text),
             revoq_pki::Error::Corrupt { what, detail } => Error::corrupt(what, detail),
             revoq_pki::Error::Read(error) => Error::Read(error),

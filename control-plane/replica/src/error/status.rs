@@ -5,9 +5,9 @@
 
 use revoq_api::ApiError;
 use revoq_consensus::Error as Consensus;
+use revoq_credentials::Cause;
 use revoq_credentials::Refusal;
 use revoq_proto::CONFIGURATION_CHANGED;
-use revoq_proto::cause::{Cause, CauseCode};
 use revoq_state::OVERTAKEN_RUN;
 use tonic::{Code, Status};
 use tracing::error;
@@ -65,10 +65,14 @@ impl Error {
             Error::NothingToDelete { cause, .. } => cause.cause(),
             Error::Limit { name, limit, .. } => Cause::limit(name, *limit),
             Error::ChangeRate { per_minute, .. } => Cause::limit("quota_change_rate", *per_minute),
-            Error::LowDisk => CauseCode::LowDisk.into(),
+            Error::LowDisk => Cause::LowDisk,
             Error::Refused(refusal) => refusal.into(),
-            _ if code(self) == Code::Unavailable => CauseCode::Unavailable.into(),
-            _ => CauseCode::Other.into(),
+            _ => match code(self) {
+                Code::Unavailable => Cause::Unavailable,
+                Code::Unknown => Cause::OutcomeUnknown,
+                Code::PermissionDenied | Code::Unauthenticated => Cause::PermissionDenied,
+                _ => Cause::Other,
+            },
         }
     }
 }
@@ -169,7 +173,7 @@ mod tests {
         let limit = Refusal::Limit { name: "tenants_max".into(), limit: 1, remedy: "y".into() };
         let table = [
             (Error::invalid("csr", "x", "y"), Code::InvalidArgument, "csr `x` is not valid: y"),
-            (Error::NotFound { what: "device", value: "x".into() }, Code::NotFound, "no device `x`"),
+            (Error::NotFound { what: "device".into(), value: "x".into() }, Code::NotFound, "no device `x`"),
             (Error::Precondition("x is revoked".into()), Code::FailedPrecondition, "x is revoked"),
             (refusal(exists), Code::AlreadyExists, "device `x` exists already"),
             (refusal(limit), Code::ResourceExhausted, "tenants_max"),

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use revoq_credentials::expiry::Validity;
 use revoq_credentials::{Fingerprint, Millis, NodeId, NodeKind, pem};
+use revoq_limits::Backoff;
 use revoq_pki::signer::ClusterAuthority;
 use revoq_state::certificates::ExpiryCommand;
 use revoq_state::cluster::authority::AuthorityStep;
@@ -23,7 +24,7 @@ use crate::error::Error;
 use crate::peers::ReplicaIdentity;
 
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
-const RETRY_DELAY_MAX: Duration = Duration::from_secs(60);
+const BACKOFF: Backoff = Backoff::new(Duration::from_secs(4), Duration::from_secs(60));
 /// A lagging replica accepts an unknown certificate only if its own log ends within a minute of the time of
 /// issue, so a certificate that took longer to commit must not be used.
 const COMMIT_TIMEOUT: Duration = Duration::from_secs(20);
@@ -32,14 +33,18 @@ const SKEW_MAX_MS: u64 = 60_000;
 
 /// Never returns.
 pub(super) async fn run(cluster: Arc<Cluster>, identity: ReplicaIdentity) {
+    let mut backoff = BACKOFF;
     let mut delay = POLL_INTERVAL;
     loop {
         next_tick(delay).await;
         delay = match step(&cluster, &identity).await {
-            Ok(()) => POLL_INTERVAL,
+            Ok(()) => {
+                backoff.reset();
+                POLL_INTERVAL
+            }
             Err(error) => {
                 warn!(%error, "cannot renew this replica's certificate; retrying");
-                (delay * 2).min(RETRY_DELAY_MAX)
+                backoff.fail(rand::random())
             }
         };
     }

@@ -30,7 +30,11 @@ const RETRIES_MAX: usize = 2;
 impl JwksFetcher {
     /// Waits until an API request may fetch. It must hold the permit meanwhile.
     pub async fn admit_request(&self, tenant: &TenantName) -> Slot {
-        self.requests.take(Some(tenant), || self.cluster.state.counts.limit(LimitKind::JwksFetches, 1)).await
+        self.requests
+            .acquire_noting_wait(Some(tenant.clone()), 1, || {
+                self.cluster.state.counts.limit(LimitKind::JwksFetches, 1);
+            })
+            .await
     }
 
     /// Fetches and parses a JWKS, and changes nothing. The error is a `Precondition` unless the cluster is at
@@ -103,7 +107,7 @@ impl JwksFetcher {
 
     async fn read_issuer(&self, tenant: &TenantName, name: &JwtIssuerName) -> Result<JwtIssuer, Error> {
         let issuer = query::jwt::issuer(&self.cluster.state.read().await?, tenant, name)?;
-        issuer.ok_or_else(|| Error::NotFound { what: "JWT issuer", value: format!("{tenant}/{name}") })
+        issuer.ok_or_else(|| Error::NotFound { what: "JWT issuer".into(), value: format!("{tenant}/{name}") })
     }
 
     /// Unlike the client for CRLs, this one does not trust device authorities, because a JWKS is not signed.

@@ -42,7 +42,12 @@ pub struct JwksFetcher {
 
 impl JwksFetcher {
     pub(crate) fn new(cluster: Arc<Cluster>, tasks: Tasks) -> JwksFetcher {
-        JwksFetcher { cluster, tasks, schedule: Arc::default(), requests: SharedSlots::new(REQUESTS_MAX) }
+        JwksFetcher {
+            cluster,
+            tasks,
+            schedule: Arc::default(),
+            requests: SharedSlots::beside_cluster(REQUESTS_MAX),
+        }
     }
 }
 

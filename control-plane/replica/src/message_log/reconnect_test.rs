@@ -150,6 +150,7 @@ fn detach<'a>(id: &'a str, session: Session<'_>) -> LogCommand<'a> {
         will_check: None,
         reason: None,
         detail: None,
+        cause: None,
     })
 }
 

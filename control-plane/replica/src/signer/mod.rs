@@ -106,8 +106,8 @@ impl AuthoritySigner {
             sealed,
             external,
             tasks,
-            running: SharedSlots::new(SIGNATURES_MAX),
-            waiting: SharedSlots::new(SIGNATURES_WAITING_MAX),
+            running: SharedSlots::beside_cluster(SIGNATURES_MAX),
+            waiting: SharedSlots::beside_cluster(SIGNATURES_WAITING_MAX),
             problems: Mutex::default(),
             failed: Notify::new(),
         }
@@ -191,8 +191,8 @@ impl AuthoritySigner {
             ))
         };
         self.problem(&external).map_err(failed)?;
-        let waiting = self.waiting.try_take(Some(&key.tenant), 1).ok_or_else(busy)?;
-        let turn = timeout(SIGNER_TIMEOUT, self.running.take(Some(&key.tenant), || ())).await;
+        let waiting = self.waiting.try_acquire(Some(key.tenant.clone()), 1).ok_or_else(busy)?;
+        let turn = timeout(SIGNER_TIMEOUT, self.running.acquire(Some(key.tenant.clone()), 1)).await;
         drop(waiting);
         self.problem(&external).map_err(failed)?;
         let turn = turn.map_err(|_| busy())?;

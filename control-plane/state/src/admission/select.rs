@@ -2,7 +2,7 @@
 
 use revoq_credentials::{
     Authority, AuthorityName, Certificate, Device, DeviceCredential, DeviceName, Fingerprint, Millis,
-    Refusal, Selector, Tenant, TenantName,
+    ObjectKind, Refusal, Selector, Tenant, TenantName,
 };
 use revoq_rows::{ReadError, Reader, decode_row};
 
@@ -61,7 +61,7 @@ pub fn select(reader: &dyn Reader, selector: &Selector) -> Result<SelectorMatche
         }
         Selector::Authority { tenant, name } => {
             let found = authority(reader, tenant, name)?;
-            let found = expect_found(found, "authority", &format!("{tenant}/{name}"))?;
+            let found = expect_found(found, ObjectKind::Authority, &format!("{tenant}/{name}"))?;
             Ok(SelectorMatches::Authority(Box::new(found)))
         }
         Selector::Device { tenant, name } => {
@@ -228,7 +228,7 @@ fn not_found_refusal(selector: &Selector) -> Refusal {
         Selector::Id(id) => Refusal::not_found("certificate", id),
         Selector::Fingerprint(fingerprint) => Refusal::not_found("certificate with fingerprint", fingerprint),
         Selector::Serial { issuer, serial } => {
-            Refusal::not_found("certificate with serial number", &format!("{serial} of issuer {issuer}"))
+            Refusal::not_found(ObjectKind::Serial, &format!("{serial} of issuer {issuer}"))
         }
         Selector::Password { tenant, username } => {
             Refusal::not_found("password", &format!("{tenant}/{username}"))
@@ -237,7 +237,7 @@ fn not_found_refusal(selector: &Selector) -> Refusal {
         Selector::DeviceTokens { tenant, name } => {
             Refusal::not_found("token of device", &format!("{tenant}/{name}"))
         }
-        other => Refusal::not_found("credential of", other),
+        other => Refusal::not_found(ObjectKind::Selection, other),
     }
 }
 

@@ -26,9 +26,9 @@ use crate::cluster::apply::{
 };
 use crate::command::audit_entries::record_refusal;
 use crate::command::{COMMAND_VERSION, Command, Operation, audit_entries};
-use crate::compat::apply::{format_4, recall, repair, settings as released_settings};
-use crate::compat::format_4::unknown_issuers;
 use crate::error::Error;
+use crate::formats::apply::{format_4, recall, repair, settings as released_settings};
+use crate::formats::format_4::unknown_issuers;
 use crate::lifecycle::authorities::{first_use, links, subordinates};
 use crate::lifecycle::certificates::{expiry, renewals, usage};
 use crate::lifecycle::logins::{jwt, passwords, tokens};

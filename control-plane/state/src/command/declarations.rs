@@ -25,7 +25,7 @@ use crate::revocation::suspension::SuspensionTarget;
 use crate::sso::SsoStep;
 use crate::webhooks::{WebhookOperation, WebhookStep};
 
-/// The operation that an audit entry stores, so that a recovered cluster can [replay](crate::compat::replay) it.
+/// The operation that an audit entry stores, so that a recovered cluster can [replay](crate::recovery::replay) it.
 /// It must contain no secret.
 pub(crate) enum Replay {
     /// None. A replay reports the entry as lost, unless it skips the action.

@@ -63,7 +63,7 @@ pub struct Command {
     /// Makes the request idempotent: a retry changes nothing and returns the original outcome.
     #[n(4)]
     pub idempotency: Option<IdempotentRequest>,
-    /// For a replayed transition, [when it first took effect](crate::compat::replay::original_time).
+    /// For a replayed transition, [when it first took effect](crate::recovery::replay::original_time).
     #[n(5)]
     pub original_time: Option<Millis>,
     /// Refuses the command if someone else has configured its tenant since this run was planned.

@@ -1,15 +1,16 @@
 //! An in-memory control plane. It calls the crate's functions in the same order as a replica does.
 
+use revoq_credentials::ObjectKind;
 use revoq_rows::MemoryStore;
 
 use super::DisabledBugFix;
 use super::fixtures::replica;
 use super::pki::START;
 use super::stability::Transcript;
-use crate::compat::replay;
 use crate::limits::LINKED_PER_AUTHORITY_MAX;
 use crate::plan::MissingLinkScan;
 use crate::read::KeyRange;
+use crate::recovery::replay;
 use crate::recovery::{RecoveryStep, epoch, reports};
 use crate::{crl_import, *};
 use revoq_credentials::records::AuditHead;
@@ -306,7 +307,7 @@ impl ModelCluster {
             let is_deletion = entry.action == "delete";
             is_complete &= match self.redo(entry) {
                 Ok(()) | Err(Refusal::Illegal { .. } | Refusal::Exists { .. }) => true,
-                Err(Refusal::NotFound { what, .. }) => is_deletion && what != "authority",
+                Err(Refusal::NotFound { what, .. }) => is_deletion && what != ObjectKind::Authority,
                 Err(_) => false,
             };
         }

@@ -3,7 +3,7 @@
 pub(crate) mod page;
 
 use minicbor::Decode;
-use revoq_credentials::Refusal;
+use revoq_credentials::{ObjectKind, Refusal};
 use revoq_rows::{ReadError, Reader, decode_row};
 
 pub use page::Page;
@@ -40,6 +40,10 @@ pub(crate) fn rows<T: for<'b> Decode<'b, ()>>(
     reader.scan_prefix(prefix, limit)?.iter().map(|(key, bytes)| decode_row(key, bytes)).collect()
 }
 
-pub(crate) fn expect_found<T>(found: Option<T>, what: &str, value: &str) -> Result<T, Refusal> {
+pub(crate) fn expect_found<T>(
+    found: Option<T>,
+    what: impl Into<ObjectKind>,
+    value: &str,
+) -> Result<T, Refusal> {
     found.ok_or_else(|| Refusal::not_found(what, value))
 }

@@ -10,7 +10,7 @@
 //!
 //! A restored cluster is closed until an operator opens it. After a forced recovery the cluster is open. Both take
 //! the denials that the archive lacked back from the views of broker nodes (`repeat_denial`). A backup without
-//! segments relies on the [replay](crate::compat::replay) of the audit log instead.
+//! segments relies on the [replay](crate::recovery::replay) of the audit log instead.
 
 use minicbor::{Decode, Encode};
 use revoq_credentials::records::node_fence::UNKNOWN_BROKERS;

@@ -5,6 +5,7 @@ mod command;
 pub mod epoch;
 pub(crate) mod keys;
 pub(crate) mod query;
+pub mod replay;
 pub mod reports;
 pub mod restore_options;
 mod rows;

@@ -5,7 +5,7 @@ use revoq_credentials::limits::*;
 use revoq_credentials::*;
 use revoq_state::bridges::*;
 use revoq_state::cluster::key_rotation::{KeyRotationStep, SealingKeyId};
-use revoq_state::compat::replay::{action_for, only_denial};
+use revoq_state::recovery::replay::{action_for, only_denial};
 use revoq_state::*;
 
 use crate::replay::{copy, replay, restore};

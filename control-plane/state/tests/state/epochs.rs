@@ -2,7 +2,7 @@
 
 use revoq_credentials::records::node_fence;
 use revoq_credentials::*;
-use revoq_state::compat::replay;
+use revoq_state::recovery::replay;
 use revoq_state::recovery::reports::ChangesSinceRecovery;
 use revoq_state::recovery::{RecoveryStep, epoch, reports};
 use revoq_state::*;

@@ -6,9 +6,9 @@ use revoq_credentials::expiry::Validity;
 use revoq_credentials::*;
 use revoq_rows::Reader;
 use revoq_state::certificates::ExpiryCommand;
-use revoq_state::compat::replay;
 use revoq_state::query::CertificateFilter;
 use revoq_state::query::expiry::{DeviceExpiryScan, ExpirySummary, is_indexed};
+use revoq_state::recovery::replay;
 use revoq_state::*;
 
 use crate::apply_admin::{join, token};

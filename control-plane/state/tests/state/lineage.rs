@@ -438,7 +438,7 @@ fn a_date_beyond_the_clock_tolerance_needs_a_repeat_only_of_denials_before_forma
     plane.transition(Selector::Id(misdated.id), REVOKE).expect("revokes");
     let repeat = suspend_by_time(&mut plane, early, START);
     assert!(
-        !compat::format_4::needs_repeat(&plane.store, None, revisions[1]).expect("reads"),
+        !formats::format_4::needs_repeat(&plane.store, None, revisions[1]).expect("reads"),
         "during a hold"
     );
     crate::epochs::finalize(&mut plane);
@@ -446,7 +446,7 @@ fn a_date_beyond_the_clock_tolerance_needs_a_repeat_only_of_denials_before_forma
     plane.add("valve", 101, Some("ca"));
     let later = suspend_by_time(&mut plane, early, START);
     let needs_repeat = |scope: Option<&str>, revision| {
-        compat::format_4::needs_repeat(&plane.store, scope.map(name).as_ref(), revision).expect("reads")
+        formats::format_4::needs_repeat(&plane.store, scope.map(name).as_ref(), revision).expect("reads")
     };
     assert_eq!(revisions.map(|revision| needs_repeat(None, revision)), [false, true, true, true]);
     assert_eq!([repeat, later].map(|revision| needs_repeat(None, revision)), [false; 2]);

@@ -6,7 +6,7 @@ use proptest::prelude::*;
 use revoq_credentials::limits::{DENIED_AFTER_EXPIRY_MS, PASSWORDS_PER_DEVICE_MAX};
 use revoq_credentials::login::IMPORT_REMOVAL_COMMENT;
 use revoq_credentials::*;
-use revoq_state::compat::replay;
+use revoq_state::recovery::replay;
 use revoq_state::*;
 
 use crate::support::*;

@@ -3,7 +3,7 @@
 
 use revoq_credentials::records::AuditHead;
 use revoq_credentials::*;
-use revoq_state::compat::replay::{action_for, missing_device};
+use revoq_state::recovery::replay::{action_for, missing_device};
 use revoq_state::*;
 
 use crate::renewal::migrate;

@@ -113,14 +113,14 @@ impl Bundle {
 /// Whether a file can say more than its certificates do. Importing only them could accept a revoked one.
 fn may_hold_denials(bytes: &[u8]) -> bool {
     let has_crls = |der: &[u8]| Pkcs7Bundle::parse(der).is_ok_and(|bundle| !bundle.crls.is_empty());
-    // Without its zero bytes, UTF-16 is readable enough.
-    let text = String::from_utf8_lossy(bytes).replace(['\0', '\u{feff}', '\u{fffd}'], "").replace('\r', "\n");
+    if pem::is_der(bytes) {
+        return has_crls(bytes);
+    }
+    let Ok(text) = revoq_proto::input::text(bytes) else { return true };
     let mut markers =
         text.lines().map(str::trim).filter(|line| line.contains("-----BEGIN") || line.contains("-----END"));
     let blocks = pem::decode_each(&text).into_iter().filter_map(|(_, block)| block.ok());
-    has_crls(bytes)
-        || markers
-            .any(|line| !line.starts_with("-----") || !line.ends_with("-----") || line.contains(" CRL-----"))
+    markers.any(|line| !line.starts_with("-----") || !line.ends_with("-----") || line.contains(" CRL-----"))
         || blocks.into_iter().any(|block| has_crls(&block.der))
 }
 

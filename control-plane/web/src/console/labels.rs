@@ -126,7 +126,8 @@ pub(super) fn parse_one(text: &str) -> v1::Label {
 /// Parses one label per line.
 pub(super) fn parse(text: &str) -> Result<Vec<v1::Label>, Problem> {
     let mut labels: Vec<v1::Label> = Vec::new();
-    let lines = (1..).zip(text.trim_start_matches('\u{feff}').lines());
+    let text = revoq_proto::input::normalized(text);
+    let lines = (1..).zip(text.lines());
     for (number, line) in lines.filter(|(_, line)| !line.trim().is_empty()) {
         let invalid =
             |cause: String| Problem::new(StatusCode::BAD_REQUEST, format!("Line {number}: {cause}."));

@@ -6,7 +6,7 @@ use std::net::{IpAddr, SocketAddr};
 
 use maud::{Html, html};
 use revoq_api::AdminAction;
-use revoq_proto::cause::{CauseCode, CauseField};
+use revoq_credentials::Cause;
 use revoq_proto::v1::{ClientName, Refusal};
 
 use super::signed_in::ConsoleSession;
@@ -22,7 +22,7 @@ enum RefusedClient<'a> {
     /// Many libraries generate a client ID for each attempt, so an unknown username takes precedence as the `name`.
     Unidentified {
         host: Option<IpAddr>,
-        name: &'a str,
+        name: String,
     },
 }
 
@@ -32,8 +32,10 @@ impl<'a> RefusedClient<'a> {
             return Self::Device { tenant: &refusal.tenant, name: &refusal.device };
         }
         let host = refusal.address.parse::<SocketAddr>().ok().map(|address| address.ip());
-        let tag = refusal.typed_cause.as_ref().map(|cause| cause.field(CauseField::UsernameTag));
-        Self::Unidentified { host, name: tag.filter(|tag| !tag.is_empty()).unwrap_or(&refusal.client_id) }
+        match refusal.known_cause() {
+            Cause::UnknownUsername { username_tag: Some(name), .. } => Self::Unidentified { host, name },
+            _ => Self::Unidentified { host, name: refusal.client_id.clone() },
+        }
     }
 }
 
@@ -68,10 +70,10 @@ pub(super) fn table(browser: &ConsoleSession, refusals: &[Refusal]) -> Html {
 fn by_cause(refusals: &[Refusal]) -> Vec<Row<'_>> {
     let mut rows = BTreeMap::new();
     for refusal in refusals.iter().filter(|refusal| !refusal.is_resolved) {
-        let code = CauseCode::of(refusal.typed_cause.as_ref());
+        let cause = refusal.known_cause();
         // These texts differ from client to client. Others tell variants of a cause apart.
-        let is_individual = matches!(code, CauseCode::AwaitingApproval | CauseCode::TooManyGuesses);
-        let key = (code.name(), if is_individual { "" } else { refusal.cause.as_str() });
+        let is_individual = matches!(cause, Cause::AwaitingApproval { .. } | Cause::TooManyGuesses { .. });
+        let key = (cause.code(), if is_individual { "" } else { refusal.cause.as_str() });
         let row = rows.entry(key).or_insert(Row { clients: BTreeSet::new(), latest: refusal });
         row.clients.insert(RefusedClient::of(refusal));
         if refusal.time_ms > row.latest.time_ms {
@@ -85,7 +87,7 @@ fn by_cause(refusals: &[Refusal]) -> Vec<Row<'_>> {
 
 fn cause(browser: &ConsoleSession, refusal: &Refusal) -> Html {
     let Refusal { tenant, device, .. } = refusal;
-    if CauseCode::of(refusal.typed_cause.as_ref()) == CauseCode::AwaitingApproval {
+    if matches!(refusal.known_cause(), Cause::AwaitingApproval { .. }) {
         return html! {
             "awaiting approval"
             @if browser.may(AdminAction::Transition) { " " a .button href=(selection::approval_url(tenant, device)) { "Approve the latest" } }
@@ -118,7 +120,13 @@ mod tests {
         ];
         let refusals = attempts.map(|attempt| {
             let [device, address, client_id, tag] = attempt.map(str::to_owned);
-            let typed_cause = Some(CauseCode::UnknownUsername.with(CauseField::UsernameTag, tag));
+            let typed_cause = Some(
+                Cause::UnknownUsername {
+                    username_tag: Some(tag).filter(|tag| !tag.is_empty()),
+                    setting: None,
+                }
+                .into(),
+            );
             Refusal { address, device, client_id, typed_cause, ..Default::default() }
         });
         assert_eq!(counts(&refusals), [5]);
@@ -129,7 +137,7 @@ mod tests {
         let pending = |number: u32| Refusal {
             device: number.to_string(),
             cause: format!("approve {number}"),
-            typed_cause: Some(CauseCode::AwaitingApproval.with(CauseField::Certificate, number)),
+            typed_cause: Some(Cause::AwaitingApproval { certificate: None }.into()),
             is_resolved: number < 3,
             ..Default::default()
         };

@@ -18,8 +18,8 @@ pub(super) type Reading = BTreeMap<String, String>;
 
 /// Returns one reading, or several if the payload is an array of timestamped objects.
 pub(super) fn readings(payload: &[u8]) -> Vec<Reading> {
-    let payload = payload.strip_prefix("\u{feff}".as_bytes()).unwrap_or(payload);
-    let Ok(json) = serde_json::from_slice::<&RawValue>(payload) else { return Vec::new() };
+    let Ok(text) = revoq_proto::input::text(payload) else { return Vec::new() };
+    let Ok(json) = serde_json::from_str::<&RawValue>(&text) else { return Vec::new() };
     let has_time = |item: &&RawValue| fields(item).keys().any(|key| TIME_FIELDS.contains(&key.as_str()));
     let batch = match items(json) {
         all if all.len() == 1 || (!all.is_empty() && all.iter().all(has_time)) => all,

@@ -69,7 +69,8 @@ impl Upload {
 
     /// Returns the content. Pasted base64 without BEGIN and END lines becomes a PEM block with this `label`.
     pub(super) fn bytes(&self, label: &str) -> Result<Vec<u8>, Problem> {
-        let text = self.pasted.trim_start_matches('\u{feff}').trim();
+        let pasted = revoq_proto::input::normalized(&self.pasted);
+        let text = pasted.trim();
         let bytes = match text {
             _ if !self.file.is_empty() => BASE64_STANDARD
                 .decode(&self.file)

@@ -105,7 +105,9 @@ impl From<ApiError> for Problem {
         Problem {
             code: reason.as_deref().unwrap_or(general).into(),
             field,
-            fields: cause.map(|cause| Box::new(cause.fields)).filter(|fields| !fields.is_empty()),
+            fields: cause
+                .map(|cause| Box::new(revoq_proto::v1::Cause::from(cause).fields))
+                .filter(|fields| !fields.is_empty()),
             remedy: remedy.map(Into::into),
             revision,
             retry_after_s,

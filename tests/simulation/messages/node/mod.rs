@@ -412,6 +412,7 @@ impl SimulatedBroker {
             will_check: connect.will.filter(|_| !is_will_void).map(check),
             reason: None,
             detail: None,
+            cause: None,
         };
         self.command(&LogCommand::Detach(detach), PendingCommand::Nothing);
     }

@@ -153,6 +153,7 @@ impl SimulatedDevice {
             will_check: Some(WillAuthorization::AuthorizedUntil(u64::MAX)),
             reason: Some("connection_lost"),
             detail: None,
+            cause: None,
         }))
     }
 

@@ -10,10 +10,9 @@ use std::time::Duration;
 use bytes::Bytes;
 use prometheus_client::metrics::counter::Counter;
 use revoq_credentials::limits::CSR_BYTES_MAX;
-use revoq_credentials::{Principal, QualifiedDevice, TenantName};
+use revoq_credentials::{Cause, Principal, QualifiedDevice, TenantName};
 use revoq_mqtt::ClientId;
 use revoq_overload::Share;
-use revoq_proto::cause::CauseCode;
 use revoq_proto::client::{ControlChannel, Persistence};
 use revoq_proto::v1;
 use revoq_proto::v1::enrol_request::Proof;
@@ -166,7 +165,7 @@ impl MqttServer {
             self.record_rejection(
                 address,
                 client_id,
-                &Explanation::new(CauseCode::RenewalFailed, "certificate request failed").detailed(error),
+                &Explanation::new(Cause::RenewalFailed, "certificate request failed").detailed(error),
                 device,
             );
         }

@@ -3,8 +3,8 @@
 use std::io;
 
 use quinn::{ConnectionError, TransportErrorCode};
+use revoq_credentials::Cause;
 use revoq_credentials::x509::X509Error;
-use revoq_proto::cause::CauseCode;
 use rustls::{AlertDescription, CertificateError, Error, PeerIncompatible};
 
 use super::CertificateRejection;
@@ -17,7 +17,18 @@ pub(crate) struct HandshakeFailureCause {
     pub(crate) name: &'static str,
     /// Advice for the operator, or empty if there is none.
     pub(crate) remedy: &'static str,
-    pub(crate) code: CauseCode,
+    kind: FailureKind,
+}
+
+/// The failures that have a [`Cause`] of their own.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub(crate) enum FailureKind {
+    Other,
+    TlsAlert,
+    TlsAbandoned,
+    Denied,
+    Expired,
+    Overloaded,
 }
 
 const fn cause(name: &'static str, remedy: &'static str) -> HandshakeFailureCause {
@@ -28,7 +39,7 @@ const SERVER_CERTIFICATE_REFUSED: HandshakeFailureCause = cause(
     "server certificate refused",
     "make the client trust the issuing CA, and connect to a name in the certificate (tls_names)",
 )
-.with_code(CauseCode::TlsAlert);
+.of_kind(FailureKind::TlsAlert);
 const CLOSED_BY_BROWSER: HandshakeFailureCause = cause(
     "connection closed after the certificate request",
     "browsers need a listener with request_certificate = false (ERR_SSL_CLIENT_AUTH_CERT_NEEDED); \
@@ -60,11 +71,25 @@ impl HandshakeFailureCause {
     );
 
     pub(crate) const fn new(name: &'static str, remedy: &'static str) -> HandshakeFailureCause {
-        HandshakeFailureCause { name, remedy, code: CauseCode::HandshakeFailed }
+        HandshakeFailureCause { name, remedy, kind: FailureKind::Other }
     }
 
-    pub(crate) const fn with_code(self, code: CauseCode) -> HandshakeFailureCause {
-        HandshakeFailureCause { code, ..self }
+    pub(crate) const fn of_kind(self, kind: FailureKind) -> HandshakeFailureCause {
+        HandshakeFailureCause { kind, ..self }
+    }
+
+    pub(crate) fn cause(self) -> Cause {
+        let failure = self.name.to_owned();
+        match self.kind {
+            FailureKind::Other => Cause::HandshakeFailed { failure },
+            FailureKind::TlsAlert => Cause::TlsAlert { failure: Some(failure) },
+            FailureKind::TlsAbandoned => Cause::TlsAbandoned { failure: Some(failure) },
+            FailureKind::Denied => {
+                Cause::Denied { subject: "certificate".to_owned(), state: None, tenant: None }
+            }
+            FailureKind::Expired => Cause::Expired,
+            FailureKind::Overloaded => Cause::Overloaded,
+        }
     }
 
     /// Returns whether the client's certificate should name the client. Without the key, anyone can present one.
@@ -88,7 +113,7 @@ impl HandshakeFailureCause {
         let (cause, detail) = match alert {
             None | Some(AlertDescription::InternalError) if known.has_certificate() => (
                 cause("no signature", "check that the client can reach its key, and that the key signs with SHA-256")
-                    .with_code(CauseCode::TlsAbandoned),
+                    .of_kind(FailureKind::TlsAbandoned),
                 "the client sent its certificate but did not sign, so its TPM or secure element may have refused"
                     .to_owned(),
             ),
@@ -238,12 +263,12 @@ fn certificate(reason: &CertificateError) -> HandshakeFailureCause {
     );
     match reason {
         CertificateError::Expired => {
-            cause("certificate expired", "issue a new certificate").with_code(CauseCode::Expired)
+            cause("certificate expired", "issue a new certificate").of_kind(FailureKind::Expired)
         }
         CertificateError::NotValidYet => {
             cause("certificate not valid yet", "check the clocks of the issuer and this node")
         }
-        CertificateError::Revoked => cause("certificate denied", EXPLAIN).with_code(CauseCode::Denied),
+        CertificateError::Revoked => cause("certificate denied", EXPLAIN).of_kind(FailureKind::Denied),
         CertificateError::BadSignature => HandshakeFailureCause::WRONG_KEY,
         CertificateError::BadEncoding => UNREADABLE,
         CertificateError::Other(other) => match other.0.downcast_ref::<X509Error>() {
@@ -279,5 +304,5 @@ fn rejected_by_client(alert: AlertDescription) -> HandshakeFailureCause {
         }
         _ => cause("refused by the client", ""),
     }
-    .with_code(CauseCode::TlsAlert)
+    .of_kind(FailureKind::TlsAlert)
 }

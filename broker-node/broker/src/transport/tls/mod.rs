@@ -31,7 +31,7 @@ use rustls::version::{TLS12, TLS13};
 use rustls::{CipherSuite, ServerConfig, SupportedCipherSuite};
 use tokio_rustls::{FallibleAccept, TlsAcceptor};
 
-pub(crate) use failure::{HandshakeFailureCause, describe_alert, received_alert};
+pub(crate) use failure::{FailureKind, HandshakeFailureCause, describe_alert, received_alert};
 use records::RecordLimits;
 pub(crate) use rejection::CertificateRejection;
 pub(crate) use server_certificate::ServerCertificate;

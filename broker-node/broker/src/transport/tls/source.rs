@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use revoq_credentials::Millis;
+use revoq_limits::Backoff;
 use revoq_proto::client::{ControlChannel, Persistence};
 use revoq_proto::v1;
 use tokio::sync::watch;
@@ -14,8 +15,7 @@ use crate::clock;
 use crate::config::Config;
 use crate::error::Error;
 
-const RETRY_DELAY_MIN: Duration = Duration::from_millis(500);
-const RETRY_DELAY_MAX: Duration = Duration::from_secs(60);
+const BACKOFF: Backoff = Backoff::new(Duration::from_millis(500), Duration::from_secs(60));
 /// The longest sleep between renewal checks, whatever the certificate's lifetime, because the wall clock may
 /// be adjusted.
 const SLEEP_MAX: Duration = Duration::from_secs(3600);
@@ -83,7 +83,7 @@ async fn renew_from_control_plane(
     current: &ServerCertificate,
     mut issuers: watch::Receiver<Option<v1::ClusterIssuers>>,
 ) {
-    let mut retry_delay = RETRY_DELAY_MIN;
+    let mut backoff = BACKOFF;
     let mut renew = Millis(0);
     loop {
         let left = Duration::from_millis(renew.0.saturating_sub(clock::now().wall));
@@ -100,12 +100,11 @@ async fn renew_from_control_plane(
             Ok(next) => {
                 // Avoid a busy loop if the new certificate is already past two thirds of its lifetime.
                 renew = next.max(Millis(clock::now().wall + 60_000));
-                retry_delay = RETRY_DELAY_MIN;
+                backoff.reset();
             }
             Err(reason) => {
                 tracing::warn!(reason, "cannot obtain a server certificate from the control plane");
-                tokio::time::sleep(retry_delay).await;
-                retry_delay = (retry_delay * 2).min(RETRY_DELAY_MAX);
+                tokio::time::sleep(backoff.fail(rand::random())).await;
             }
         }
     }

@@ -2,6 +2,7 @@
 
 pub mod archive;
 pub(crate) mod export;
+mod replay;
 #[cfg(test)]
 mod tests;
 use std::path::PathBuf;
@@ -14,8 +15,8 @@ use revoq_proto::v1;
 use revoq_proto::v1::audit_client::AuditClient;
 use serde::Serialize;
 
+use self::replay::ReplayAuditArgs;
 use super::cluster::backup::{ARCHIVE_PREFIX, AUDIT_PREFIX, exports};
-use super::compat::replay::{self, ReplayAuditArgs};
 use crate::api::{ControlPlaneClient, rpc};
 use crate::app::CommandContext;
 use crate::error::Error;

@@ -160,9 +160,8 @@ impl<'a> OutputDirectory<'a> {
             let remedy = "this file exists; choose another directory or give --replace";
             return Err(Error::value("--out", &path.display().to_string(), remedy));
         }
-        let probe = directory.join(format!(".revoqctl.{}", std::process::id()));
-        files::write(&probe, "", files::PRIVATE, true)?;
-        std::fs::remove_file(&probe).map_err(Error::file("write", directory))?;
+        revoq_proto::durable::draft(&directory.join("probe"), files::PRIVATE)
+            .map_err(Error::file("write", directory))?;
         Ok(Some(destination))
     }
 

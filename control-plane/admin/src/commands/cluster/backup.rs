@@ -6,7 +6,6 @@
 use std::fs::{self, File};
 use std::io::{self, Read as _};
 use std::os::fd::AsFd as _;
-use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -211,23 +210,13 @@ impl BackupSource {
         if path.exists() {
             return Err(Error::file("write", path)(io::ErrorKind::AlreadyExists.into()));
         }
-        let name = path.file_name().unwrap_or_default().to_string_lossy();
-        let temporary = path.with_file_name(format!(".{name}.part"));
-        let open = || {
-            let options = &mut File::options();
-            options.write(true).create(true).truncate(true).mode(files::PRIVATE).open(&temporary)
-        };
-        let mut file = tokio::fs::File::from(open().map_err(Error::file("write", &temporary))?);
         let written: Result<(), BackupTransferError> = async {
-            self.write(&mut file).await?;
-            file.sync_all().await?;
-            Ok(durable::rename(&temporary, path)?)
+            let draft = durable::draft(path, files::PRIVATE)?;
+            self.write(&mut tokio::fs::File::from(draft.as_file().try_clone()?)).await?;
+            Ok(durable::commit(draft, path).map(drop)?)
         }
         .await;
-        written.map_err(|failure| {
-            let _ = fs::remove_file(&temporary);
-            failure.at(path)
-        })
+        written.map_err(|failure| failure.at(path))
     }
 
     pub(super) async fn audit(&self, after: u64) -> Result<v1::ListAuditResponse, Error> {

@@ -10,6 +10,7 @@ use clap::Args;
 use revoq_api::ApiError;
 use revoq_credentials::TenantName;
 use revoq_credentials::limits::ITERATIONS_DEFAULT;
+use revoq_limits::Backoff;
 use revoq_proto::v1::declaration::Object;
 use revoq_proto::{CONFIGURATION_CHANGED, input, v1};
 use tonic::Status;
@@ -30,7 +31,7 @@ use crate::{files, scram};
 
 /// The number of plans that a run makes while others overtake it.
 const ATTEMPTS_MAX: u32 = 6;
-const BACKOFF_MS: u64 = 250;
+const BACKOFF: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(16));
 
 /// Make the cluster's configuration match a file
 ///
@@ -90,7 +91,7 @@ pub async fn apply(app: &mut CommandContext<'_>, arguments: &ApplyArgs) -> Resul
         }
         app.note("Someone else has changed the configuration meanwhile, so the changes are planned again.");
         // Two runs that keep overtaking each other must get out of step.
-        tokio::time::sleep(Duration::from_millis(random_id()? % (BACKOFF_MS << attempts))).await;
+        tokio::time::sleep(BACKOFF.after(attempts - 2, random_id()?)).await;
     }
 }
 

@@ -6,6 +6,7 @@ use reqwest::dns::{Addrs, Name, Resolve, Resolving};
 use reqwest::header::{CONTENT_TYPE, HeaderValue, LOCATION, RETRY_AFTER};
 use reqwest::{Client, Response, StatusCode, Url, redirect};
 use revoq_credentials::pem;
+use revoq_limits::Backoff;
 use revoq_proto::{input, net};
 use serde::Deserialize;
 use serde_json::Value;
@@ -132,7 +133,8 @@ fn pause(response: &Response, attempt: u32) -> Option<Duration> {
     }
     let seconds = response.headers().get(RETRY_AFTER).and_then(|value| value.to_str().ok()?.parse().ok());
     let asked = Duration::from_secs(seconds.unwrap_or(0));
-    (asked <= RETRY_AFTER_MAX).then(|| asked.max(FIRST_PAUSE * 2_u32.pow(attempt - 1)))
+    (asked <= RETRY_AFTER_MAX)
+        .then(|| asked.max(Backoff::new(2 * FIRST_PAUSE, RETRY_AFTER_MAX).after(attempt - 1, rand::random())))
 }
 
 impl VaultError {

@@ -13,8 +13,8 @@ use revoq_proto::{input, v1};
 use revoq_replica::Error;
 use revoq_replica::blocking::run_blocking;
 use revoq_replica::crl_sources::{CrlJob, CrlOutcome, default_config, problems};
-use revoq_state::compat::format_4;
 use revoq_state::crl_import::CrlImportReport;
+use revoq_state::formats::format_4;
 use revoq_state::revocation::crl::{CrlHeader, CrlSource, CrlSourceConfig, CrlStep};
 use revoq_state::{Operation, plan, query};
 
@@ -215,7 +215,7 @@ fn needs_download(CrlJob { stored, config, .. }: &CrlJob) -> bool {
 }
 
 fn not_found(job: &CrlJob) -> Error {
-    Error::NotFound { what: "CRL source", value: format!("{}/{}", job.tenant, job.name) }
+    Error::NotFound { what: "CRL source".into(), value: format!("{}/{}", job.tenant, job.name) }
 }
 
 pub(crate) fn update_config(

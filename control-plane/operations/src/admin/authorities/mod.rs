@@ -8,7 +8,8 @@ mod requests;
 
 use revoq_api::{AdminAction, AuthenticatedCaller, has_role};
 use revoq_credentials::{
-    Authority, AuthorityName, Fingerprint, Millis, Refusal, Revision, Role, Status, TenantName, pem, x509,
+    Authority, AuthorityName, Fingerprint, Millis, ObjectKind, Refusal, Revision, Role, Status, TenantName,
+    pem, x509,
 };
 use revoq_pki::signer::device::DeviceSigningRequest;
 use revoq_pki::signer::{AuthorityProfile, SUBJECT_CHARACTERS_MAX, device, not_before, seconds};
@@ -239,9 +240,10 @@ impl AdminOperations {
         let tenant = parse("tenant", &request.tenant)?;
         let name = parse("name", &request.name)?;
         let authority = query::authority(&self.state.stale_read()?, &tenant, &name)?;
-        let authority = authority
-            .filter(|_| caller.scope().is_none_or(|scope| *scope == tenant))
-            .ok_or_else(|| Error::NotFound { what: "authority", value: format!("{tenant}/{name}") })?;
+        let authority =
+            authority.filter(|_| caller.scope().is_none_or(|scope| *scope == tenant)).ok_or_else(|| {
+                Error::NotFound { what: ObjectKind::Authority, value: format!("{tenant}/{name}") }
+            })?;
         Ok(v1::AuthorityRootResponse { certificate: authority.der.into() })
     }
 }

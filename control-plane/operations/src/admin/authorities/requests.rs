@@ -122,7 +122,7 @@ impl AdminOperations {
         let name = parse("name", &request.name)?;
         let permit = self.access.permit_in(caller, AdminAction::CompleteAuthority, &tenant)?;
         let given = parse_certificates(&request.chain)?;
-        let missing = |what| Error::NotFound { what, value: format!("{tenant}/{name}") };
+        let missing = |what: &str| Error::NotFound { what: what.into(), value: format!("{tenant}/{name}") };
         let reader = self.read(permit).await?;
         let (key, spki, current) = match query::authority(&reader, &tenant, &name)? {
             Some(authority) => (

@@ -2,13 +2,13 @@
 
 use revoq_api::{AdminAction, AuthenticatedCaller};
 use revoq_credentials::x509::ParsedCertificate;
-use revoq_credentials::{Authority, FirstUse, Template};
+use revoq_credentials::{Authority, FirstUse, ObjectKind, Template};
 use revoq_pki::signer::device;
 use revoq_proto::convert::{ConvertError, parse};
 use revoq_proto::v1;
 use revoq_replica::Error;
 use revoq_rows::Reader;
-use revoq_state::compat::format_4;
+use revoq_state::formats::format_4;
 use revoq_state::plan::{FirstUseMatch, FirstUsePlanner};
 use revoq_state::query::KeptDefault;
 use revoq_state::recovery::epoch;
@@ -30,8 +30,10 @@ impl AdminOperations {
         let permit = self.access.permit_in(caller, AdminAction::SetFirstUse, &tenant)?;
         let reader = self.read(permit).await?;
         let before = query::authority(&reader, &tenant, &authority)?;
-        let before = before
-            .ok_or_else(|| Error::NotFound { what: "authority", value: format!("{tenant}/{authority}") })?;
+        let before = before.ok_or_else(|| Error::NotFound {
+            what: ObjectKind::Authority,
+            value: format!("{tenant}/{authority}"),
+        })?;
         let first_use = request.first_use.map(|rule| replacement(rule, Some(&before))).transpose()?;
         let confirms = is_chosen
             && query::is_kept(&reader, &KeptDefault::SeveralKeys(tenant.clone(), authority.clone()))?;

@@ -274,7 +274,7 @@ pub(super) fn single_certificate(reader: &dyn Reader, selector: &Selector) -> Re
     match certificates.collect::<Vec<_>>().as_slice() {
         [certificate] => query::certificate_by_id(reader, &certificate.id)?
             .ok_or_else(|| Error::corrupt("an index", format!("certificate {} is missing", certificate.id))),
-        [] => Err(Error::NotFound { what: "certificate of", value: selector.to_string() }),
+        [] => Err(Error::NotFound { what: "certificate of".into(), value: selector.to_string() }),
         several => {
             let all = several.iter().map(|certificate| &***certificate);
             let remedy =

@@ -9,10 +9,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
 use revoq_credentials::{
-    Certificate, Issuer, Refusal, RevocationReason, RevokedSerial, Selector, Serial, State, TenantName, x509,
+    Certificate, Issuer, ObjectKind, Refusal, RevocationReason, RevokedSerial, Selector, Serial, State,
+    TenantName, x509,
 };
 use revoq_pki::signer::device;
-use revoq_proto::cause;
 use revoq_proto::convert::values;
 use revoq_proto::v1;
 use revoq_proto::v1::selector::Selector as Wire;
@@ -151,7 +151,7 @@ fn ensure_within_tenant(reader: &dyn Reader, selector: &Selector, own: &TenantNa
     if is_within {
         return Ok(());
     }
-    Err(Error::NotFound { what: cause::OWN_SELECTION, value: format_selector(selector) })
+    Err(Error::NotFound { what: ObjectKind::OwnSelection, value: format_selector(selector) })
 }
 
 /// Formats a selector, showing the issuer's name as text even if it was given as DER.
@@ -223,7 +223,7 @@ impl SerialNumberSearch {
         }
         found.retain(|found| !found.certificates.is_empty());
         match found.as_slice() {
-            [] => Err(Error::NotFound { what: cause::SERIAL, value: self.to_string() }),
+            [] => Err(Error::NotFound { what: ObjectKind::Serial, value: self.to_string() }),
             [found] => {
                 let serial = self.in_hexadecimal.is_some().then(|| found.serial.clone());
                 Ok(ResolvedSelector { selector: self.selector(found)?, serial })

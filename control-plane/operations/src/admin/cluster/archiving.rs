@@ -30,7 +30,7 @@ impl AdminOperations {
         // A command that changed nothing may have no revision, and relies on all earlier changes.
         let revision = if request.revision == 0 { reader.applied() } else { request.revision };
         if revision > reader.applied() {
-            return Err(Error::NotFound { what: "committed revision", value: revision.to_string() });
+            return Err(Error::NotFound { what: "committed revision".into(), value: revision.to_string() });
         }
         if let Some(Epoch { time, kept, .. }) = epoch::lost_by(&reader, Revision(revision))? {
             return Err(Error::Precondition(format!(

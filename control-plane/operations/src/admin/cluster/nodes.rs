@@ -1,9 +1,8 @@
 //! Draining broker nodes, rebalancing sessions, and declaring nodes dead.
 
 use revoq_api::{AdminAction, AuthenticatedCaller, is_replaced};
-use revoq_credentials::{NodeFenceStep, NodeId};
+use revoq_credentials::{NodeFenceStep, NodeId, ObjectKind};
 use revoq_lease::NodeLeaseState;
-use revoq_proto::cause;
 use revoq_proto::v1;
 use revoq_replica::Error;
 use revoq_replica::brokers::sessions::SessionFilter;
@@ -65,7 +64,8 @@ impl AdminOperations {
             .await
             .map_err(|status| Error::Unavailable(status.message().to_owned()))?;
         let lease = leases.into_iter().find(|lease| lease.node == node.0);
-        let lease = lease.ok_or_else(|| Error::NotFound { what: cause::NODE, value: node.to_string() })?;
+        let lease =
+            lease.ok_or_else(|| Error::NotFound { what: ObjectKind::BrokerNode, value: node.to_string() })?;
         if lease.status == NodeLeaseState::Fresh.name() {
             return Err(Error::Precondition(format!(
                 "nothing changed: {} (node {node}) holds a lease, so it was running moments ago; if it has stopped \

@@ -46,7 +46,8 @@ impl AdminOperations {
         }
         let row = query::node(&self.state.stale_read()?, NodeId(status.node))?;
         let name = row.map(|row| row.name.to_string());
-        let name = name.ok_or_else(|| Error::NotFound { what: "node", value: status.node.to_string() })?;
+        let name =
+            name.ok_or_else(|| Error::NotFound { what: "node".into(), value: status.node.to_string() })?;
         self.state.data.request_forced_recovery()?;
         self.ended.cancel();
         Ok(v1::RestoreResponse { replica: name, revision: status.last_log })

@@ -6,9 +6,8 @@ use revoq_api::{AdminAction, AuthenticatedCaller};
 use revoq_consensus::StateReader;
 use revoq_credentials::policy::ClientLimits;
 use revoq_credentials::policy::built_in;
-use revoq_credentials::{Device, Millis, State, TenantName, TenantPolicies};
+use revoq_credentials::{Cause, Device, Millis, State, TenantName, TenantPolicies};
 use revoq_message_log::{Client, query as log};
-use revoq_proto::cause::CauseCode;
 use revoq_proto::convert::parse;
 use revoq_proto::v1;
 use revoq_replica::Error;
@@ -180,7 +179,7 @@ fn shared_device(
 ) -> Result<Option<v1::ClientProblem>, Error> {
     let shared = device.map(|device| shared_devices::check(reader, device, now)).transpose()?.flatten();
     Ok(shared.and_then(|SharedDevice { cause, remedy }| {
-        problems::problem(CauseCode::SharedDevice, &cause, &format!("{remedy}."))
+        problems::problem(Cause::SharedDevice, &cause, &format!("{remedy}."))
     }))
 }
 

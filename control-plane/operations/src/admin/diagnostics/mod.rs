@@ -66,7 +66,7 @@ impl AdminOperations {
 
 fn existing_device(reader: &dyn Reader, tenant: &TenantName, name: &str) -> Result<Device, Error> {
     query::device(reader, tenant, &name.parse()?)?
-        .ok_or_else(|| Error::NotFound { what: "device", value: format!("{tenant}/{name}") })
+        .ok_or_else(|| Error::NotFound { what: "device".into(), value: format!("{tenant}/{name}") })
 }
 
 fn key_of(device: &Device) -> ClientKey {

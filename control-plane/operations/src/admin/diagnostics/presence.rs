@@ -5,7 +5,6 @@ use revoq_credentials::{Device, DeviceCredential, Selector, TenantName};
 use revoq_message_log::query as log;
 use revoq_proto::convert::parse;
 use revoq_proto::convert::values::optional_label;
-use revoq_proto::released_text;
 use revoq_proto::v1;
 use revoq_replica::Error;
 use revoq_replica::blocking::run_blocking;
@@ -117,7 +116,7 @@ impl Presence {
         missing: &[String],
     ) -> Presence {
         let logged = stored.last_disconnect.map(|last| v1::LastDisconnect {
-            typed_cause: released_text::disconnect(&last.detail),
+            typed_cause: last.cause.map(Into::into),
             time_ms: last.time,
             reason: last.reason,
             detail: last.detail,

@@ -5,8 +5,9 @@ use std::net::IpAddr;
 
 use revoq_api::shortened;
 use revoq_api::view::{plural, time_span};
+use revoq_credentials::Cause;
+use revoq_credentials::cause::DeniedRequest;
 use revoq_message_log::query::ExpiredSession;
-use revoq_proto::cause::{Cause, CauseCode, CauseField};
 use revoq_proto::v1;
 use revoq_replica::diagnostics::reports::ip;
 
@@ -31,7 +32,7 @@ const RECONNECT: &str =
     "Nothing is wrong with the client. If it stays offline, make it reconnect after a disconnect.";
 
 /// Makes a sentence of `text`. Without a next step, nothing is wrong.
-pub(super) fn problem(cause: impl Into<Cause>, text: &str, next_step: &str) -> Option<v1::ClientProblem> {
+pub(super) fn problem(cause: impl Into<v1::Cause>, text: &str, next_step: &str) -> Option<v1::ClientProblem> {
     let (first, rest) = text.split_at_checked(1).filter(|_| !next_step.is_empty())?;
     Some(v1::ClientProblem {
         cause: format!("{}{rest}.", first.to_uppercase()),
@@ -41,22 +42,18 @@ pub(super) fn problem(cause: impl Into<Cause>, text: &str, next_step: &str) -> O
 }
 
 /// Returns the cause of the problem that an event amounts to.
-pub(super) fn cause_of(event: &v1::ClientEvent) -> Cause {
-    let own = || event.typed_cause.clone().unwrap_or_else(|| CauseCode::Other.into());
+pub(super) fn cause_of(event: &v1::ClientEvent) -> v1::Cause {
+    let cause = event.known_cause();
     match event.kind.as_str() {
-        "denied" => own().with(CauseField::Action, &event.reason).with(CauseField::Topic, &event.topic),
-        "dropped" => CauseCode::Dropped.with(CauseField::Reason, &event.reason),
-        "disconnected" => cause_of_disconnect(&event.reason, event.typed_cause.as_ref()),
-        _ => own(),
+        "denied" => DeniedRequest { cause, action: event.reason.clone(), topic: event.topic.clone() }.into(),
+        "dropped" => Cause::Dropped { reason: event.reason.clone() }.into(),
+        "disconnected" => cause_of_disconnect(&event.reason, &cause),
+        _ => cause.into(),
     }
 }
 
-pub(super) fn cause_of_disconnect(reason: &str, detail: Option<&Cause>) -> Cause {
-    detail.filter(|cause| cause.kind() != CauseCode::Other).cloned().unwrap_or_else(|| Cause::named(reason))
-}
-
-fn counted(code: CauseCode, client_id: &str, count: u64) -> Cause {
-    code.with(CauseField::ClientId, client_id).with(CauseField::Count, count)
+pub(super) fn cause_of_disconnect(reason: &str, detail: &Cause) -> v1::Cause {
+    if *detail == Cause::Other { v1::Cause::named(reason) } else { detail.into() }
 }
 
 /// Lists the problems, beginning with the one that keeps the client `offline`. Events with the same next step are
@@ -70,13 +67,11 @@ pub(super) fn list(
 ) -> Vec<v1::ClientProblem> {
     let last =
         facts.history.iter().find(|event| event.kind == "disconnected").filter(|_| !facts.is_connected);
-    let offline = offline.filter(|found| {
-        !CauseCode::of(found.typed_cause.as_ref()).is_rate() || !last.is_some_and(is_remedied)
-    });
+    let offline = offline.filter(|found| !found.known_cause().is_rate() || !last.is_some_and(is_remedied));
     let mut all = Vec::from_iter(offline);
     let findings = facts.findings.iter().cloned();
     all.extend(findings.map(|finding| v1::ClientProblem {
-        typed_cause: Some(Cause { code: finding.kind, ..finding.typed_cause.unwrap_or_default() }),
+        typed_cause: Some(v1::Cause { code: finding.kind, ..finding.typed_cause.unwrap_or_default() }),
         cause: finding.evidence,
         next_step: finding.next_step,
     }));
@@ -118,7 +113,7 @@ fn is_solved(event: &v1::ClientEvent, starts: &HashMap<Option<IpAddr>, u64>) -> 
 }
 
 pub(super) fn awaits_approval(event: &v1::ClientEvent) -> bool {
-    CauseCode::of(event.typed_cause.as_ref()) == CauseCode::AwaitingApproval
+    matches!(event.known_cause(), Cause::AwaitingApproval { .. })
 }
 
 fn of_event(
@@ -131,13 +126,11 @@ fn of_event(
     let ago = time_span(facts.time_ms.saturating_sub(event.last_ms));
     let when = if *count == 1 { format!("{ago} ago") } else { format!("{count} times, last {ago} ago") };
     let dropped = |because| format!("a message for it was dropped {when}, because {because}");
-    let cause = cause_of(event);
-    let code = CauseCode::of(event.typed_cause.as_ref());
-    let is_throttled = code.is_rate();
-    let is_suspension = cause.is_suspension();
-    let problem = |text: &str, next_step: &str| problem(cause.clone(), text, next_step);
+    let cause = event.known_cause();
+    let is_throttled = cause.is_rate();
+    let problem = |text: &str, next_step: &str| problem(cause_of(event), text, next_step);
     match (kind.as_str(), reason.as_str()) {
-        ("denied", _) if code == CauseCode::LimitSubscriptions => problem(
+        ("denied", _) if cause == Cause::LimitSubscriptions => problem(
             &format!("`{}` was refused {when} ({detail})", format!("{reason} {topic}").trim_end()),
             SUBSCRIBE_LESS,
         ),
@@ -156,15 +149,17 @@ fn of_event(
                 );
             }
             let text = format!("`{}` was denied {when} ({detail})", format!("{reason} {topic}").trim_end());
-            let remedy = match code {
-                CauseCode::NoStatement => for_missing_statement(client, reason, has_own_topics),
+            let remedy = match cause {
+                Cause::NoStatement => for_missing_statement(client, reason, has_own_topics),
                 _ => format!("Correct the client, or let it {reason}."),
             };
             problem(&text, &format!("{remedy} `{explain}` lists its policies."))
         }
         // The status covers a credential that is still denied.
-        ("refused", _) if is_suspension && !facts.is_connected => None,
-        ("refused", _) => problem(&format!("it was refused {when} ({reason})"), &after_refusal(client, code)),
+        ("refused", _) if cause.is_suspension() && !facts.is_connected => None,
+        ("refused", _) => {
+            problem(&format!("it was refused {when} ({reason})"), &after_refusal(client, &cause))
+        }
         ("dropped", "too_large") => problem(
             &dropped("it exceeded the client's Maximum Packet Size"),
             "Raise that size in the client, or send smaller messages.",
@@ -173,16 +168,16 @@ fn of_event(
         ("dropped", _) => problem(&dropped("its queue was full"), READ_FASTER),
         ("stalled", _) => Some(stall(event, facts)),
         ("throttled", _) => {
-            // A broker node of release 0.5.0 does not name the limit.
-            let limit = if detail.is_empty() { "its publish rate" } else { detail.as_str() };
-            problem(&format!("it exceeded {limit}, and was slowed down {when}"), PUBLISH_LESS)
+            problem(&format!("it exceeded {detail}, and was slowed down {when}"), PUBLISH_LESS)
         }
-        ("disconnected", "connection_lost") if code != CauseCode::TlsAlert && !is_throttled => None,
+        ("disconnected", "connection_lost") if !matches!(cause, Cause::TlsAlert { .. }) && !is_throttled => {
+            None
+        }
         (
             "disconnected",
             "connection_lost" | "keep_alive_timeout" | "protocol_error" | "too_slow" | "taken_over",
         ) => {
-            let (because, next_step) = after_disconnect(reason, detail, code);
+            let (because, next_step) = after_disconnect(reason, detail, &cause);
             // A device that reconnects before its node has noticed the loss takes over from itself.
             let is_routine = reason == "taken_over" && *count < 3 && !is_throttled;
             problem(&format!("a connection ended {when}, because {because}"), next_step)
@@ -213,7 +208,7 @@ fn stall(event: &v1::ClientEvent, facts: &v1::Diagnosis) -> v1::ClientProblem {
     let waiting = plural(event.count, "message");
     let span = time_span(facts.time_ms.saturating_sub(event.first_ms));
     v1::ClientProblem {
-        typed_cause: Some(counted(CauseCode::Stalled, &event.client_id, event.count)),
+        typed_cause: Some(Cause::Stalled { client_id: event.client_id.clone(), count: event.count }.into()),
         cause: format!("Client `{id}` has acknowledged nothing for {span}, with {waiting} in flight."),
         next_step: "Check that the client's message handler returns, and that it acknowledges every message."
             .to_owned(),
@@ -223,7 +218,7 @@ fn stall(event: &v1::ClientEvent, facts: &v1::Diagnosis) -> v1::ClientProblem {
 fn backlogs(facts: &v1::Diagnosis) -> Vec<v1::ClientProblem> {
     let behind = |id: &str, count| {
         problem(
-            counted(CauseCode::Behind, id, count),
+            Cause::Behind { client_id: id.to_owned(), count },
             &format!("client `{}` is behind by {}", shortened(id), plural(count, "message")),
             READ_FASTER,
         )
@@ -244,7 +239,7 @@ fn backlogs(facts: &v1::Diagnosis) -> Vec<v1::ClientProblem> {
                 plural(lost, "message")
             );
             found.extend(problem(
-                counted(CauseCode::QueueQuota, &session.client_id, lost),
+                Cause::QueueQuota { client_id: session.client_id.clone(), count: lost },
                 &cause,
                 "See `revoqctl session queues`. Keep the client online, or raise the quota.",
             ));
@@ -266,7 +261,7 @@ pub(super) fn expired_session(expired: &ExpiredSession, facts: &v1::Diagnosis) -
         plural(expired.messages, "queued message"),
     );
     problem(
-        counted(CauseCode::SessionExpired, &expired.client_id, expired.messages),
+        Cause::SessionExpired { client_id: expired.client_id.clone(), count: expired.messages },
         &cause,
         "Make the client reconnect sooner, or give it a longer Session Expiry Interval.",
     )
@@ -274,20 +269,20 @@ pub(super) fn expired_session(expired: &ExpiredSession, facts: &v1::Diagnosis) -
 }
 
 /// Returns the next step for the cause of a refusal. A denial by a policy is reported with its statement instead.
-pub(super) fn after_refusal(client: &v1::ClientName, cause: CauseCode) -> String {
+pub(super) fn after_refusal(client: &v1::ClientName, cause: &Cause) -> String {
     match cause {
-        CauseCode::PolicyDenied => String::new(),
-        CauseCode::TlsAlert | CauseCode::TlsAbandoned => CHECK_TLS.to_owned(),
-        CauseCode::WrongPassword | CauseCode::TooManyGuesses => {
+        Cause::PolicyDenied => String::new(),
+        Cause::TlsAlert { .. } | Cause::TlsAbandoned { .. } => CHECK_TLS.to_owned(),
+        Cause::WrongPassword | Cause::TooManyGuesses { .. } => {
             "Correct the password in the client, or set a new one with `revoqctl password set`.".to_owned()
         }
-        CauseCode::Denied | CauseCode::Expired => {
+        Cause::Denied { .. } | Cause::Expired => {
             format!(
                 "Check which credential the client uses. `{}` shows those that are valid.",
                 command("device show", client)
             )
         }
-        CauseCode::Unavailable | CauseCode::Overloaded | CauseCode::LowDisk => {
+        Cause::Unavailable | Cause::Overloaded | Cause::LowDisk => {
             "The cause is in the cluster. Run `revoqctl cluster status`.".to_owned()
         }
         _ => format!(
@@ -298,14 +293,14 @@ pub(super) fn after_refusal(client: &v1::ClientName, cause: CauseCode) -> String
 }
 
 /// Returns the end of the sentence "The connection ended, because", and the next step.
-pub(super) fn after_disconnect(reason: &str, detail: &str, cause: CauseCode) -> (String, &'static str) {
+pub(super) fn after_disconnect(reason: &str, detail: &str, cause: &Cause) -> (String, &'static str) {
     let violation = "it violated the protocol or a limit";
     let (because, next_step) = match reason {
         _ if cause.is_rate() => {
             return (format!("its packets, including pings, were {detail}"), PUBLISH_LESS);
         }
         "client_disconnect" => ("the client sent DISCONNECT", ""),
-        "connection_lost" if cause == CauseCode::TlsAlert => {
+        "connection_lost" if matches!(cause, Cause::TlsAlert { .. }) => {
             return (format!("its TLS stack gave up ({detail})"), CHECK_TLS);
         }
         "connection_lost" => (
@@ -316,11 +311,11 @@ pub(super) fn after_disconnect(reason: &str, detail: &str, cause: CauseCode) -> 
             "it missed its keep-alive",
             "Check the device's network, and that nothing blocks its MQTT loop. A longer keep-alive tolerates more.",
         ),
-        "protocol_error" if cause == CauseCode::PacketTooLarge => (
+        "protocol_error" if *cause == Cause::PacketTooLarge => (
             violation,
             "Send smaller messages, or raise `packet_size_max` on the broker nodes. Its default is 1 MiB.",
         ),
-        "protocol_error" if cause == CauseCode::WildcardInTopic => {
+        "protocol_error" if *cause == Cause::WildcardInTopic => {
             (violation, "Publish to a topic without + and #.")
         }
         "protocol_error" => (violation, "Correct the client. `revoqctl device trace` shows its packets."),
@@ -363,18 +358,18 @@ mod tests {
 
     #[test]
     fn the_next_step_follows_from_the_cause_whatever_its_text() {
-        let event = |kind: &str, reason: &str, code: CauseCode| v1::ClientEvent {
+        let event = |kind: &str, reason: &str, cause: Cause| v1::ClientEvent {
             kind: kind.to_owned(),
             reason: reason.to_owned(),
             detail: "reworded".to_owned(),
-            typed_cause: Some(code.into()),
+            typed_cause: Some(cause.into()),
             ..Default::default()
         };
         for (event, next_step) in [
-            (event("refused", "wrong password", CauseCode::TlsAlert), CHECK_TLS),
-            (event("disconnected", "connection_lost", CauseCode::TlsAlert), CHECK_TLS),
-            (event("disconnected", "connection_lost", CauseCode::RateQuota), PUBLISH_LESS),
-            (event("denied", "subscribe", CauseCode::LimitSubscriptions), SUBSCRIBE_LESS),
+            (event("refused", "wrong password", Cause::TlsAlert { failure: None }), CHECK_TLS),
+            (event("disconnected", "connection_lost", Cause::TlsAlert { failure: None }), CHECK_TLS),
+            (event("disconnected", "connection_lost", Cause::RateQuota), PUBLISH_LESS),
+            (event("denied", "subscribe", Cause::LimitSubscriptions), SUBSCRIBE_LESS),
         ] {
             let found = of_event(&Default::default(), &event, &Default::default(), false).expect("a problem");
             assert_eq!((found.next_step.as_str(), found.typed_cause), (next_step, Some(cause_of(&event))));

@@ -1,8 +1,9 @@
 //! Decides whether the cause of a past event has been removed, so that its remedy is not advised again.
 
 use revoq_credentials::policy::{ClientLimits, QoS};
-use revoq_credentials::{AdmissionVerdict, CompiledPolicyRules, DeviceCredential, Millis, TenantPolicies};
-use revoq_proto::cause::{Cause, CauseCode, CauseField};
+use revoq_credentials::{
+    AdmissionVerdict, Cause, CompiledPolicyRules, DeviceCredential, Millis, TenantPolicies,
+};
 use revoq_proto::v1;
 use revoq_replica::diagnostics::reports::ip;
 use revoq_rows::Reader;
@@ -24,18 +25,18 @@ pub(super) struct CurrentRules<'a> {
 impl CurrentRules<'_> {
     /// Returns `false` in case of doubt.
     pub(super) fn have_remedied(&self, event: &v1::ClientEvent) -> bool {
-        let Some(cause) = &event.typed_cause else { return false };
-        let limit = cause.field(CauseField::Limit);
-        match cause.kind() {
+        match &event.known_cause() {
             _ if event.kind == "refused" => is_lifted(event, self.verdicts),
-            CauseCode::LimitRate => limit != self.limits.rates(),
-            CauseCode::LimitAddresses => {
+            Cause::LimitRate { limit } => *limit != self.limits.rates(),
+            Cause::LimitAddresses => {
                 ip(&event.address).is_some_and(|address| self.limits.allows_address(address))
             }
-            CauseCode::LimitConnections => self.limits.connections != limit.parse().ok(),
-            CauseCode::NoStatement | CauseCode::Statement => self.stored.as_ref().is_some_and(|client| {
-                is_allowed(event, cause, &client.rules_with_id(self.policies, &event.client_id))
-            }),
+            Cause::LimitConnections { limit } => self.limits.connections != Some(*limit),
+            cause @ (Cause::NoStatement | Cause::Statement { .. }) => {
+                self.stored.as_ref().is_some_and(|client| {
+                    is_allowed(event, cause, &client.rules_with_id(self.policies, &event.client_id))
+                })
+            }
             _ => false,
         }
     }
@@ -46,7 +47,6 @@ pub(super) fn is_lifted(
     refusal: &v1::ClientEvent,
     verdicts: &[(DeviceCredential, AdmissionVerdict)],
 ) -> bool {
-    let Some(cause) = &refusal.typed_cause else { return false };
     let denials = verdicts.iter().filter_map(|(_, verdict)| match verdict {
         AdmissionVerdict::Deny(cause) => Some(Cause::from(*cause)),
         AdmissionVerdict::Allow => None,
@@ -54,15 +54,14 @@ pub(super) fn is_lifted(
     let has_ended = if is_denied_in_handshake(refusal) {
         denials.clone().count() == 0
     } else {
-        cause.is_suspension() && !denials.clone().any(|denial| denial.is_suspension())
+        refusal.known_cause().is_suspension() && !denials.clone().any(|denial| denial.is_suspension())
     };
     has_ended && denials.count() < verdicts.len()
 }
 
 /// A TLS handshake does not say in which way a certificate is denied.
 pub(super) fn is_denied_in_handshake(refusal: &v1::ClientEvent) -> bool {
-    let cause = refusal.typed_cause.as_ref();
-    cause.is_some_and(|cause| cause.kind() == CauseCode::Denied && cause.field(CauseField::State).is_empty())
+    matches!(refusal.known_cause(), Cause::Denied { state: None, .. })
 }
 
 /// An event has no QoS or RETAIN flag. Its request counts as allowed if some combination of them is, and none is
@@ -72,8 +71,6 @@ fn is_allowed(event: &v1::ClientEvent, cause: &Cause, rules: &CompiledPolicyRule
     if event.reason == "subscribe" && rules.accepts_filtered(topic) {
         return true;
     }
-    // A long statement is shortened.
-    let recorded = cause.field(CauseField::Statement).trim_end_matches('…');
     let mut is_any_allowed = false;
     for qos in [QoS::AtMostOnce, QoS::AtLeastOnce, QoS::ExactlyOnce] {
         for retain in [false, true] {
@@ -83,11 +80,15 @@ fn is_allowed(event: &v1::ClientEvent, cause: &Cause, rules: &CompiledPolicyRule
                 _ => rules.publish(topic, qos, retain),
             };
             let statement = decision.by.and_then(|index| rules.statement(index));
-            let is_recorded =
-                statement.map_or(cause.kind() == CauseCode::NoStatement, |(policy, statement)| {
-                    policy.name.as_str() == cause.field(CauseField::Policy)
-                        && statement.to_string().starts_with(recorded)
-                });
+            let is_recorded = match (statement, cause) {
+                // A long statement is shortened.
+                (Some((found, text)), Cause::Statement { policy, statement }) => {
+                    found.name.as_str() == policy
+                        && text.to_string().starts_with(statement.trim_end_matches('…'))
+                }
+                (None, Cause::NoStatement) => true,
+                _ => false,
+            };
             if !decision.allowed && is_recorded {
                 return false;
             }

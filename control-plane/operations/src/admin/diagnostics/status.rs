@@ -3,8 +3,7 @@
 use std::collections::BTreeSet;
 
 use revoq_api::view::{plural, time_span};
-use revoq_credentials::{AdmissionVerdict, DeviceCredential, RejectionCause, State};
-use revoq_proto::cause::{Cause, CauseCode};
+use revoq_credentials::{AdmissionVerdict, Cause, DeviceCredential, RejectionCause, State};
 use revoq_proto::v1;
 
 use super::command;
@@ -23,7 +22,7 @@ const UNIDENTIFIED: &str = "No responding broker node remembers an attempt. If t
 pub(super) struct ConnectionStatus {
     pub(super) text: String,
     /// Why the client is offline.
-    pub(super) cause: Option<Cause>,
+    pub(super) cause: Option<v1::Cause>,
     /// The problem that keeps it offline.
     pub(super) problem: Option<v1::ClientProblem>,
 }
@@ -34,7 +33,7 @@ impl From<String> for ConnectionStatus {
     }
 }
 
-fn offline(cause: impl Into<Cause>, because: &str, next_step: &str) -> ConnectionStatus {
+fn offline(cause: impl Into<v1::Cause>, because: &str, next_step: &str) -> ConnectionStatus {
     let cause = cause.into();
     ConnectionStatus {
         text: format!("Not connected: {because}."),
@@ -99,8 +98,8 @@ fn denial(
         _ => "A revocation is permanent. Delete the device or choose another name, and give it a new credential.".to_owned(),
     };
     let cause = match (state, denials.first()) {
-        (State::Active, None) => CauseCode::NoCredential.into(),
-        (State::Active, Some(_)) if is_new => CauseCode::AwaitingApproval.into(),
+        (State::Active, None) => Cause::NoCredential,
+        (State::Active, Some(_)) if is_new => Cause::AwaitingApproval { certificate: None },
         (State::Active, Some((_, cause))) => Cause::from(*cause),
         _ => RejectionCause::Device(state).into(),
     };
@@ -193,7 +192,7 @@ fn last_attempt(
     };
     match (latest("refused", ""), latest("denied", "connect"), &facts.last_disconnect, used) {
         (Some(refused), ..) if verdicts.is_some_and(|verdicts| is_lifted(refused, verdicts)) => offline(
-            CauseCode::Reactivated,
+            Cause::Reactivated,
             &format!(
                 "it was refused {} ago, but has been approved or reactivated since",
                 ago(refused.last_ms)
@@ -204,7 +203,7 @@ fn last_attempt(
             let cause = cause_of(refused);
             let more = denied_certificates(refused, verdicts);
             let because = format!("it was refused {} ago ({}){more}", ago(refused.last_ms), refused.reason);
-            let next_step = after_refusal(client, cause.kind());
+            let next_step = after_refusal(client, &refused.known_cause());
             offline(cause, &because, &next_step)
         }
         (_, Some(denied), ..) => offline(
@@ -213,16 +212,16 @@ fn last_attempt(
             "",
         ),
         (_, _, Some(last), _) => {
-            let cause = cause_of_disconnect(&last.reason, last.typed_cause.as_ref());
-            let (because, next_step) = after_disconnect(&last.reason, &last.detail, cause.kind());
+            let cause = last.known_cause();
+            let (because, next_step) = after_disconnect(&last.reason, &last.detail, &cause);
             offline(
-                cause,
+                cause_of_disconnect(&last.reason, &cause),
                 &format!("its connection ended {} ago, because {because}", ago(last.time_ms)),
                 next_step,
             )
         }
         (.., Some(used)) => offline(
-            CauseCode::NoAttempt,
+            Cause::NoAttempt,
             &format!(
                 "its credentials are valid and were last used {} ago, or up to an hour later",
                 ago(used)
@@ -230,10 +229,10 @@ fn last_attempt(
             UNIDENTIFIED,
         ),
         _ if verdicts.is_some() => {
-            offline(CauseCode::NoAttempt, "its credentials are valid but have never been used", UNIDENTIFIED)
+            offline(Cause::NoAttempt, "its credentials are valid but have never been used", UNIDENTIFIED)
         }
         _ => offline(
-            CauseCode::NoAttempt,
+            Cause::NoAttempt,
             "no broker node remembers an anonymous client with this ID",
             &format!(
                 "No client of tenant {} is connected with this ID. An offline client with a credential is diagnosed by the name of its device. {UNIDENTIFIED}",
@@ -257,7 +256,6 @@ fn denied_certificates(refused: &v1::ClientEvent, verdicts: Option<Verdicts<'_>>
 #[cfg(test)]
 mod tests {
     use revoq_credentials::{Fingerprint, Millis, Revision, Status, TenantName, Token};
-    use revoq_proto::released_text::complete_event;
 
     use super::*;
 
@@ -278,8 +276,7 @@ mod tests {
         (DeviceCredential::Token(Box::new(token)), verdict)
     }
 
-    fn cause(state: State, verdicts: Verdicts<'_>, mut facts: v1::Diagnosis) -> String {
-        facts.history.iter_mut().for_each(complete_event);
+    fn cause(state: State, verdicts: Verdicts<'_>, facts: v1::Diagnosis) -> String {
         let ConnectionStatus { text: status, problem, .. } =
             explain(&Default::default(), Some(state), verdicts, &v1::Diagnosis { time_ms: NOW, ..facts });
         assert!(problem.is_some(), "{status} has no next step");
@@ -313,7 +310,10 @@ mod tests {
     fn a_denied_certificate_is_described_although_another_credential_is_valid() {
         let kind = "refused".to_owned();
         let reason = "certificate denied".to_owned();
-        let history = vec![v1::ClientEvent { kind, reason, last_ms: NOW - 5_000, ..Default::default() }];
+        let typed_cause =
+            Some(Cause::Denied { subject: "certificate".to_owned(), state: None, tenant: None }.into());
+        let history =
+            vec![v1::ClientEvent { kind, reason, typed_cause, last_ms: NOW - 5_000, ..Default::default() }];
         let revoked = AdmissionVerdict::Deny(RejectionCause::Certificate(State::Revoked));
         let verdicts = [token(revoked, None), token(AdmissionVerdict::Allow, None)];
         assert_eq!(
@@ -326,12 +326,12 @@ mod tests {
     fn a_refusal_that_has_been_lifted_is_not_advised_on() {
         let suspended = token(AdmissionVerdict::Deny(RejectionCause::Token(State::Suspended)), None);
         let valid = token(AdmissionVerdict::Allow, None);
-        for reason in ["token suspended", "awaiting approval; `revoqctl certificate approve 1` approves it"] {
-            let kind = "refused".to_owned();
-            let reason = reason.to_owned();
-            let mut history =
-                vec![v1::ClientEvent { kind, reason, last_ms: NOW - 5_000, ..Default::default() }];
-            complete_event(&mut history[0]);
+        for refused in
+            [Cause::denied("token", State::Suspended), Cause::AwaitingApproval { certificate: None }]
+        {
+            let (kind, typed_cause) = ("refused".to_owned(), Some(refused.into()));
+            let history =
+                vec![v1::ClientEvent { kind, typed_cause, last_ms: NOW - 5_000, ..Default::default() }];
             assert!(!is_lifted(&history[0], &[valid.clone(), suspended.clone()]));
             assert_eq!(
                 cause(

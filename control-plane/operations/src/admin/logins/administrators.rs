@@ -199,7 +199,7 @@ fn resolve_administrator(
         (None, None, 2..) => {
             Err(Error::invalid("name", name, "several tenants use this name; specify the tenant"))
         }
-        _ => Err(Error::NotFound { what: "administrator", value: name.to_string() }),
+        _ => Err(Error::NotFound { what: "administrator".into(), value: name.to_string() }),
     }
 }
 

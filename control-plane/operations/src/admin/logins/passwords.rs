@@ -146,8 +146,10 @@ impl AdminOperations {
         let tenant = parse("tenant", &request.tenant)?;
         let username = parse("username", &request.username)?;
         let reader = self.read_in(caller, AdminAction::ShowPassword, &tenant).await?;
-        let password = query::password(&reader, &tenant, &username)?
-            .ok_or_else(|| Error::NotFound { what: "password", value: format!("{tenant}/{username}") })?;
+        let password = query::password(&reader, &tenant, &username)?.ok_or_else(|| Error::NotFound {
+            what: "password".into(),
+            value: format!("{tenant}/{username}"),
+        })?;
         Ok(effective_state::password(&reader, password)?.into())
     }
 }

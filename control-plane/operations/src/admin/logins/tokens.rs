@@ -136,7 +136,7 @@ impl AdminOperations {
         let reader = self.read(permit).await?;
         let is_visible = |token: &Token| permit.tenant().is_none_or(|tenant| *tenant == token.tenant);
         let token = query::token_by_id(&reader, &id)?.filter(is_visible);
-        let token = token.ok_or_else(|| Error::NotFound { what: "token", value: id.to_string() })?;
+        let token = token.ok_or_else(|| Error::NotFound { what: "token".into(), value: id.to_string() })?;
         Ok(effective_state::token(&reader, token)?.into())
     }
 }

@@ -78,7 +78,7 @@ fn subject(
     match of {
         FollowTarget::Device(name) => {
             if query::device(reader, tenant, name)?.is_none() {
-                return Err(Error::NotFound { what: "device", value: format!("{tenant}/{name}") });
+                return Err(Error::NotFound { what: "device".into(), value: format!("{tenant}/{name}") });
             }
             let device = Selector::Device { tenant: tenant.clone(), name: name.clone() };
             Ok((device.to_string(), String::new()))

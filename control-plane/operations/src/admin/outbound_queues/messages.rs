@@ -68,7 +68,7 @@ struct QueueTarget<'a> {
 impl QueueTarget<'_> {
     fn missing(&self) -> Error {
         let (what, name) = self.owner.kind_and_name();
-        Error::NotFound { what, value: format!("{}/{name}", self.tenant) }
+        Error::NotFound { what: what.into(), value: format!("{}/{name}", self.tenant) }
     }
 
     fn subject(&self) -> String {
@@ -180,8 +180,8 @@ impl AdminOperations {
             Ok(next.filter(|(found, _)| message_id(found) == wanted).map(|_| (1, position, position)))
         };
         let (queue, selected) = self.read_queue(&target, select).await?;
-        let (count, first, last) =
-            selected.ok_or_else(|| Error::NotFound { what: "set-aside message", value: id.clone() })?;
+        let (count, first, last) = selected
+            .ok_or_else(|| Error::NotFound { what: "set-aside message".into(), value: id.clone() })?;
         let resends = action == AdminAction::ResendSetAside;
         let detail = if all { format!("all {count} messages") } else { format!("message {id}") };
         let audited = if resends { "set-aside.resend" } else { "set-aside.discard" };

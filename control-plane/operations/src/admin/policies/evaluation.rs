@@ -243,7 +243,7 @@ fn client_attributes(
         return Ok(ClientAttributes::default());
     };
     if query::device(reader, tenant, device)?.is_none() {
-        return Err(Error::NotFound { what: "device", value: format!("{tenant}/{device}") });
+        return Err(Error::NotFound { what: "device".into(), value: format!("{tenant}/{device}") });
     }
     let certificates = query::certificates_of_device(reader, tenant, device)?;
     let valid = certificates.iter().filter(|of| !of.status.state.is_denied() && of.not_after >= now);

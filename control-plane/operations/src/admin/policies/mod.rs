@@ -156,7 +156,7 @@ impl AdminOperations {
         let name = parse("name", &request.name)?;
         let reader = self.read_in(caller, AdminAction::ShowPolicy, &tenant).await?;
         let policy = query::policy(&reader, &tenant, &name)?
-            .ok_or_else(|| Error::NotFound { what: "policy", value: format!("{tenant}/{name}") })?;
+            .ok_or_else(|| Error::NotFound { what: "policy".into(), value: format!("{tenant}/{name}") })?;
         let turn = self.policy_turn(&tenant).await;
         turn.run(move || {
             let clients = query::attachments(&reader, &tenant, Some(&name))?;

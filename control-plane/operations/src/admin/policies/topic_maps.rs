@@ -36,8 +36,10 @@ impl AdminOperations {
         let permit = self.access.permit_in(caller, AdminAction::DeleteTopicMap, &tenant)?;
         let maps = query::topic_maps(&self.read(permit).await?, &tenant)?;
         let map = maps.into_iter().find(|map| map.theirs() == theirs);
-        let map =
-            map.ok_or_else(|| Error::NotFound { what: "topic map", value: format!("{tenant}/{theirs}") })?;
+        let map = map.ok_or_else(|| Error::NotFound {
+            what: "topic map".into(),
+            value: format!("{tenant}/{theirs}"),
+        })?;
         self.change_topic_map(permit, tenant, map, false, request.dry_run).await
     }
 

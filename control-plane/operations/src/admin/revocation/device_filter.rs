@@ -100,8 +100,10 @@ impl AdminOperations {
         let tenant = tenant.clone();
         run_blocking(move || {
             let find = |name| {
-                query::device(&reader, &tenant, name)?
-                    .ok_or_else(|| Error::NotFound { what: "device", value: format!("{tenant}/{name}") })
+                query::device(&reader, &tenant, name)?.ok_or_else(|| Error::NotFound {
+                    what: "device".into(),
+                    value: format!("{tenant}/{name}"),
+                })
             };
             names.iter().map(find).collect()
         })

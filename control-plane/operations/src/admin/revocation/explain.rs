@@ -98,7 +98,7 @@ fn first_use(
     let mut planner = FirstUsePlanner::new(reader)?;
     let fingerprint = Fingerprint::of(&chain.leaf);
     let unknown =
-        || Error::NotFound { what: "first-use rule for certificate", value: fingerprint.to_string() };
+        || Error::NotFound { what: "first-use rule for certificate".into(), value: fingerprint.to_string() };
     let refused = |cause: NotTaken| Check {
         subject: "first use".to_owned(),
         finding: cause.to_string(),

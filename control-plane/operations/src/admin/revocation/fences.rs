@@ -10,7 +10,7 @@ use revoq_credentials::Revision;
 use revoq_proto::v1;
 use revoq_replica::Error;
 use revoq_replica::fence::Fencing;
-use revoq_state::compat::format_4;
+use revoq_state::formats::format_4;
 use revoq_state::query::suspensions;
 use tonic::Status;
 

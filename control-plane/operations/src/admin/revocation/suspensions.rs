@@ -102,7 +102,7 @@ impl AdminOperations {
         if change.total.changed + change.total.unchanged == 0 {
             // A filter by state or presence matches nothing once an earlier call has completed the change.
             let no_match =
-                || Error::NotFound { what: "matching device in tenant", value: tenant.to_string() };
+                || Error::NotFound { what: "matching device in tenant".into(), value: tenant.to_string() };
             change.total.revision = change.last_part().await?.ok_or_else(no_match)?;
         }
         Ok(origins::warning(&origins, tenant, "device"))

@@ -8,8 +8,7 @@ use std::collections::BTreeSet;
 
 use revoq_api::{AdminAction, AuthenticatedCaller, InspectedClients, Traffic};
 use revoq_credentials::ids::PageToken;
-use revoq_credentials::{Selector, TenantName};
-use revoq_proto::cause::{CauseCode, CauseField};
+use revoq_credentials::{Cause, Selector, TenantName};
 use revoq_proto::v1;
 use revoq_proto::v1::SessionOrder;
 use revoq_replica::Error;
@@ -242,8 +241,7 @@ fn filter(reader: &dyn Reader, selector: &Selector) -> Result<SessionFilter, Err
 
 /// Returns whether a refusal was for a pending approval that has been granted or denied since.
 fn is_decided(reader: &dyn Reader, refusal: &v1::Refusal) -> Result<bool, Error> {
-    let cause = refusal.typed_cause.as_ref().filter(|cause| cause.kind() == CauseCode::AwaitingApproval);
-    let Some(id) = cause.and_then(|cause| cause.field(CauseField::Certificate).parse().ok()) else {
+    let Cause::AwaitingApproval { certificate: Some(id) } = refusal.known_cause() else {
         return Ok(false);
     };
     let Some(certificate) = query::certificate_by_id(reader, &id)? else { return Ok(true) };

@@ -142,7 +142,7 @@ impl AdminOperations {
             true => "persistent session without a `device`, of client",
             false => "persistent session of client",
         };
-        let missing = || Error::NotFound { what, value: request.client_id.clone() };
+        let missing = || Error::NotFound { what: what.into(), value: request.client_id.clone() };
         let session = session.ok_or_else(missing)?;
         if is_connected(&session) && !request.disconnect {
             return Err(in_use(&session));

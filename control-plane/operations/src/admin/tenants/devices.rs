@@ -114,7 +114,7 @@ impl AdminOperations {
         let name = request.name.parse()?;
         let reader = self.read_in(caller, AdminAction::ShowDevice, &tenant).await?;
         let device = query::device(&reader, &tenant, &name)?
-            .ok_or_else(|| Error::NotFound { what: "device", value: format!("{tenant}/{name}") })?;
+            .ok_or_else(|| Error::NotFound { what: "device".into(), value: format!("{tenant}/{name}") })?;
         let mut certificates = query::certificates_of_device(&reader, &tenant, &name)?;
         pages::shorten(&mut certificates, |certificate| certificate.der.clear());
         let mut admissions = query::AdmissionEvaluator::new(&reader)?;

@@ -36,8 +36,8 @@ pub(super) struct WebSlots {
 impl Default for WebSlots {
     fn default() -> WebSlots {
         WebSlots {
-            live_fragments: SharedSlots::new(LIVE_STREAMS_MAX),
-            uploads: SharedSlots::new(UPLOADS_MAX),
+            live_fragments: SharedSlots::beside_cluster(LIVE_STREAMS_MAX),
+            uploads: SharedSlots::beside_cluster(UPLOADS_MAX),
         }
     }
 }
@@ -70,13 +70,13 @@ impl WebBackend for AdminOperations {
     }
 
     fn admit_live_fragment(&self, caller: &AuthenticatedCaller) -> Option<HeldSlot> {
-        let slot = self.web_slots.live_fragments.try_take(caller.bound_to(), 1);
+        let slot = self.web_slots.live_fragments.try_acquire(caller.bound_to().cloned(), 1);
         self.state.counts.limit(LimitKind::Pages, usize::from(slot.is_none()));
         Some(Box::new(slot?))
     }
 
     async fn admit_upload(&self, caller: &AuthenticatedCaller) -> HeldSlot {
-        Box::new(self.web_slots.uploads.take(caller.bound_to(), || ()).await)
+        Box::new(self.web_slots.uploads.acquire(caller.bound_to().cloned(), 1).await)
     }
 
     fn now(&self) -> Millis {

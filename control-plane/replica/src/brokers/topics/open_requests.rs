@@ -30,7 +30,11 @@ pub(super) struct RequestSlot {
 
 impl OpenRequests {
     pub(crate) fn new(counts: ReplicaCounters) -> OpenRequests {
-        OpenRequests { requests: SharedSlots::new(REQUESTS_MAX), bytes: SharedSlots::new(BYTES_MAX), counts }
+        OpenRequests {
+            requests: SharedSlots::beside_cluster(REQUESTS_MAX),
+            bytes: SharedSlots::beside_cluster(BYTES_MAX),
+            counts,
+        }
     }
 
     pub(super) fn acquire(&self, holder: Option<&TenantName>, bytes: usize) -> Result<RequestSlot, Error> {
@@ -38,9 +42,9 @@ impl OpenRequests {
             self.counts.limit(LimitKind::PublishRequests, 1);
             Error::Limit { name, limit: limit as u64, remedy: REMEDY }
         };
-        let request = self.requests.try_take(holder, 1);
+        let request = self.requests.try_acquire(holder.cloned(), 1);
         let request = request.ok_or_else(|| refuse("the number of open publish requests", REQUESTS_MAX))?;
-        let size = self.bytes.try_take(holder, bytes);
+        let size = self.bytes.try_acquire(holder.cloned(), bytes);
         let size = size.ok_or_else(|| refuse("the size in bytes of the open publish requests", BYTES_MAX))?;
         self.counts.publish_requests_open.inc();
         Ok(RequestSlot { _slots: [request, size], open: self.counts.publish_requests_open.clone() })

@@ -36,7 +36,7 @@ impl BrokerNodes {
         C: Fn() -> Result<(), Status> + Send + 'static,
     {
         let of = v1::FollowRequest::from(followed);
-        let holder = tap.slot.holder().cloned();
+        let holder = tap.slot.holder().clone();
         self.tasks.spawn(Arc::clone(self).tap_elsewhere(of.clone(), holder, tap.copies.clone()));
         self.tasks.spawn(Arc::clone(self).tap_here(tap, of));
         let (follower, updates) = MessageFollower::new();

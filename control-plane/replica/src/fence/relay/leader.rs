@@ -5,6 +5,7 @@ use std::time::Duration;
 use futures_util::stream::unfold;
 use parking_lot::{Mutex, RwLock};
 use revoq_consensus::Leadership;
+use revoq_limits::Backoff;
 use revoq_proto::v1::peer_message::Message;
 use revoq_proto::v1::{LeaderMessage, PeerMessage};
 use tokio::sync::watch;
@@ -21,8 +22,7 @@ use crate::fence::watch::WatcherRegistry;
 use crate::peers::PeerClients;
 
 /// The delay between attempts to reach the leader doubles from the minimum to the maximum.
-const RETRY_DELAY_MIN: Duration = Duration::from_millis(20);
-const RETRY_DELAY_MAX: Duration = Duration::from_secs(1);
+const BACKOFF: Backoff = Backoff::new(Duration::from_millis(20), Duration::from_secs(1));
 
 /// How long the leader may take to accept the stream.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
@@ -107,10 +107,10 @@ impl LeaderRelay {
     }
 
     async fn follow_all(&self, mut leadership: watch::Receiver<Leadership>, peers: &PeerClients) {
-        let mut retry = RETRY_DELAY_MIN;
+        let mut backoff = BACKOFF;
         loop {
             let now = leadership.borrow_and_update().clone();
-            let pause = retry.mul_f64(0.5 + rand::random::<f64>());
+            let pause = backoff.fail(rand::random());
             let work = async {
                 let status = self.follow(&now, peers).await;
                 debug!(reason = status.message(), "the stream to the leader ended");
@@ -122,11 +122,11 @@ impl LeaderRelay {
                     if changed.is_err() {
                         return;
                     }
-                    retry = RETRY_DELAY_MIN;
+                    backoff.reset();
                     *self.elected.lock() = Some(Instant::now());
                     self.watchers.all().iter().for_each(|watcher| watcher.wake.notify_one());
                 }
-                () = work => retry = (retry * 2).min(RETRY_DELAY_MAX),
+                () = work => {}
             }
         }
     }

@@ -29,7 +29,7 @@ pub struct MessageTaps {
 
 impl Default for MessageTaps {
     fn default() -> MessageTaps {
-        MessageTaps { open: Mutex::default(), slots: SharedSlots::new(FOLLOWERS_MAX) }
+        MessageTaps { open: Mutex::default(), slots: SharedSlots::beside_cluster(FOLLOWERS_MAX) }
     }
 }
 
@@ -60,7 +60,7 @@ impl MessageTaps {
         self: &Arc<MessageTaps>,
         holder: Option<&TenantName>,
     ) -> Option<(MessageTap, mpsc::Receiver<PeerTapped>)> {
-        let slot = self.slots.try_take(holder, 1)?;
+        let slot = self.slots.try_acquire(holder.cloned(), 1)?;
         let mut open = self.open.lock();
         let (copies, tapped) = mpsc::channel(QUEUED_BATCHES_MAX);
         open.last += 1;

@@ -70,7 +70,7 @@ pub(super) async fn follow(
 fn check(context: &LeaderContext, progress: &mut EventProgress) -> Result<Option<Vec<LeaderCommand>>, Error> {
     let log = context.group.reader()?;
     let state = context.cluster.state.stale_read()?;
-    if !query::compat::has_events(&log)? {
+    if !query::formats::has_events(&log)? {
         return Ok(Some(Vec::new()));
     }
     if let Some(epoch) = epoch::current(&state)?.filter(|epoch| epoch.first.0 <= log.applied())

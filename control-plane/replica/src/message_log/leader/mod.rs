@@ -72,7 +72,7 @@ pub(super) struct LeaderContext {
 
 impl LeaderContext {
     fn is_maintenance_incremental(&self) -> Result<bool, Error> {
-        Ok(query::compat::has_incremental_maintenance(&self.group.reader()?)?)
+        Ok(query::formats::has_incremental_maintenance(&self.group.reader()?)?)
     }
 
     /// Splits purges or sweeps into the largest batches that every replica applies.

@@ -108,7 +108,7 @@ fn review(context: &LeaderContext, disks: &[DiskSpace]) -> Result<QuotaCheckResu
         }
         tenants.push(sums);
     }
-    if disks.is_empty() || !query::compat::has_quotas(&log)? {
+    if disks.is_empty() || !query::formats::has_quotas(&log)? {
         return Ok(review);
     }
     let settings = context.cluster.state.stale_read()?;

@@ -26,12 +26,13 @@ const RULES: [(UpgradeRule, Feature); 6] = [
     (UpgradeRule::CompleteDelivery, Feature::CompleteDelivery),
 ];
 /// The rules that wait for their features. Putting these in use would make an upgrade final, even if it is on hold.
-const FORMAT_RULES: [(UpgradeRule, Feature); 5] = [
+const FORMAT_RULES: [(UpgradeRule, Feature); 6] = [
     (UpgradeRule::LastDisconnects, Feature::Format5),
     (UpgradeRule::FormerMembers, Feature::Format6),
     (UpgradeRule::DeviceOversight, Feature::Format6),
     (UpgradeRule::SessionSpace, Feature::Format7),
     (UpgradeRule::BoundedSteps, Feature::Format8),
+    (UpgradeRule::StoredCauses, Feature::Format8),
 ];
 /// How often a log that has never served a broker node is checked.
 const BOOTSTRAP_POLL: Duration = Duration::from_millis(100);

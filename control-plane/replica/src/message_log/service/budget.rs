@@ -80,7 +80,7 @@ impl ResponseBudget {
     pub(super) fn new(bytes: usize, counts: ReplicaCounters) -> ResponseBudget {
         let cpus = std::thread::available_parallelism().map_or(1, usize::from);
         ResponseBudget {
-            reads: SharedSlots::new(cpus.min(bytes / BYTES_PER_READ).max(READS_MIN)),
+            reads: SharedSlots::beside_cluster(cpus.min(bytes / BYTES_PER_READ).max(READS_MIN)),
             shared: MemoryPool::new(bytes),
             reserve: MemoryPool::new(bytes / RESERVE_DIVISOR as usize),
             counts,
@@ -101,7 +101,7 @@ impl ResponseBudget {
         let mut deadline = None;
         loop {
             let read = Arc::clone(&read);
-            let turn = self.reads.take(tenant, || ()).await;
+            let turn = self.reads.acquire(tenant.cloned(), 1).await;
             let (reply, turn) = run_blocking(move || Ok((read()?, turn))).await?;
             let Some(reply) = reply else { continue };
             let bytes = reply.encoded_len();

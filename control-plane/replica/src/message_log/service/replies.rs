@@ -77,7 +77,8 @@ fn resume_within(
     let session = SessionRef { tenant, number: Position(*session) };
     let stored = query::session(reader, &Client { tenant, device, id: client_id })?;
     let stored = stored.filter(|stored| stored.number == session.number);
-    let stored = stored.ok_or_else(|| Error::NotFound { what: "session", value: client_id.clone() })?;
+    let stored =
+        stored.ok_or_else(|| Error::NotFound { what: "session".into(), value: client_id.clone() })?;
     if !request.messages.is_empty() {
         return Ok(v1::ResumeReply { messages: messages(reader, request)?, ..Default::default() });
     }

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use revoq_credentials::settings::format_duration;
-use revoq_credentials::{Change, Drained, Node, NodeKind, NodeName, Rebalance, Refusal};
+use revoq_credentials::{Change, Drained, Node, NodeKind, NodeName, ObjectKind, Rebalance, Refusal};
 
 use crate::cluster::{keys, query};
 use crate::error::Error;
@@ -31,7 +31,7 @@ fn drain(
     let within = check_duration(duration_ms)?;
     let is_meant = |node: &Node| node.kind == NodeKind::Broker && node.name == *name;
     if !query::nodes(transaction)?.iter().any(is_meant) {
-        return Err(Refusal::not_found("broker node", name).into());
+        return Err(Refusal::not_found(ObjectKind::BrokerNode, name).into());
     }
     let drained = query::drained(transaction)?;
     if !drained.iter().any(|other| other.name == *name) {

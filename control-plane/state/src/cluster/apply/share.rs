@@ -1,7 +1,7 @@
-//! Applies the rule of [`revoq_credentials::share`] to the limits that count the rows of all tenants.
+//! Applies the rule of [`revoq_limits::Pool`] to the limits that count the rows of all tenants.
 
-use revoq_credentials::share::Pool;
 use revoq_credentials::{Feature, Refusal, TenantName};
+use revoq_limits::Pool;
 
 use crate::counts;
 use crate::error::Error;

@@ -1,6 +1,6 @@
 //! Applies the commands for authorities whose key is in a signer.
 
-use revoq_credentials::{Authority, AuthorityName, Fingerprint, Refusal, TenantName};
+use revoq_credentials::{Authority, AuthorityName, Fingerprint, ObjectKind, Refusal, TenantName};
 
 use super::{create_authority, subordinates};
 use crate::authorities::{
@@ -76,7 +76,8 @@ fn replace_responder(
     cluster::apply::check_sealed(transaction, sealed_key)?;
     let row =
         ExternalKeyRow { responder: Some(certificate.clone()), ..expect_row(transaction, tenant, name)? };
-    let authority = expect_found(query::authority(transaction, tenant, name)?, "authority", name.as_str())?;
+    let authority =
+        expect_found(query::authority(transaction, tenant, name)?, ObjectKind::Authority, name.as_str())?;
     let authority = Authority { sealed_key: Some(sealed_key.clone()), ..authority };
     transaction.put(keys::external_key(tenant, name), &row);
     transaction.put(keys::authority(tenant, name), &authority);

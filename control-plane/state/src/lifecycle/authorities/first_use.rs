@@ -1,15 +1,15 @@
 //! First-use rules of external authorities, and the certificates that these rules register.
 
 use revoq_credentials::{
-    Authority, AuthorityName, AuthorityView, Change, Device, Fingerprint, FirstUse, Labels, Refusal, State,
-    Status, Taken, TenantName,
+    Authority, AuthorityName, AuthorityView, Change, Device, Fingerprint, FirstUse, Labels, ObjectKind,
+    Refusal, State, Status, Taken, TenantName,
 };
 
 use crate::certificates::NewCertificate;
-use crate::compat::format_4::registrations::LostRegistration;
-use crate::compat::format_4::rules;
 use crate::error::Error;
 use crate::format::KeptDefault;
+use crate::formats::format_4::registrations::LostRegistration;
+use crate::formats::format_4::rules;
 use crate::read::expect_found;
 use crate::recovery::apply::lost_certificates::registrations::LostPeriod;
 use crate::transaction::{CommandTransaction, OperationResult};
@@ -23,7 +23,8 @@ pub(crate) fn set(
     first_use: Option<&FirstUse>,
 ) -> Result<OperationResult, Error> {
     let path = format!("{tenant}/{name}");
-    let before = expect_found(rules::authority_of_rule(transaction, tenant, name)?, "authority", &path)?;
+    let before =
+        expect_found(rules::authority_of_rule(transaction, tenant, name)?, ObjectKind::Authority, &path)?;
     let authority = Authority { first_use: first_use.cloned(), ..before.clone() };
     check_rule(&authority)?;
     rules::note_change(transaction, &before, &authority)?;
@@ -61,8 +62,11 @@ pub(crate) fn check(
         Refusal::invalid("authority", "", "name the one whose rule registers the certificate")
     })?;
     let path = format!("{}/{by}", new.tenant);
-    let authority =
-        expect_found(authorities::query::authority(transaction, &new.tenant, by)?, "authority", &path)?;
+    let authority = expect_found(
+        authorities::query::authority(transaction, &new.tenant, by)?,
+        ObjectKind::Authority,
+        &path,
+    )?;
     if authority.first_use.as_ref().map(FirstUse::needs_approval) != Some(*needs_approval) {
         let problem = "has another rule for certificates that are not registered";
         return Err(Refusal::precondition(format!("authority {path}"), problem, "try again").into());

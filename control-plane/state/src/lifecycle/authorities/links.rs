@@ -2,15 +2,16 @@
 
 use revoq_credentials::x509::CrlPartition;
 use revoq_credentials::{
-    Authority, AuthorityName, Certificate, CertificateId, Feature, Refusal, Revision, State, TenantName,
+    Authority, AuthorityName, Certificate, CertificateId, Feature, ObjectKind, Refusal, Revision, State,
+    TenantName,
 };
 use revoq_rows::{ReadError, Reader};
 
 use crate::certificates::{NewCertificate, Registration};
-use crate::compat::apply::format_2_links;
-use crate::compat::format_4::alias_updates;
 use crate::error::Error;
 use crate::format::format_3;
+use crate::formats::apply::format_2_links;
+use crate::formats::format_4::alias_updates;
 use crate::keys::name_hashes;
 use crate::lifecycle::certificates::lineages;
 use crate::limits::{
@@ -18,7 +19,7 @@ use crate::limits::{
 };
 use crate::read::{expect_found, row};
 use crate::transaction::{CommandTransaction, OperationResult, check_length};
-use crate::{authorities, certificates, compat, format, lifecycle, tenants};
+use crate::{authorities, certificates, format, formats, lifecycle, tenants};
 
 /// Refuses a registration that exceeds the limits.
 pub(crate) fn check(registration: &Registration) -> Result<(), Refusal> {
@@ -254,7 +255,7 @@ pub(crate) fn finish(
     let has_updated = alias_updates::advance(transaction, tenant, name, scanned)?;
     let is_outdated =
         scanned.is_some() && scanned < authorities::query::linking_restarted(transaction, tenant)?;
-    if !is_outdated && !transaction.exists(&compat::keys::alias_update(tenant, name))? {
+    if !is_outdated && !transaction.exists(&formats::keys::alias_update(tenant, name))? {
         transaction.delete(authorities::keys::linking(tenant, name));
     } else if !has_updated {
         return Ok(OperationResult::one_if(false));
@@ -296,7 +297,7 @@ pub(crate) fn link(
     let path = format!("{tenant}/{name}");
     // Includes a deleted authority, whose certificates stay denied.
     let authority: Option<Authority> = row(transaction, &authorities::keys::authority(tenant, name))?;
-    let authority = expect_found(authority, "authority", &path)?;
+    let authority = expect_found(authority, ObjectKind::Authority, &path)?;
     format_2_links::check_count(transaction, &authority, ids.len())?;
     let mut done = OperationResult::default();
     for id in ids {

@@ -12,9 +12,9 @@ use revoq_credentials::{
 use revoq_rows::{ReadError, Reader};
 
 use super::revocation::{compromised, crls};
-use crate::compat::format_4::rules;
 use crate::error::Error;
 use crate::format::format_3;
+use crate::formats::format_4::rules;
 use crate::limits::{
     AUTHORITIES_PER_TENANT_MAX, AUTHORITIES_WITH_DELETED_MAX, CERTIFICATE_BYTES_MAX, SEALED_BYTES_MAX,
 };

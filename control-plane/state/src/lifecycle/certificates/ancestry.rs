@@ -15,7 +15,7 @@ use crate::certificates::query::renewals::{
 };
 use crate::certificates::query::{lineages, row_by_id};
 use crate::certificates::renewal::{Ancestry, Succession};
-use crate::compat::format_4::aliases;
+use crate::formats::format_4::aliases;
 use crate::read::row;
 use crate::revocation::query::crls;
 use crate::transaction::CommandTransaction;

@@ -10,7 +10,7 @@ pub(crate) mod usage;
 use revoq_credentials::x509::normal_form;
 use revoq_credentials::{
     AuthorityName, Certificate, CertificateId, Change, Device, Feature, Fingerprint, Issuer, Labels, Millis,
-    Refusal, RevocationReason, Selector, State, Status, Taken, Transition,
+    ObjectKind, Refusal, RevocationReason, Selector, State, Status, Taken, Transition,
 };
 use revoq_rows::ReadError;
 
@@ -19,10 +19,10 @@ use super::revocation::{compromised, denials};
 use crate::certificates::query::renewals::{deleted_predecessor_key, is_registered};
 use crate::certificates::renewal::Ancestry;
 use crate::certificates::{NewCertificate, Registration};
-use crate::compat::apply::{format_2_links, format_3_successors, incomplete};
-use crate::compat::format_4::aliases;
 use crate::error::Error;
 use crate::format::format_3;
+use crate::formats::apply::{format_2_links, format_3_successors, incomplete};
+use crate::formats::format_4::aliases;
 use crate::lifecycle::revocation::suspensions::Reached;
 use crate::limits::{CERTIFICATE_BYTES_MAX, CERTIFICATES_PER_DEVICE_MAX, DISTINGUISHED_NAME_BYTES_MAX};
 use crate::read::expect_found;
@@ -249,8 +249,11 @@ fn check_owners(transaction: &CommandTransaction<'_>, new: &NewCertificate) -> R
     tenants::apply::expect_usable(transaction, &new.tenant)?;
     let Some(name) = &new.authority else { return Ok(()) };
     let path = format!("{}/{name}", new.tenant);
-    let authority =
-        expect_found(authorities::query::authority(transaction, &new.tenant, name)?, "authority", &path)?;
+    let authority = expect_found(
+        authorities::query::authority(transaction, &new.tenant, name)?,
+        ObjectKind::Authority,
+        &path,
+    )?;
     match authority.status.state {
         State::Suspended => Err(Refusal::precondition(
             format!("authority {path}"),

@@ -2,7 +2,8 @@
 
 use revoq_credentials::x509::key_id;
 use revoq_credentials::{
-    Certificate, CertificateId, Millis, Refusal, RevocationReason, Selector, TenantName, Transition,
+    Certificate, CertificateId, Millis, ObjectKind, Refusal, RevocationReason, Selector, TenantName,
+    Transition,
 };
 use revoq_rows::ReadError;
 
@@ -12,8 +13,8 @@ use crate::certificates::query::renewals;
 use crate::certificates::renewal::{
     EnrolmentToken, RenewalCommand, RenewalPolicy, RenewalProof, policy_text,
 };
-use crate::compat::apply::{format_3_successors, recall};
 use crate::error::Error;
+use crate::formats::apply::{format_3_successors, recall};
 use crate::lifecycle::revocation::{denials, transitions};
 use crate::limits::{CERTIFICATES_PER_DEVICE_MAX, DENIED_AFTER_EXPIRY_MS, PRUNE_MAX, UNUSED_SUCCESSORS_MAX};
 use crate::plan::due::is_denied;
@@ -57,9 +58,13 @@ fn set_policy(
     tenants::apply::expect_usable(transaction, tenant)?;
     if let Some(name) = policy.and_then(|policy| policy.authority.as_ref()) {
         let path = format!("{tenant}/{name}");
-        if expect_found(authorities::query::authority(transaction, tenant, name)?, "authority", &path)?
-            .sealed_key
-            .is_none()
+        if expect_found(
+            authorities::query::authority(transaction, tenant, name)?,
+            ObjectKind::Authority,
+            &path,
+        )?
+        .sealed_key
+        .is_none()
         {
             let remedy = "name an authority that can issue certificates";
             return Err(Refusal::precondition(format!("authority {path}"), "is external", remedy).into());

@@ -5,8 +5,8 @@ use revoq_rows::{ReadError, Reader, decode_row};
 
 use super::transitions;
 use crate::certificates::query::{effective_state, renewals};
-use crate::compat::format_4::aliases;
 use crate::format::format_3;
+use crate::formats::format_4::aliases;
 use crate::keys::table;
 use crate::limits::{DENIED_AFTER_EXPIRY_MS, REPAIR_MAX};
 use crate::transaction::CommandTransaction;

@@ -13,9 +13,9 @@ use revoq_credentials::limits::*;
 use revoq_credentials::login::jwt::*;
 use revoq_credentials::*;
 use revoq_state::cluster::key_rotation::{KeyRotationStep, SealingKeyId};
-use revoq_state::compat::replay;
 use revoq_state::logins::*;
 use revoq_state::query::jwt::JwtRejection;
+use revoq_state::recovery::replay;
 use revoq_state::*;
 use serde_json::{Value, json};
 

@@ -71,7 +71,7 @@ fn last_error(error: Option<&str>, time: Timestamp, now: Millis) -> Html {
 
 /// Returns a trimmed form field, unless it is empty.
 fn given(text: &str) -> Option<String> {
-    Some(text.trim_start_matches('\u{feff}').trim().to_owned()).filter(|text| !text.is_empty())
+    Some(revoq_proto::input::normalized(text).trim().to_owned()).filter(|text| !text.is_empty())
 }
 
 fn secret(is_stored: bool) -> Html {

@@ -72,7 +72,9 @@ impl LoadedCertificateFile {
         let format = if pkcs12::is_archive(&content) {
             CertificateFileFormat::Pkcs12(pkcs12::open(&content, passphrase).map_err(to_error)?)
         } else {
-            CertificateFileFormat::Pem(Zeroizing::new(input::loose_text(&content)))
+            let text = input::text(&content)
+                .map_err(|error| to_error(format!("it is neither PEM nor PKCS#12: {error}")))?;
+            CertificateFileFormat::Pem(Zeroizing::new(text.into_owned()))
         };
         Ok(LoadedCertificateFile { file_name, format })
     }

@@ -96,7 +96,7 @@ fn find_key(
     past.retain(|key| !named.contains(key) && !issuer.removed_keys.contains(key));
     let list = |keys: &[Fingerprint]| keys.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ");
     match (named.as_slice(), given) {
-        ([], None) => Err(Error::NotFound { what: "signing key", value: shortened(text) }),
+        ([], None) => Err(Error::NotFound { what: "signing key".into(), value: shortened(text) }),
         ([], Some(unknown)) => Ok((unknown, Some(UNKNOWN_KEY.to_owned()))),
         ([only], _) => {
             let warning = format!("earlier keys had this ID too; remove them by thumbprint: {}", list(&past));

@@ -29,7 +29,7 @@ struct IssuerTarget<'a> {
 impl IssuerTarget<'_> {
     fn issuer(&self) -> Result<&JwtIssuer, Error> {
         let value = format!("{}/{}", self.tenant, self.name);
-        self.stored.as_ref().ok_or(Error::NotFound { what: "JWT issuer", value })
+        self.stored.as_ref().ok_or(Error::NotFound { what: "JWT issuer".into(), value })
     }
 }
 

@@ -172,7 +172,8 @@ impl AdminOperations {
 }
 
 fn expect_provider(reader: &dyn Reader) -> Result<SsoProvider, Error> {
-    let missing = || Error::NotFound { what: "identity provider for", value: "the console".to_owned() };
+    let missing =
+        || Error::NotFound { what: "identity provider for".into(), value: "the console".to_owned() };
     query::sso_provider(reader)?.ok_or_else(missing)
 }
 

@@ -7,8 +7,8 @@ use revoq_rows::{ReadError, Reader};
 
 use super::{registrations, sources};
 use crate::certificates::NewCertificate;
-use crate::compat::format_4::rules;
 use crate::error::Error;
+use crate::formats::format_4::rules;
 use crate::lifecycle::authorities::links;
 use crate::limits::ANNOUNCED_INTERMEDIATES_PER_TENANT_MAX;
 use crate::plan::authorities::intermediates::is_unregistered;

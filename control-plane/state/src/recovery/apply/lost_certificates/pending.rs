@@ -12,7 +12,7 @@ use crate::admission::renewals;
 use crate::certificates::NewCertificate;
 use crate::certificates::query::lineages::may_have_lost_successors;
 use crate::certificates::rows::authorities_above;
-use crate::compat::format_4::{aliases, past_rules, unknown_issuers};
+use crate::formats::format_4::{aliases, past_rules, unknown_issuers};
 use crate::recovery::query::{gaps, pending_transition_count};
 use crate::recovery::{keys, query};
 use crate::transaction::{CommandTransaction, RevisionTime};

@@ -7,11 +7,11 @@ use revoq_rows::{ReadError, Reader};
 
 use crate::certificates::NewCertificate;
 use crate::certificates::query::{lineages, renewals};
-use crate::compat::format_4::aliases;
 use crate::error::Error;
+use crate::formats::format_4::aliases;
 use crate::lifecycle::certificates::ancestry;
 use crate::transaction::CommandTransaction;
-use crate::{certificates, compat, lifecycle, read};
+use crate::{certificates, formats, lifecycle, read};
 
 /// The comment of a revocation at [`POSSIBLE_PREDECESSORS_MAX`].
 const REVOCATION_COMMENT: &str =
@@ -91,7 +91,7 @@ impl Origin {
                     Vec::new(),
                 )?;
                 lifecycle::certificates::lineages::pass_on(transaction, recorded)?;
-                let renamed = compat::keys::renamed_from(&recorded.tenant, &recorded.device);
+                let renamed = formats::keys::renamed_from(&recorded.tenant, &recorded.device);
                 for (key, _) in transaction.scan_prefix(renamed, usize::MAX)? {
                     let id = certificates::query::id_from_index_key(&key)?;
                     if let Some(candidate) = read::row(transaction, &certificates::keys::certificate(&id))? {

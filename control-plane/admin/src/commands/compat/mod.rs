@@ -1,3 +1,0 @@
-//! Commands for the backups of earlier releases.
-
-pub(super) mod replay;

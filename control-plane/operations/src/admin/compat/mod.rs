@@ -1,4 +1,0 @@
-//! Support for the backups and audit logs of earlier releases.
-
-mod precautions;
-mod replay;

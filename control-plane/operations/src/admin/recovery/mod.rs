@@ -1,0 +1,4 @@
+//! Repeats the changes that a restore or a forced recovery has lost.
+
+mod precautions;
+mod replay;
