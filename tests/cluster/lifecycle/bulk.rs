@@ -31,6 +31,20 @@ async fn expect_errors(lab: &ClusterAccess, line: &str, errors: &[&str]) -> Resu
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn two_imports_of_one_file_at_once_both_succeed() -> Result<()> {
+    let lab = InProcessTestCluster::start(1, 1).await?;
+    let root = ExternalAuthority::root("plant")?;
+    let leaves = (1..=300).map(|n| root.leaf(&n.to_string(), n)).collect::<Result<Vec<_>>>()?;
+    write(&lab, "fleet.pem", bundle(&leaves))?;
+    let import = || json(&lab, "certificate import fleet.pem");
+    tokio::try_join!(import(), import())?;
+    let again = import().await?;
+    ensure!(again["imported"] == 0 && again["unchanged"] == 300, "{again}");
+    lab.cluster.shutdown().await;
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_fleet_is_imported_and_revoked_with_one_fence() -> Result<()> {
     let lab = InProcessTestCluster::start(1, 2).await?;
     let root = ExternalAuthority::root("plant")?;

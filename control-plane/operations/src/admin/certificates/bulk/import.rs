@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::num::NonZeroUsize;
 use std::sync::Arc;
+use std::time::Duration;
 
 use lru::LruCache;
 use parking_lot::Mutex;
@@ -12,6 +13,7 @@ use revoq_credentials::{
     AuthorityName, Certificate, DeviceName, Fingerprint, FirstUse, Labels, PathCertificate, Refusal,
     Revision, RevocationReason, Selector, State, TenantName, Transition,
 };
+use revoq_limits::Backoff;
 use revoq_pki::signer::device;
 use revoq_proto::convert::{parse, parse_optional};
 use revoq_proto::v1;
@@ -32,6 +34,8 @@ use crate::admin::{AdminOperations, ensure_tenant_exists};
 
 /// See [`BATCH_COST_MAX`](super::BATCH_COST_MAX).
 const REGISTRATION_COST: usize = 4;
+/// How often an import is planned if it meets concurrent ones.
+const ATTEMPTS: u32 = 10;
 /// The audit log's comment on a denial that a certificate is imported with.
 const DENIAL_COMMENT: &str = "denied by the source of the import";
 /// They take 12 MB.
@@ -49,7 +53,26 @@ impl Default for VerifiedSignatures {
 }
 
 impl AdminOperations {
+    /// Plans again if another request registers one of the certificates first, which then counts as unchanged.
     pub(crate) async fn import_certificates(
+        &self,
+        caller: &AuthenticatedCaller,
+        request: v1::ImportCertificatesRequest,
+    ) -> Result<v1::ImportCertificatesResponse, Error> {
+        let mut backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(2));
+        let mut attempts = 0;
+        loop {
+            attempts += 1;
+            match self.try_import(caller, request.clone()).await {
+                Err(Error::Refused(Refusal::Exists { .. })) if attempts < ATTEMPTS => {
+                    tokio::time::sleep(backoff.fail(rand::random())).await;
+                }
+                result => return result,
+            }
+        }
+    }
+
+    async fn try_import(
         &self,
         caller: &AuthenticatedCaller,
         request: v1::ImportCertificatesRequest,
@@ -164,7 +187,12 @@ impl ImportPlanner {
         let known = query::certificate_by_fingerprint(planned, &fingerprint)?;
         let placed = self.place(reader, &parsed, &der, &given);
         if let Some(known) = known.as_ref().filter(|known| self.is_imported(known, named.as_ref())) {
-            check_denied(known, denial)?;
+            if let Err(error) = check_denied(known, denial) {
+                let is_duplicate = query::certificate_by_fingerprint(reader, &fingerprint)?.is_none();
+                let duplicate =
+                    "an earlier entry has this certificate with a less severe state; list it once";
+                return Err(if is_duplicate { Error::Precondition(duplicate.to_owned()) } else { error });
+            }
             self.response.unchanged += 1;
             return Ok(());
         }
@@ -285,10 +313,10 @@ fn check_only_key(
 /// The transition that gives a new certificate the requested state.
 fn denial(state: i32) -> Result<Option<Transition>, Error> {
     match v1::State::try_from(state) {
-        Ok(v1::State::Unspecified) => Ok(None),
+        Ok(v1::State::Unspecified | v1::State::Inactive | v1::State::Active) => Ok(None),
         Ok(v1::State::Suspended) => Ok(Some(Transition::Suspend)),
         Ok(v1::State::Revoked) => Ok(Some(Transition::Revoke(RevocationReason::Unspecified))),
-        _ => Err(Error::invalid("state", state, "give suspended or revoked, or omit it")),
+        _ => Err(Error::invalid("state", state, "give active, suspended or revoked, or omit it")),
     }
 }
 
