@@ -3,7 +3,7 @@
 use axum::extract::{FromRequestParts, MatchedPath};
 use axum::http::request::Parts;
 use axum::http::{Method, StatusCode, header};
-use revoq_api::{Api, ApiError, AuthenticatedCaller};
+use revoq_api::{AdminAction, Api, ApiError, AuthenticatedCaller};
 use serde::Deserialize;
 use utoipa::IntoParams;
 
@@ -39,19 +39,31 @@ impl FromRequestParts<RestState> for ApiClient {
         };
         let caller = rest.api.authenticate_token(token.trim()).await?;
         ConnectionAdmission::check(parts, &caller)?;
-        if let Some(path) = parts.extensions.get::<MatchedPath>() {
+        let path = parts.extensions.get::<MatchedPath>().cloned();
+        if let Some(path) = &path {
             rest.api.count_call(&format!("rest/{} {}", parts.method, path.as_str()));
         }
         let RestQueryExtractor(TenantParameter { tenant }) =
             RestQueryExtractor::from_request_parts(parts, rest).await?;
-        // An empty value is often an unset variable, which must not widen a change to the whole cluster.
-        let scope = tenant.as_deref().filter(|name| !name.is_empty() || parts.method != Method::GET);
+        // An empty value is often an unset variable, which must neither widen a change to the whole cluster nor
+        // select `default`.
+        let reads_all = || {
+            parts.method == Method::GET && !path.as_ref().is_some_and(|path| reads_one_tenant(path.as_str()))
+        };
+        let scope = tenant.as_deref().filter(|name| !name.is_empty() || !reads_all());
         let caller = caller.limited_to(scope.map(str::parse).transpose().map_err(ApiError::from)?);
         let tenant = tenant.unwrap_or_else(|| caller.default_tenant().to_string());
         let client = ApiClient { api: rest.api.clone(), caller, tenant };
         parts.extensions.insert(client.clone());
         Ok(client)
     }
+}
+
+fn reads_one_tenant(path: &str) -> bool {
+    let is_at_path = |action: &AdminAction| {
+        action.route().is_some_and(|route| route.method == "GET" && route.path == path)
+    };
+    AdminAction::ALL.iter().any(|action| action.needs_tenant() && is_at_path(action))
 }
 
 /// The `tenant` parameter of a route that always operates on exactly one tenant.
