@@ -11,9 +11,6 @@ use crate::client::Identity;
 use crate::secret::Secret;
 use crate::{Error, SERVER_NAME, input, key_file};
 
-/// The mode of a bundle file, which only its owner can access.
-pub const FILE_MODE: u32 = 0o600;
-
 /// A cluster's endpoints, and an administrator's credentials for it.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Bundle {

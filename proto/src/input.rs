@@ -6,7 +6,7 @@ use std::io::{self, Read};
 use std::path::Path;
 
 use revoq_credentials::text_encoding::line_at;
-pub use revoq_credentials::text_encoding::{normalized, text};
+pub use revoq_credentials::text_encoding::{normalized, pem_text, text};
 use serde::de::DeserializeOwned;
 
 /// The maximum file size in bytes. No certificate, key, password or configuration file is larger.
@@ -44,6 +44,14 @@ pub fn take(source: impl Read) -> io::Result<Vec<u8>> {
 /// See [`read`] and [`text`].
 pub fn read_text(path: &Path) -> io::Result<String> {
     Ok(text(&read(path)?)?.into_owned())
+}
+
+/// Reads a file and decodes it with [`pem_text`].
+///
+/// # Errors
+/// See [`read`] and [`pem_text`].
+pub fn read_pem(path: &Path) -> io::Result<String> {
+    Ok(pem_text(&read(path)?)?.into_owned())
 }
 
 /// Parses TOML.

@@ -276,6 +276,9 @@ impl Error {
             Error::Value { field, value, .. } => Some(Cause::invalid(field, value)),
             Error::NotFound { what, value, .. } => Some(Cause::not_found(&(*what).into(), value)),
             Error::ImportRefused(_) => Some(Cause::InvalidInput),
+            Error::File { source, .. } if source.kind() == std::io::ErrorKind::InvalidData => {
+                Some(Cause::InvalidInput)
+            }
             Error::Import { source, .. }
             | Error::Declared { source, .. }
             | Error::BulkInterrupted { source, .. } => Some(source.cause()),
@@ -529,6 +532,7 @@ mod tests {
         let interrupted = |source| Error::BulkInterrupted { done: 1, total: 2, source: Box::new(source) };
         for (error, code) in [
             (Error::BulkInput("line 2".to_owned()), "invalid_input"),
+            (Error::file("read", Path::new("a"))(std::io::ErrorKind::InvalidData.into()), "invalid_input"),
             (Status::deadline_exceeded("late").into(), "outcome_unknown"),
             (interrupted(Status::unknown("lost").into()), "outcome_unknown"),
             (Status::unavailable("no replica").into(), "unavailable"),

@@ -41,6 +41,11 @@ pub fn read_text(path: &Path) -> Result<String, Error> {
     text.map_err(Error::file("read", path))
 }
 
+/// Like [`read_text`], for a PEM file.
+pub(crate) fn read_pem(path: &Path) -> Result<String, Error> {
+    input::pem_text(&read(path)?).map(Cow::into_owned).map_err(Error::file("read", path))
+}
+
 /// Reads a DER file, or the first block with this label in a PEM file.
 ///
 /// # Errors
@@ -102,14 +107,14 @@ pub fn read_certificates(path: &Path) -> Result<Vec<Vec<u8>>, Error> {
 
 /// Returns the line that marks the certificate of a file as denied.
 pub(crate) fn denying_line(content: &[u8]) -> io::Result<Option<usize>> {
-    if pem::is_der(content) { Ok(None) } else { Ok(source_status::denying_line(&input::text(content)?)) }
+    if pem::is_der(content) { Ok(None) } else { Ok(source_status::denying_line(&input::pem_text(content)?)) }
 }
 
 /// Reads the private key of a PEM file or of a directory that `certificate issue --out` wrote, without any
 /// surrounding text.
 pub(crate) fn read_private_key(path: &Path) -> Result<String, Error> {
     let path = &file_or_issued(path, &[KEY_FILE])?;
-    let text = read_text(path)?;
+    let text = read_pem(path)?;
     let key = pem::private_key(&path.display().to_string(), &text)?;
     Ok(pem::encode(&key.label, &key.der))
 }

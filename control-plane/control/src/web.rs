@@ -250,7 +250,7 @@ async fn reload_certificate(
 
 impl ServerFiles {
     pub(crate) fn read(&self) -> Result<CertifiedKey, Error> {
-        let text = |path: &PathBuf| input::read_text(path).map_err(Error::file(path));
+        let text = |path: &PathBuf| input::read_pem(path).map_err(Error::file(path));
         let wrong = |path: &PathBuf, problem: String| Error::ConfigFile { path: path.clone(), problem };
         let chain = pem::decode_all("certificate", pem::CERTIFICATE, &text(&self.certificate)?);
         let chain = chain.map_err(|error| wrong(&self.certificate, error.to_string()))?;

@@ -186,7 +186,8 @@ impl Cause {
 
     /// Returns the cause for a missing object.
     pub fn not_found(kind: &ObjectKind, value: &str) -> Cause {
-        let (what, value) = (kind.to_string(), value.to_owned());
+        let what = kind.to_string();
+        let value = value.to_owned();
         match kind {
             ObjectKind::Serial => Cause::UnregisteredSerial { what, value },
             ObjectKind::Selection | ObjectKind::OwnSelection => Cause::EmptySelection { what, value },

@@ -10,8 +10,21 @@ use std::io;
 /// [`io::ErrorKind::InvalidData`], with the line number, for any other encoding. The encoding is never
 /// guessed.
 pub fn text(content: &[u8]) -> io::Result<Cow<'_, str>> {
+    decode(content, false)
+}
+
+/// Like [`text`], for PEM, whose explanatory text may be in any superset of ASCII (RFC 7468 section 5.2). Such text, which
+/// OpenSSL writes for a PKCS#12 file, is left undecoded. Within a block, it makes the block invalid.
+///
+/// # Errors
+/// [`io::ErrorKind::InvalidData`] for binary data, or UTF-16 without a byte-order mark.
+pub fn pem_text(content: &[u8]) -> io::Result<Cow<'_, str>> {
+    decode(content, true)
+}
+
+fn decode(content: &[u8], needs_only_ascii: bool) -> io::Result<Cow<'_, str>> {
     let (text, _, is_malformed) = encoding_rs::UTF_8.decode(content);
-    let undecoded = text.find(char::REPLACEMENT_CHARACTER).filter(|_| is_malformed);
+    let undecoded = text.find(char::REPLACEMENT_CHARACTER).filter(|_| is_malformed && !needs_only_ascii);
     let problem = match (text.find('\0'), undecoded) {
         (Some(at), _) => Some((at, "contains NUL (binary data, or UTF-16 without a byte-order mark)")),
         (None, Some(at)) => Some((at, "is neither UTF-8 nor UTF-16 with a byte-order mark")),

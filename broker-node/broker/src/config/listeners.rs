@@ -138,7 +138,7 @@ pub struct Listener {
     /// The treatment of passwords, tokens and JWTs: `optional` (the default), `required` even with a
     /// certificate, or `ignored`.
     pub login: LoginMode,
-    /// TLS and secure WebSocket only: replaces [`Config::tls_record_size_max`]. The inner `None` lifts that limit.
+    /// TLS and secure WebSocket only: replaces the node's limit, also with `off`.
     pub tls_record_size_max: Option<Option<usize>>,
     /// TLS only: whether each MQTT packet is sent in a record of its own.
     pub tls_record_per_packet: bool,

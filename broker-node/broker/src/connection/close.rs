@@ -19,7 +19,7 @@ use super::{AcceptedClient, ConnectionEvent, MqttConnection};
 use crate::clock;
 use crate::gate::DisconnectCause;
 use crate::history::Explanation;
-use crate::log_client::StorageResponse;
+use crate::log_client::{EndDetail, StorageResponse};
 use crate::scheduler::Owner;
 use crate::transport::network;
 use crate::transport::tls::describe_alert;
@@ -190,7 +190,8 @@ impl MqttConnection {
             };
             let explanation = explain(&reason.cause).or(throttling).or_else(alert);
             self.server.record_end(entry, cause, explanation.as_ref());
-            self.server.sessions.detach(entry, subscriptions, unrouted(effects), reason, cause, explanation)
+            let detail = explanation.map(|Explanation { text, cause, .. }| EndDetail { text, cause });
+            self.server.sessions.detach(entry, subscriptions, unrouted(effects), reason, cause, detail)
         } else {
             self.server.record_end(entry, why.map_or("aborted", DisconnectCause::name), None);
             self.server.sessions.end(entry, subscriptions, None, Vec::new());

@@ -94,7 +94,7 @@ async fn request_join_token(config: &Config, secret: &Secret) -> Result<JoinToke
 
 fn from_files(config: &Config, files: &IdentityFiles) -> Result<ClusterMembership, Error> {
     let read = |what: &'static str, path: &Path| -> Result<String, Error> {
-        input::read_text(path).map_err(|source| Error::File { what, path: path.to_owned(), source })
+        input::read_pem(path).map_err(|source| Error::File { what, path: path.to_owned(), source })
     };
     let identity = Identity {
         certificates_pem: read("node certificate", &files.certificate)?,

@@ -19,7 +19,7 @@ use revoq_session::SessionState;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::end_report::{EndReport, WillCheck};
+use super::end_report::{EndDetail, EndReport, WillCheck};
 use super::outage::OUTAGE_TOLERANCE_DIVISOR;
 use super::reads::{RestoredSession, RestoredSubscription};
 use super::sparse::LastMessage;
@@ -29,7 +29,6 @@ use super::{
 };
 use crate::clock;
 use crate::gate::DisconnectCause;
-use crate::history::Explanation;
 use crate::pool::PoolPermit;
 use crate::registry::ConnectionEntry;
 
@@ -123,7 +122,7 @@ pub(crate) struct SessionClaim {
     /// See [`revoq_message_log::DetachCommand::reason`].
     pub(crate) reason: Option<&'static str>,
     /// See [`revoq_message_log::DetachCommand::detail`].
-    pub(crate) detail: Option<Box<Explanation>>,
+    pub(crate) detail: Option<Box<EndDetail>>,
     streams_opened: u32,
     last_message: LastMessage,
     /// Counts up to [`CONNECT_COMMANDS`].
@@ -139,7 +138,7 @@ pub(crate) struct SessionClaim {
 }
 
 /// The will report, the reason and its detail.
-type ConnectionEnd = (WillReport, Option<&'static str>, Option<Box<Explanation>>);
+type ConnectionEnd = (WillReport, Option<&'static str>, Option<Box<EndDetail>>);
 
 /// The link to the task that waits for a claim, and then holds it.
 struct ProvisionalClaim {

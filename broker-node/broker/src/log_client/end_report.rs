@@ -2,12 +2,11 @@
 
 use std::time::{Duration, Instant};
 
-use revoq_credentials::{DeviceName, TenantName};
+use revoq_credentials::{Cause, DeviceName, TenantName};
 use revoq_message_log::{Client, DETAIL_BYTES_MAX, DetachCommand, LogCommand, Position};
 use revoq_mqtt::ClientId;
 
 use super::{EncodedCommand, WillReport};
-use crate::history::Explanation;
 
 /// Authorizes a will again. It runs while the log client is locked, and must not call it.
 pub(crate) type WillCheck = Box<dyn FnOnce(LogClock) -> WillReport + Send + Sync>;
@@ -28,6 +27,12 @@ impl LogClock {
     }
 }
 
+/// Explains the reason of a disconnect.
+pub(crate) struct EndDetail {
+    pub(crate) text: String,
+    pub(crate) cause: Cause,
+}
+
 /// A [`DetachCommand`] apart from its will.
 pub(super) struct EndReport {
     pub(super) tenant: TenantName,
@@ -36,7 +41,7 @@ pub(super) struct EndReport {
     pub(super) claim: Position,
     pub(super) expiry_s: u32,
     pub(super) reason: Option<&'static str>,
-    pub(super) detail: Option<Box<Explanation>>,
+    pub(super) detail: Option<Box<EndDetail>>,
     pub(super) streams_opened: u32,
 }
 

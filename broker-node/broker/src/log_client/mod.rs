@@ -67,7 +67,7 @@ use crate::router::NodeMessageRouter;
 use batches::BatchedReads;
 use bursts::BurstBudget;
 pub(crate) use claims::{ClaimError, ClaimRequest, ResumedSession, SessionClaim, WillReport};
-pub(crate) use end_report::LogClock;
+pub(crate) use end_report::{EndDetail, LogClock};
 pub(crate) use memory_turn::MemoryTurn;
 use offline_groups::OfflineGroups;
 use outage::LogOutage;

@@ -18,8 +18,7 @@ use revoq_session::{CloseCause, CloseReason, Delivery, Message, SessionState};
 use crate::access::{AccessControl, ClientRights, RightsUpdate};
 use crate::clock;
 use crate::gate::DisconnectCause;
-use crate::history::Explanation;
-use crate::log_client::{ClaimError, ClaimRequest, LogClient, PendingPublish, StorageResponse};
+use crate::log_client::{ClaimError, ClaimRequest, EndDetail, LogClient, PendingPublish, StorageResponse};
 use crate::metrics::Metrics;
 use crate::registry::ConnectionEntry;
 use crate::router::NodeMessageRouter;
@@ -138,7 +137,7 @@ impl SessionManager {
         unrouted: Vec<PendingPublish>,
         mut reason: CloseReason,
         cause: &'static str,
-        detail: Option<Explanation>,
+        detail: Option<EndDetail>,
     ) -> Option<StorageResponse> {
         let view = self.view.load();
         let principal = entry.principal();

@@ -186,9 +186,8 @@ impl ConnectionLimiter {
     fn is_within_address_rate(&self, address: SocketAddr) -> bool {
         let Some(rate_max) = self.rate_per_address_max else { return true };
         let now = clock::tick(clock::now());
-        let is_within_address_rate = self.rates.update(network(address.ip()), |rate| {
-            rate.try_take(now.0, Rate::per_second(rate_max.into()), 1_000)
-        });
+        let is_within_address_rate =
+            self.rates.update(network(address.ip()), |rate| try_connect(rate, now.0, rate_max));
         if !is_within_address_rate {
             self.refuse(address, ConnectionLimit::RatePerAddress);
         }
@@ -202,8 +201,7 @@ impl ConnectionLimiter {
 
     fn is_within_node_rate(&self) -> bool {
         let now = clock::tick(clock::now());
-        self.rate_max
-            .is_none_or(|rate_max| self.rate.lock().try_take(now.0, Rate::per_second(rate_max.into()), 1_000))
+        self.rate_max.is_none_or(|rate_max| try_connect(&mut self.rate.lock(), now.0, rate_max))
     }
 
     /// Returns whether spoofed addresses could use up permits that others need: when many handshakes are in
@@ -301,4 +299,9 @@ pub(crate) fn network(address: IpAddr) -> IpAddr {
 /// address.
 pub(crate) fn canonical(address: SocketAddr) -> SocketAddr {
     SocketAddr::new(address.ip().to_canonical(), address.port())
+}
+
+/// Allows a burst of one second beyond the connection that is due.
+fn try_connect(limiter: &mut RateLimiter, now: u64, per_s: u32) -> bool {
+    limiter.try_take(now, Rate::per_second(per_s.into()), 1_000 + 1_000 / u64::from(per_s.max(1)))
 }

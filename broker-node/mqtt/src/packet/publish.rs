@@ -3,9 +3,7 @@ use bytes::{BufMut, Bytes, BytesMut};
 use crate::error::EncodeError;
 use crate::fault::Fault;
 use crate::ids::{PacketId, SubscriptionId, TopicAlias};
-use crate::properties::{
-    Forwarded, PayloadFormat, PropertyId, PropertyReader, PropertyWriter, RangeCollector,
-};
+use crate::properties::{Forwarded, PropertyId, PropertyReader, PropertyWriter, RangeCollector};
 use crate::qos::QoS;
 use crate::topic::Topic;
 use crate::version::Version;
@@ -44,15 +42,6 @@ pub struct PublishProperties {
 }
 
 impl Publish {
-    /// Returns whether the payload conforms to the Payload Format Indicator. The standard makes this check
-    /// optional ([MQTT-3.3.2-4]).
-    pub fn payload_matches_format(&self) -> bool {
-        match self.properties.forwarded.payload_format() {
-            PayloadFormat::Bytes => true,
-            PayloadFormat::Utf8 => std::str::from_utf8(&self.payload).is_ok(),
-        }
-    }
-
     pub(crate) fn read(flags: u8, reader: &mut FrameReader<'_>, version: Version) -> Result<Publish, Fault> {
         let qos = QoS::try_from(flags >> 1 & 0x03)?;
         let mut dup = flags & 0x08 != 0;

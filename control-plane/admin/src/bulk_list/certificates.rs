@@ -73,7 +73,7 @@ pub fn read_certificates(
         return from_directory(path, options, findings);
     }
     let content = files::read_large(path, FILE_MIB_MAX)?;
-    if !has_extension(path, &["csv", "tsv"]) && !input::text(&content).is_ok_and(|text| is_table(&text)) {
+    if !has_extension(path, &["csv", "tsv"]) && !input::pem_text(&content).is_ok_and(|text| is_table(&text)) {
         return Ok(parse_certificates(path, &content, options, findings));
     }
     if !options.manifest_signers.is_empty() {
@@ -160,7 +160,10 @@ fn add_file(bundle: &mut Bundle<'_>, path: &Path, content: &[u8], findings: &mut
         }
         return true;
     }
-    let text = match input::text(content) {
+    // The names in JSON must be decoded exactly.
+    let text = input::pem_text(content)
+        .and_then(|text| if json_records::is_json(&text) { input::text(content) } else { Ok(text) });
+    let text = match text {
         Ok(text) => text,
         // The file may hold a denial, so it cannot be skipped.
         Err(error) => {

@@ -9,7 +9,12 @@ use super::*;
 fn revocations(text: &str, has_issuer: bool) -> Result<String, String> {
     let mut findings = Findings::default();
     let options = RevocationListOptions { has_issuer, serial_format: None };
-    let entries = parse_revocations(&Location::of(Path::new("list")), text, options, &mut findings);
+    let entries = parse_revocations(
+        &Location::of(Path::new("list")),
+        &revoq_proto::input::normalized(text),
+        options,
+        &mut findings,
+    );
     let describe = |(_, target)| match target {
         RevocationTarget::Fingerprint(fingerprint) => format!("{fingerprint:.4}"),
         RevocationTarget::Serial(issuer, serial) => format!("{serial}{}", issuer.unwrap_or_default()),

@@ -201,7 +201,7 @@ fn add(
 /// Reads the certificates of a PEM file, without any surrounding text.
 fn certificates(path: &Path) -> Result<String, Error> {
     let path = &files::chain_path(path)?;
-    let text = files::read_text(path)?;
+    let text = files::read_pem(path)?;
     let chain = pem::decode_all(&path.display().to_string(), pem::CERTIFICATE, &text)?;
     Ok(pem::encode_certificates(&chain))
 }

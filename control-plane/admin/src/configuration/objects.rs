@@ -287,7 +287,7 @@ fn bridge(table: &mut Table<'_>) -> Object {
         key: table.read("key", |value| {
             let key = value.check(pem::private_key(
                 "the value",
-                &value.check(input::text(&value.reference()?.content()?))?,
+                &value.check(input::pem_text(&value.reference()?.content()?))?,
             ))?;
             Some(pem::encode(&key.label, &key.der))
         }),

@@ -40,10 +40,12 @@ async fn replica_without_quorum_is_skipped() {
     .await;
     let requests = || [0, 1].map(|n| env.servers[n].transition_requests().len());
     env.ok(SUSPEND).await;
-    assert_eq!(requests(), [1, 1]);
+    // The first replica is tried again if the connection to the second is slow.
+    let [skipped, accepted] = requests();
+    assert!(skipped >= 1 && accepted == 1, "{skipped} and {accepted} requests");
     let chosen = env.servers[1].address.clone();
     env.ok(&format!("--endpoint {chosen} {SUSPEND}")).await;
-    assert_eq!(requests(), [1, 2]);
+    assert_eq!(requests(), [skipped, 2]);
 }
 
 #[tokio::test]
@@ -129,7 +131,7 @@ async fn usage_errors_are_reported_before_any_request() {
 
 #[tokio::test]
 async fn rejected_issue_leaves_no_directories_behind() {
-    let refused = Status::invalid_argument("ttl `7300d` is not valid: ask for at most 3649d");
+    let refused = Status::from(revoq_api::ApiError::invalid("ttl", "7300d", "ask for at most 3649d"));
     let env = CliTestEnv::start([MockResponses { issued: Err(refused), ..MockResponses::default() }]).await;
     std::fs::create_dir(env.path("there")).expect("created");
     for directory in ["new", "new/er", "there", "there/new"] {

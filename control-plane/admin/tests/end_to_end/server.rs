@@ -9,10 +9,12 @@ use revoq_proto::client::Identity;
 use revoq_proto::v1::audit_server::{Audit, AuditServer};
 use revoq_proto::v1::authorities_server::{Authorities, AuthoritiesServer};
 use revoq_proto::v1::certificates_server::{Certificates, CertificatesServer};
+use revoq_proto::v1::cluster_server::{Cluster, ClusterServer};
 use revoq_proto::v1::credentials_server::{Credentials, CredentialsServer};
 use revoq_proto::v1::passwords_server::{Passwords, PasswordsServer};
 use revoq_proto::v1::policies_server::PoliciesServer;
 use revoq_proto::v1::settings_server::{Settings, SettingsServer};
+use revoq_proto::v1::upgrades_server::{Upgrades, UpgradesServer};
 use revoq_proto::{SERVER_NAME, v1};
 use tokio_stream::Stream;
 use tonic::transport::server::TcpIncoming;
@@ -123,6 +125,8 @@ impl MockServer {
             .add_service(PasswordsServer::new(replica.clone()))
             .add_service(PoliciesServer::new(policies.clone()))
             .add_service(SettingsServer::new(replica.clone()))
+            .add_service(ClusterServer::new(replica.clone()))
+            .add_service(UpgradesServer::new(replica.clone()))
             .add_service(AuditServer::new(replica))
             .serve_with_incoming(incoming);
         tokio::spawn(served);
@@ -246,7 +250,7 @@ impl Authorities for MockServices {
 #[tonic::async_trait]
 impl Passwords for MockServices {
     async fn salt(&self, _: Request<v1::PasswordName>) -> Reply<v1::PasswordSalt> {
-        Err(Status::not_found("no stored salt"))
+        Ok(Response::new(v1::PasswordSalt::default()))
     }
 
     async fn set(&self, request: Request<v1::SetPasswordRequest>) -> Reply<v1::SetPasswordResponse> {
@@ -308,8 +312,61 @@ impl Audit for MockServices {
         let v1::ListAuditRequest { after, page_size, .. } = request.into_inner();
         let all = &self.script.audit;
         let newer = all.iter().filter(|entry| entry.number > after);
-        let entries = newer.take(page_size.min(3) as usize).cloned().collect();
+        let entries: Vec<_> = newer.take(page_size.min(3) as usize).cloned().collect();
         let last = all.last().map_or(0, |entry| entry.number);
-        Ok(Response::new(v1::ListAuditResponse { entries, revision: 5, last, ..Default::default() }))
+        let until = entries.last().map_or(last, |entry| entry.number);
+        Ok(Response::new(v1::ListAuditResponse { entries, revision: 5, last, until, ..Default::default() }))
+    }
+}
+
+#[tonic::async_trait]
+impl Cluster for MockServices {
+    async fn status(&self, _: Request<v1::ClusterStatusRequest>) -> Reply<v1::ClusterStatusResponse> {
+        Err(Status::unimplemented("not used by these tests"))
+    }
+
+    async fn create_join_token(
+        &self,
+        _: Request<v1::CreateJoinTokenRequest>,
+    ) -> Reply<v1::CreateJoinTokenResponse> {
+        Err(Status::unimplemented("not used by these tests"))
+    }
+
+    async fn remove_node(&self, _: Request<v1::RemoveNodeRequest>) -> Reply<v1::ChangeResponse> {
+        Err(Status::unimplemented("not used by these tests"))
+    }
+
+    async fn resize(&self, _: Request<v1::ResizeRequest>) -> Reply<v1::ChangeResponse> {
+        Err(Status::unimplemented("not used by these tests"))
+    }
+
+    async fn restore(&self, _: Request<v1::RestoreRequest>) -> Reply<v1::RestoreResponse> {
+        Err(Status::unimplemented("not used by these tests"))
+    }
+
+    async fn recover_messages(
+        &self,
+        _: Request<v1::RecoverMessagesRequest>,
+    ) -> Reply<v1::RecoverMessagesResponse> {
+        Err(Status::unimplemented("not used by these tests"))
+    }
+
+    async fn accept_clock(&self, _: Request<v1::AcceptClockRequest>) -> Reply<v1::AcceptClockResponse> {
+        Err(Status::unimplemented("not used by these tests"))
+    }
+
+    async fn root(&self, _: Request<v1::ClusterRootRequest>) -> Reply<v1::ClusterRootResponse> {
+        Ok(Response::new(v1::ClusterRootResponse::default()))
+    }
+}
+
+#[tonic::async_trait]
+impl Upgrades for MockServices {
+    async fn finalize(&self, _: Request<v1::FinalizeUpgradeRequest>) -> Reply<v1::ChangeResponse> {
+        Err(Status::unimplemented("not used by these tests"))
+    }
+
+    async fn check(&self, _: Request<v1::CheckUpgradeRequest>) -> Reply<v1::CheckUpgradeResponse> {
+        Ok(Response::new(v1::CheckUpgradeResponse::default()))
     }
 }

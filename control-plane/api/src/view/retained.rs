@@ -82,11 +82,6 @@ impl RetainedMessage {
         })
     }
 
-    /// Returns the payload that was read, if it is UTF-8.
-    pub fn payload_text(&self) -> Option<&str> {
-        text(&self.payload, (self.payload.len() as u64) < self.size)
-    }
-
     /// Returns the start of the payload, as text if it is UTF-8 and otherwise as escaped bytes.
     pub fn payload_preview(&self) -> String {
         if self.payload_withheld {

@@ -180,6 +180,9 @@ fn configure(variables: Vec<(String, String)>) -> Result<AmazonS3Builder, String
             Ok(builder.with_config(Key::Client(ClientConfigKey::NoSystemCertificates), "true"))
         }
         Ok("http") if allows_http => Ok(builder),
+        Err(error) if *error != url::ParseError::RelativeUrlWithoutBase => {
+            Err(format!("AWS_ENDPOINT_URL is not a URL: {error}"))
+        }
         _ => {
             Err("AWS_ENDPOINT_URL must start with https://, or with http:// if AWS_ALLOW_HTTP is true"
                 .to_owned())

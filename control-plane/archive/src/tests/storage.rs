@@ -61,9 +61,9 @@ async fn every_request_to_a_silent_server_ends() -> TestResult {
     let server = TcpListener::bind("127.0.0.1:0")?;
     let archive = open_s3(&server, "AWS_REGION", "")?;
     let (header, _) = Log::new(ORIGINAL, 0).range(0, 0);
-    let mistyped = open_s3(&server, "AWS_ENDPOINT_URL", &format!("http://{}x", server.local_addr()?))?;
+    let mistyped = open_s3(&server, "AWS_ENDPOINT_URL", &format!("http://{}x", server.local_addr()?));
     for result in [
-        mistyped.catalog().await.map(drop),
+        mistyped.map(drop),
         archive.catalog().await.map(drop),
         archive.contains("a").await.map(drop),
         archive.header(&crate::Segment { name: header.name, bytes: 1 }).await.map(drop),

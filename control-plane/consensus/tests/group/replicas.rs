@@ -8,6 +8,7 @@ use crate::common::{
     wait_for_convergence,
 };
 use anyhow::{Context as _, Result, ensure};
+use futures_util::stream::{BoxStream, StreamExt as _, TryStreamExt as _};
 use revoq_consensus::{COMMAND_SIZE_MAX, COMMAND_SIZE_PORTABLE, Config, Dial as _, Error};
 use revoq_proto::v1::raft_client::RaftClient;
 use revoq_proto::v1::raft_server::{Raft, RaftServer};
@@ -400,14 +401,14 @@ fn without_heartbeats(node: u64, replication_delay: Duration) -> Config {
     Config { heartbeat, election_min, election_max, replication_delay, ..config(node) }
 }
 
-/// A proxy that has no `Raft.Append`, like a replica of release 0.2.0.
-struct WithoutStreams {
+/// A proxy that counts conflicts.
+struct CountingProxy {
     client: RaftClient<Channel>,
     /// The number of append requests that did not match the replica's log.
     conflicts: Arc<AtomicUsize>,
 }
 
-impl WithoutStreams {
+impl CountingProxy {
     /// Starts a proxy for `replica`, and returns its address.
     fn start(replica: &TestReplica, conflicts: Arc<AtomicUsize>) -> Result<String> {
         let proxy = Self { client: RaftClient::new(PlaintextDialer.channel(&replica.address)?), conflicts };
@@ -419,17 +420,23 @@ impl WithoutStreams {
 }
 
 #[tonic::async_trait]
-impl Raft for WithoutStreams {
-    type AppendStream = Streaming<RaftReply>;
+impl Raft for CountingProxy {
+    type AppendStream = BoxStream<'static, Result<RaftReply, Status>>;
 
     async fn call(&self, request: Request<RaftCall>) -> Result<Response<RaftReply>, Status> {
-        let reply = self.client.clone().call(request.into_inner()).await?.into_inner();
-        self.conflicts.fetch_add(usize::from(reply.payload.starts_with(b"\xa8Conflict")), Ordering::Relaxed);
-        Ok(Response::new(reply))
+        self.client.clone().call(request.into_inner()).await
     }
 
-    async fn append(&self, _: Request<Streaming<RaftCall>>) -> Result<Response<Self::AppendStream>, Status> {
-        Err(Status::unimplemented(""))
+    async fn append(
+        &self,
+        calls: Request<Streaming<RaftCall>>,
+    ) -> Result<Response<Self::AppendStream>, Status> {
+        let calls = calls.into_inner().filter_map(|call| std::future::ready(call.ok()));
+        let conflicts = Arc::clone(&self.conflicts);
+        let replies = self.client.clone().append(calls).await?.into_inner().inspect_ok(move |reply| {
+            conflicts.fetch_add(usize::from(reply.payload.starts_with(b"\xa8Conflict")), Ordering::Relaxed);
+        });
+        Ok(Response::new(replies.boxed()))
     }
 
     async fn snapshot(
@@ -441,25 +448,13 @@ impl Raft for WithoutStreams {
 }
 
 #[tokio::test]
-async fn a_replica_without_streams_gets_entries_and_immediate_commit_notices() -> Result<()> {
-    let root = tempfile::tempdir()?;
-    let config = |node| without_heartbeats(node, 10 * TIMEOUT);
-    let mut replicas = crate::common::cluster_with(root.path(), 1, config).await?;
-    replicas.push(TestReplica::start(config(2), &root.path().join("2"), None).await?);
-    let address = WithoutStreams::start(&replicas[1], Arc::default())?;
-    replicas[0].add_replica(2, &address).await?;
-    propose(&replicas[0], "k=1").await?;
-    wait_for_convergence(&replicas).await
-}
-
-#[tokio::test]
 async fn a_new_leader_finds_the_end_of_a_followers_log_after_one_conflict() -> Result<()> {
     let root = tempfile::tempdir()?;
     let config = |node| without_heartbeats(node, Duration::ZERO);
     let mut replicas = crate::common::cluster_with(root.path(), 2, config).await?;
     let behind = TestReplica::start(config(3), &root.path().join("3"), None).await?;
     let conflicts = Arc::new(AtomicUsize::new(0));
-    replicas[0].add_replica(3, &WithoutStreams::start(&behind, Arc::clone(&conflicts))?).await?;
+    replicas[0].add_replica(3, &CountingProxy::start(&behind, Arc::clone(&conflicts))?).await?;
     let behind = behind.kill().await;
     for proposal in (0..500).map(|n| replicas[0].propose_later(format!("k={n}"))).collect::<Vec<_>>() {
         proposal.await??;

@@ -99,7 +99,7 @@ fn serve(
         secret: discovery.secret.clone(),
         membership: MembershipState::Empty,
     };
-    // An administrative client retries this, but would take `UNIMPLEMENTED` for an earlier release.
+    // An administrative client retries this status, and not `UNIMPLEMENTED`.
     let unavailable =
         || async { Status::unavailable("this replica has no cluster yet").into_http::<axum::body::Body>() };
     let routes = Routes::new(FoundingServer::new(host)).into_axum_router().fallback(unavailable);

@@ -139,7 +139,7 @@ pub fn is_der(bytes: &[u8]) -> bool {
     matches!(bytes, [0x30, 0x80..=0x84, ..])
 }
 
-/// Returns DER input unchanged, or decodes the first block with this label from PEM [text](text_encoding::text).
+/// Returns DER input unchanged, or decodes the first block with this label from PEM [text](text_encoding::pem_text).
 ///
 /// # Errors
 /// See [`decode_all`].
@@ -171,7 +171,7 @@ pub fn der_or_all_pem(what: &str, label: &str, bytes: &[u8]) -> Result<Vec<Vec<u
             unbundle(bytes.to_vec())
         };
     }
-    let text = match text_encoding::text(bytes) {
+    let text = match text_encoding::pem_text(bytes) {
         // A short SEQUENCE starts with the digit 0 and its exact length.
         Err(_) if matches!(bytes, [0x30, length, rest @ ..] if rest.len() == usize::from(*length)) => {
             return Ok(vec![bytes.to_vec()]);

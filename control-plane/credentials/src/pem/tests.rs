@@ -34,6 +34,7 @@ fn the_leaf_comes_first_in_every_supported_text_format() {
         ("byte-order marks between blocks", plain.replace("-----BEGIN", "\u{feff}-----BEGIN").into_bytes()),
         ("UTF-16", utf16(&plain, &[0xff, 0xfe], u16::to_le_bytes)),
         ("UTF-16, big-endian", utf16(&plain, &[0xfe, 0xff], u16::to_be_bytes)),
+        ("a comment in Latin-1", [b"# Ger\xe4t\n", plain.as_bytes()].concat()),
         ("Windows line endings", plain.replace('\n', "\r\n").into_bytes()),
         ("old Mac line endings", plain.replace('\n', "\r").into_bytes()),
         ("trailing spaces", plain.replace('\n', " \t\n").into_bytes()),
@@ -55,7 +56,7 @@ fn the_leaf_comes_first_in_every_supported_text_format() {
             der_or_pem("chain.pem", CERTIFICATE, &saved).unwrap_or_else(|error| panic!("{form}: {error}"));
         assert_eq!(first, der(1), "{form}");
         let all =
-            decode_all("chain.pem", CERTIFICATE, &text_encoding::text(&saved).expect(form)).expect(form);
+            decode_all("chain.pem", CERTIFICATE, &text_encoding::pem_text(&saved).expect(form)).expect(form);
         assert_eq!(all, [der(1), der(2)], "{form}");
     }
 }
@@ -65,9 +66,9 @@ fn a_damaged_leaf_is_refused_and_not_replaced_by_its_issuer() {
     let plain = chain();
     for (saved, cause) in [
         (plain.encode_utf16().flat_map(u16::to_le_bytes).collect(), "UTF-16 without a byte-order mark"),
-        ([b"# Ger\xe4t\n", plain.as_bytes()].concat(), "line 1 is neither UTF-8"),
         (plain.replacen("-----", "\u{2014}\u{2014}-", 4).into_bytes(), "line 1: the PEM block CERTIFICATE"),
         (plain.replacen("-----", "\u{2014}", 4).into_bytes(), "line 1: the PEM block CERTIFICATE"),
+        ([b"\x97\x97", &plain.as_bytes()[5..]].concat(), "line 1: the PEM block CERTIFICATE"),
         (plain.replacen("-----", "", 4).into_bytes(), "line 1: the PEM block CERTIFICATE"),
     ] {
         let error = der_or_pem("chain.pem", CERTIFICATE, &saved).expect_err(cause).to_string();

@@ -1,6 +1,5 @@
 //! Duplicate, out-of-order and invalid commands.
 
-use bytes::Bytes;
 use revoq_message_log::{
     ClaimCommand, Client, Effect, LogCommand, Outcome, PLACEHOLDER_COMMAND, Position, PublishCommand,
     Session, SubscribeCommand, apply,
@@ -158,16 +157,15 @@ fn corrupt_entries_break_no_invariant() {
     let mut log = TestLog::new();
     log.claim(A, claim("c"));
     let entry = log.entry(&[(Some(A), 2, &encoded(&[LogCommand::Claim(claim("c"))]))]);
-    assert_eq!(log.apply(&Bytes::new()), []);
     // No corrupted byte may break the invariants, which the harness checks.
     for at in 0..entry.len() {
         for value in [0, 0xFF, entry[at] ^ 1, entry[at] ^ 0x20] {
             let mut damaged = entry.to_vec();
             damaged[at] = value;
-            log.apply(&damaged.into());
+            _ = log.try_apply(&damaged.into());
         }
     }
     for len in 0..entry.len() {
-        assert_eq!(log.apply(&entry.slice(..len)), [], "{len} bytes of {}", entry.len());
+        assert!(log.try_apply(&entry.slice(..len)).is_err(), "{len} bytes of {}", entry.len());
     }
 }

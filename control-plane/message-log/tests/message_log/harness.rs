@@ -61,12 +61,16 @@ impl TestLog {
 
     /// Applies an entry and checks all invariants.
     pub(crate) fn apply(&mut self, entry: &Bytes) -> Vec<Effect> {
+        self.try_apply(entry).expect("the read succeeds")
+    }
+
+    pub(crate) fn try_apply(&mut self, entry: &Bytes) -> Result<Vec<Effect>, revoq_rows::ReadError> {
         self.index += 1;
-        let applied = apply(&self.store, self.index, entry).expect("the read succeeds");
+        let applied = apply(&self.store, self.index, entry)?;
         self.history.record(&applied.writes);
         self.store.commit(&applied.writes);
         check(&self.store);
-        applied.effects
+        Ok(applied.effects)
     }
 
     /// Packs batches into an entry as the leader does. Each batch has the number of its first command.

@@ -117,7 +117,10 @@ impl AdminOperations {
         let states = self.read_messages(target.permit, NEEDS_LOG).await?;
         let (set_aside, bridge) = run_blocking(move || {
             let status = BridgeStatus::read(&states.credentials, &states.messages, &stored)?;
-            Ok((status.backlog.set_aside.messages, to_wire(stored, status, (0, 0))))
+            Ok((
+                status.backlog.set_aside.messages,
+                to_wire(stored, status, details::SetAsideCounts::default()),
+            ))
         })
         .await?;
         if bridge.backlog > 0 {
@@ -310,7 +313,7 @@ fn credential_warnings(config: &BridgeConfig, now: Millis) -> Vec<String> {
 fn to_wire(
     Bridge { tenant, name, config, device, .. }: Bridge,
     status: BridgeStatus,
-    (set_aside, set_aside_evicted): (u64, u64),
+    set_aside: details::SetAsideCounts,
 ) -> v1::Bridge {
     let BridgeStatus { state, reason, subscription, backlog, .. } = status;
     let progress = subscription.map_or_default(|subscription| subscription.progress);
@@ -348,8 +351,13 @@ fn to_wire(
         inbound_skipped: link.inbound_skipped,
         unretained: link.unretained,
         options: Some(details::options_to_wire(config.options.unwrap_or_default())),
-        set_aside,
-        set_aside_evicted,
-        possible_losses: link.possible_losses.into_iter().flatten().map(details::loss_to_wire).collect(),
+        set_aside: set_aside.messages,
+        set_aside_evicted: set_aside.evicted,
+        possible_losses: link
+            .possible_losses
+            .into_iter()
+            .flatten()
+            .map(|(cause, (count, last_ms))| details::loss_to_wire(cause, count, last_ms))
+            .collect(),
     }
 }

@@ -263,11 +263,7 @@ pub(super) fn check_filter(text: &str) -> Result<(), Error> {
     Ok(())
 }
 
-fn to_wire(
-    webhook: Webhook,
-    status: WebhookStatus,
-    (set_aside, set_aside_evicted): (u64, u64),
-) -> v1::Webhook {
+fn to_wire(webhook: Webhook, status: WebhookStatus, set_aside: details::SetAsideCounts) -> v1::Webhook {
     let WebhookStatus { state, reason, subscription, backlog, .. } = status;
     let progress = subscription.map_or_default(|subscription| subscription.progress);
     let (last_error_ms, last_error) = progress.last_error.unwrap_or_default();
@@ -278,8 +274,8 @@ fn to_wire(
         url: webhook.url,
         batch_size: webhook.batch_size,
         has_authorization: webhook.sealed_authorization.is_some(),
-        set_aside,
-        set_aside_evicted,
+        set_aside: set_aside.messages,
+        set_aside_evicted: set_aside.evicted,
         state: state.name().to_owned(),
         reason: reason.to_owned(),
         backlog: backlog.messages,

@@ -15,8 +15,8 @@ pub(super) fn parse_all(content: &[u8]) -> Result<Vec<JwtKeyMaterial>, KeyError>
         Err(KeyError::Format) => {}
         der => return Ok(vec![der?]),
     }
-    let blocks =
-        pem::decode("PEM", &input::text(content).map_err(|_| KeyError::Format)?).map_err(KeyError::other)?;
+    let blocks = pem::decode("PEM", &input::pem_text(content).map_err(|_| KeyError::Format)?)
+        .map_err(KeyError::other)?;
     if blocks.is_empty() {
         return Err(KeyError::Format);
     }

@@ -169,9 +169,9 @@ impl Archiver {
         self.settings()?;
         let reader = self.state.stale_read().ok()?;
         query::cluster(&reader).ok()??;
-        history(&reader, &self.keyring)
-            .ok()
-            .filter(|_| self.state.is_open() && self.state.data.is_established())
+        // From format 4 on, segments also cover a migration.
+        let is_closed = query::restored(&reader).ok()?.is_some() || query::needs_migration(&reader).ok()?;
+        history(&reader, &self.keyring).ok().filter(|_| !is_closed && self.state.data.is_established())
     }
 
     fn request(&self, change: impl FnOnce(&mut Schedule)) {

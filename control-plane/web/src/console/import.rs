@@ -116,7 +116,7 @@ fn may_hold_denials(bytes: &[u8]) -> bool {
     if pem::is_der(bytes) {
         return has_crls(bytes);
     }
-    let Ok(text) = revoq_proto::input::text(bytes) else { return true };
+    let Ok(text) = revoq_proto::input::pem_text(bytes) else { return true };
     let mut markers =
         text.lines().map(str::trim).filter(|line| line.contains("-----BEGIN") || line.contains("-----END"));
     let blocks = pem::decode_each(&text).into_iter().filter_map(|(_, block)| block.ok());

@@ -7,7 +7,7 @@ use revoq_proto::v1;
 use revoq_proto::v1::backups_client::BackupsClient;
 use revoq_proto::v1::restores_client::RestoresClient;
 use serde::Serialize;
-use tonic::{Code, Status};
+use tonic::Status;
 
 use crate::api::{ControlPlaneClient, rpc};
 use crate::app::CommandContext;
@@ -24,7 +24,6 @@ const BATCH_ENTRIES_MAX: usize = 100;
 /// gRPC message for the text of the entries.
 const BATCH_RECORD_BYTES_MAX: usize = 1024 * 1024;
 const OPEN: &str = "run `revoqctl audit replay --finish`";
-const NOT_RECORDED: &str = "the replicas run release 0.3.0, which cannot record this: a later run opens the cluster without those entries";
 
 /// The arguments of `audit replay`.
 #[derive(Debug, Args)]
@@ -199,12 +198,7 @@ impl AuditReplayResult {
         self.submitted = self.submitted.max(number);
         let missing = format!("entries may be missing from the exports: {reason}");
         let entries = vec![v1::AuditEntry { number, ..Default::default() }];
-        match call(api, v1::ReplayRequest { entries, ..Default::default() }).await {
-            Err(Error::Status(status)) if status.code() == Code::InvalidArgument => {
-                Ok(vec![missing, NOT_RECORDED.to_owned()])
-            }
-            recorded => recorded.map(|_| vec![missing]),
-        }
+        call(api, v1::ReplayRequest { entries, ..Default::default() }).await.map(|_| vec![missing])
     }
 
     fn record_response(&mut self, response: v1::ReplayResponse) {

@@ -329,7 +329,8 @@ mod tests {
         for refused in
             [Cause::denied("token", State::Suspended), Cause::AwaitingApproval { certificate: None }]
         {
-            let (kind, typed_cause) = ("refused".to_owned(), Some(refused.into()));
+            let kind = "refused".to_owned();
+            let typed_cause = Some(refused.into());
             let history =
                 vec![v1::ClientEvent { kind, typed_cause, last_ms: NOW - 5_000, ..Default::default() }];
             assert!(!is_lifted(&history[0], &[valid.clone(), suspended.clone()]));

@@ -9,16 +9,21 @@ use revoq_message_log::webhook::WebhookSubscription;
 use revoq_proto::v1;
 use revoq_rows::{ReadError, Reader};
 
-/// Returns the number of messages that are set aside, and of those that were evicted.
+#[derive(Clone, Copy, Default)]
+pub(crate) struct SetAsideCounts {
+    pub(crate) messages: u64,
+    pub(crate) evicted: u64,
+}
+
 pub(crate) fn set_aside(
     messages: &dyn Reader,
     tenant: &TenantName,
     subscription: Option<&WebhookSubscription>,
-) -> Result<(u64, u64), ReadError> {
-    let Some(subscription) = subscription else { return Ok((0, 0)) };
+) -> Result<SetAsideCounts, ReadError> {
+    let Some(subscription) = subscription else { return Ok(SetAsideCounts::default()) };
     let totals =
         log::set_aside_totals(messages, QueueRef { tenant: tenant.as_str(), number: subscription.queue })?;
-    Ok((totals.messages, totals.evicted))
+    Ok(SetAsideCounts { messages: totals.messages, evicted: totals.evicted })
 }
 
 pub(crate) fn options_to_wire(options: BridgeOptions) -> v1::BridgeOptions {
@@ -32,7 +37,7 @@ pub(crate) fn options_to_wire(options: BridgeOptions) -> v1::BridgeOptions {
     }
 }
 
-pub(crate) fn loss_to_wire((cause, (count, last_ms)): (LossCause, (u64, u64))) -> v1::PossibleLoss {
+pub(crate) fn loss_to_wire(cause: LossCause, count: u64, last_ms: u64) -> v1::PossibleLoss {
     let (direction, cause, description) = match cause {
         LossCause::OutboundQos0 => {
             ("out", "qos_0", "messages sent with QoS 0, which the peer does not confirm")

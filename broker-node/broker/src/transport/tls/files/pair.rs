@@ -72,7 +72,7 @@ impl LoadedCertificateFile {
         let format = if pkcs12::is_archive(&content) {
             CertificateFileFormat::Pkcs12(pkcs12::open(&content, passphrase).map_err(to_error)?)
         } else {
-            let text = input::text(&content)
+            let text = input::pem_text(&content)
                 .map_err(|error| to_error(format!("it is neither PEM nor PKCS#12: {error}")))?;
             CertificateFileFormat::Pem(Zeroizing::new(text.into_owned()))
         };
