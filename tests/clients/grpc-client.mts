@@ -22,7 +22,7 @@ const transport = createGrpcTransport({ baseUrl, sessionManager });
 const [step, authority, revoked, ...active] = process.argv.slice(2);
 
 if (step === "import") {
-  await createClient(Authorities, transport).trust({ name: "factory", certificate: readFileSync(authority) });
+  await createClient(Authorities, transport).trust({ name: "plant", certificate: readFileSync(authority) });
   await createClient(Settings, transport).set({ key: "message_access", value: "allow" });
   const entries = [
     { certificate: readFileSync(revoked), state: State.REVOKED },

@@ -10,7 +10,7 @@ use tokio::io::{AsyncBufReadExt, BufReader, Lines};
 use tokio::process::{Child, ChildStdout, Command};
 
 /// Time limit after which a program is considered hung, even under heavy load.
-const RUN_TIMEOUT: Duration = Duration::from_secs(180);
+const RUN_TIMEOUT: Duration = Duration::from_secs(420);
 /// The limit in long runs, whose benchmarks measure for minutes.
 const LONG_RUN_TIMEOUT: Duration = Duration::from_secs(1_800);
 

@@ -173,10 +173,10 @@ async fn a_schedule_gains_segments_after_an_upgrade_with_releases() -> Result<()
     let release = UnpackedRelease::find(THIRD)?;
     let fleet =
         ProcessFleet::start(FleetConfig { binaries: release.binaries(0..1, 0..0), ..one_replica() }).await?;
-    back_up_by_secret(&fleet, 0).await?;
-    succeed(&fleet, "device create a").await?;
-    let notes = back_up(&fleet).await?;
-    ensure!(notes.lines().count() == 1 && notes.contains("audit-"), "{notes}");
+    let schedule = format!("{SCHEDULE} backups");
+    for line in [&schedule, "device create a", &schedule] {
+        release.revoqctl_ok(&fleet, &line.split(' ').collect::<Vec<_>>()).await?;
+    }
     ensure!(catalog(&fleet).await?.segments.is_empty());
 
     fleet.upgrade_replica(0).await?;

@@ -251,7 +251,6 @@ async fn the_logs_of_a_killed_replica_of_each_release_keep_their_messages_and_de
     for commit in [SECOND, THIRD, FOURTH, FIFTH, SIXTH, SEVENTH] {
         let release = UnpackedRelease::find(commit)?;
         let fleet = start_released(&release, current(1)).await?;
-        fleet.wait_message_log().await?;
         populate(&release, &fleet, &[SINCE_FIRST]).await?;
         enqueue(&fleet).await?;
         fleet.replica_process(0).kill().await?;

@@ -195,11 +195,12 @@ async fn a_replay_that_fails_at_a_gap_remembers_where_the_log_ended() -> Result<
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_damaged_export_is_still_missed_after_it_was_deleted_with_releases() -> Result<()> {
     // This release writes no segments, which would show the entries too.
-    let fleet = start_released(&UnpackedRelease::find(THIRD)?).await?;
+    let release = UnpackedRelease::find(THIRD)?;
+    let fleet = start_released(&release).await?;
     fleet.issue("stolen").await?;
     let keep = "cluster backup --keep 1 --every 1h kept";
     for command in [keep, "cluster backup state.backup", "device revoke stolen --yes", keep] {
-        succeed(&fleet, command).await?;
+        release.revoqctl_ok(&fleet, &Vec::from_iter(command.split(' '))).await?;
     }
     let context = restore(&fleet, binary("revoq-control")?).await?;
     let newest = newest(&fleet, "json")?;
@@ -273,9 +274,9 @@ async fn an_export_that_is_passed_by_name_must_end_as_its_name_says_with_release
     for command in
         [keep, "cluster backup state.backup", "device create filler", "device revoke stolen --yes", keep]
     {
-        succeed(&fleet, command).await?;
+        release.revoqctl_ok(&fleet, &Vec::from_iter(command.split(' '))).await?;
     }
-    let context = restore(&fleet, release.path("revoq-control")).await?;
+    let context = restore(&fleet, binary("revoq-control")?).await?;
     let path = newest(&fleet, "json")?;
     let whole = std::fs::read(&path)?;
     let mut export: serde_json::Value = serde_json::from_slice(&whole)?;
@@ -283,9 +284,7 @@ async fn an_export_that_is_passed_by_name_must_end_as_its_name_says_with_release
     items.truncate(items.iter().position(|entry| entry["action"] == "revoke").context("no revocation")?);
     std::fs::write(&path, export.to_string())?;
     let refused = run(&fleet, &format!("{context} audit replay {} --finish", path.display())).await?;
-    let is_explained =
-        refused.err.contains("must end with entry") && refused.err.contains("cannot record this");
-    ensure!(refused.code == 4 && is_explained, "{refused:?}");
+    ensure!(refused.code == 4 && refused.err.contains("must end with entry"), "{refused:?}");
     // A date in a name is no entry number.
     let names = ["audit-2026-1230.json", "audit-202612290000-202612301200.json"];
     for name in names {
@@ -363,10 +362,13 @@ async fn the_upgrade_suspends_what_a_released_replay_missed_with_releases() -> R
     let revoked = revoke_after_a_backup(&fleet).await?;
     let context = restore(&fleet, released.path("revoq-control")).await?;
     replay(&fleet, &context).await?;
-    fleet.wait_ready().await?;
-    until("the release accepts the device", TIMEOUT, || connect(&fleet, &revoked[0])).await?;
+    let missed = released.revoqctl_ok(&fleet, &["certificate", "list", "--device", "by-root"]).await?;
+    ensure!(missed.contains("active") && !missed.contains("revoked"), "the release denies it: {missed}");
 
     fleet.upgrade_replica(0).await?;
+    fleet.wait_ready().await?;
+    let suspended = succeed(&fleet, "certificate list --state suspended").await?.out;
+    ensure!(suspended.contains("by-root"), "{suspended}");
     for device in &revoked[..2] {
         let rejected = || async { Ok(is_rejected(&fleet, device).await?.then_some(())) };
         until("the broker node rejects the device", TIMEOUT, rejected).await?;

@@ -100,7 +100,11 @@ impl SimulatedLog {
 
     fn commit(&mut self, entry: Bytes) {
         let index = self.committed() + 1;
-        let mut applied = apply(&self.rows, index, &entry).expect("in-memory reads cannot fail");
+        // Raft does not pass the blank entry of a new leader to the state machine.
+        let mut applied = match entry.is_empty() {
+            true => AppliedEntry { writes: Vec::new(), effects: Vec::new() },
+            false => apply(&self.rows, index, &entry).expect("the entry decodes"),
+        };
         if self.fault == Some(InjectedFault::DeletionSkipped) {
             applied
                 .writes

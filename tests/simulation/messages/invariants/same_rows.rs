@@ -36,7 +36,9 @@ impl Invariant for SameRowsInvariant {
             return Ok(());
         }
         let mut replayed = MemoryStore::new();
-        for (index, committed) in (1..).zip(&context.log.entries) {
+        for (index, committed) in
+            (1..).zip(&context.log.entries).filter(|(_, committed)| !committed.entry.is_empty())
+        {
             let applied = apply(&replayed, index, &committed.entry).expect("in-memory reads cannot fail");
             if applied != *committed.applied {
                 return Err(format!("entry {index} has a different result when it is replayed"));
