@@ -1,7 +1,6 @@
 //! The TOML bundle with which an administrator or a tool connects to a cluster.
 //!
-//! Callers read and write the files. A bundle contains a private key, so its file must have the mode
-//! [`FILE_MODE`].
+//! Callers read and write the files. A bundle contains a private key, so its file must have the mode 0600.
 use std::fmt;
 
 use revoq_credentials::pem;
@@ -65,7 +64,7 @@ impl Bundle {
         Ok(())
     }
 
-    /// Serializes the bundle. Write the result to a file with [`FILE_MODE`].
+    /// Serializes the bundle. Write the result to a file with the mode 0600.
     ///
     /// The key `server_name` tells other gRPC clients which name to verify.
     #[must_use]
