@@ -25,18 +25,16 @@ pub(super) struct CurrentRules<'a> {
 impl CurrentRules<'_> {
     /// Returns `false` in case of doubt.
     pub(super) fn have_remedied(&self, event: &v1::ClientEvent) -> bool {
-        match &event.known_cause() {
+        match event.known_cause() {
             _ if event.kind == "refused" => is_lifted(event, self.verdicts),
-            Cause::LimitRate { limit } => *limit != self.limits.rates(),
+            Cause::LimitRate { limit } => limit != self.limits.rates(),
             Cause::LimitAddresses => {
                 ip(&event.address).is_some_and(|address| self.limits.allows_address(address))
             }
-            Cause::LimitConnections { limit } => self.limits.connections != Some(*limit),
-            cause @ (Cause::NoStatement | Cause::Statement { .. }) => {
-                self.stored.as_ref().is_some_and(|client| {
-                    is_allowed(event, cause, &client.rules_with_id(self.policies, &event.client_id))
-                })
-            }
+            Cause::LimitConnections { limit } => self.limits.connections != Some(limit),
+            Cause::NoStatement | Cause::Statement { .. } => self.stored.as_ref().is_some_and(|client| {
+                is_allowed(event, &client.rules_with_id(self.policies, &event.client_id))
+            }),
             _ => false,
         }
     }
@@ -66,7 +64,7 @@ pub(super) fn is_denied_in_handshake(refusal: &v1::ClientEvent) -> bool {
 
 /// An event has no QoS or RETAIN flag. Its request counts as allowed if some combination of them is, and none is
 /// denied for the recorded cause.
-fn is_allowed(event: &v1::ClientEvent, cause: &Cause, rules: &CompiledPolicyRules) -> bool {
+fn is_allowed(event: &v1::ClientEvent, rules: &CompiledPolicyRules) -> bool {
     let topic = event.topic.as_str();
     if event.reason == "subscribe" && rules.accepts_filtered(topic) {
         return true;
@@ -80,15 +78,12 @@ fn is_allowed(event: &v1::ClientEvent, cause: &Cause, rules: &CompiledPolicyRule
                 _ => rules.publish(topic, qos, retain),
             };
             let statement = decision.by.and_then(|index| rules.statement(index));
-            let is_recorded = match (statement, cause) {
-                // A long statement is shortened.
-                (Some((found, text)), Cause::Statement { policy, statement }) => {
-                    found.name.as_str() == policy
-                        && text.to_string().starts_with(statement.trim_end_matches('…'))
-                }
-                (None, Cause::NoStatement) => true,
-                _ => false,
-            };
+            let cause = statement.map_or(Cause::NoStatement, |(policy, statement)| Cause::Statement {
+                policy: policy.name.to_string(),
+                statement: statement.to_string(),
+            });
+            // The conversion shortens a long statement, as it did the recorded one.
+            let is_recorded = event.typed_cause == Some(cause.into());
             if !decision.allowed && is_recorded {
                 return false;
             }
