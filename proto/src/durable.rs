@@ -8,7 +8,8 @@ use std::io::{self, ErrorKind, Write as _};
 use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _, PermissionsExt as _};
 use std::path::Path;
 
-use tempfile::NamedTempFile;
+/// A file that does not have its final name yet.
+pub type Draft = tempfile::NamedTempFile;
 
 /// The extension of a [`draft`].
 const DRAFT: &str = "new";
@@ -17,7 +18,7 @@ const DRAFT: &str = "new";
 ///
 /// # Errors
 /// Any error of the file system.
-pub fn draft(path: &Path, mode: u32) -> io::Result<NamedTempFile> {
+pub fn draft(path: &Path, mode: u32) -> io::Result<Draft> {
     let mut builder = tempfile::Builder::new();
     builder
         .prefix(&format!(".{}.", name(path)))
@@ -30,7 +31,7 @@ pub fn draft(path: &Path, mode: u32) -> io::Result<NamedTempFile> {
 ///
 /// # Errors
 /// Any error of the file system. `path` then has either the old or the new content.
-pub fn commit(draft: NamedTempFile, path: &Path) -> io::Result<File> {
+pub fn commit(draft: Draft, path: &Path) -> io::Result<File> {
     draft.as_file().sync_all()?;
     let file = draft.persist(path)?;
     sync_parent(path).map(|()| file)

@@ -92,6 +92,16 @@ pub const TENANT_SCOPE: &str = "revoq-tenant";
 /// Request metadata of `Credentials.Transition` and `Bulk.Revoke`: the number of credentials that an administrator
 /// expects the call to revoke or delete. The setting `revocation_threshold` can require it.
 pub const EXPECTED_COUNT: &str = "revoq-expected-count";
+/// Request metadata, with the value `true`: a denial responds once it is committed, before its fence.
+pub const NO_WAIT: &str = "revoq-no-wait";
+
+/// Marks a request with [`NO_WAIT`], for a caller that follows the fence itself.
+#[cfg(feature = "grpc")]
+pub fn without_wait<M>(message: M) -> tonic::Request<M> {
+    let mut request = tonic::Request::new(message);
+    request.metadata_mut().insert(NO_WAIT, tonic::metadata::MetadataValue::from_static("true"));
+    request
+}
 
 /// The `revoq-code` of the error for a [`v1::ConfigurationRun`] that must be planned again.
 pub const CONFIGURATION_CHANGED: &str = "configuration_changed";

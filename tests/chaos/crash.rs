@@ -197,7 +197,7 @@ async fn suspend_by_revoqctl(
     let mut attempts = Vec::new();
     while let Some(device) = round.take() {
         let sent = Instant::now();
-        let done = fleet.revoqctl(&["certificate", "suspend", &device.certificate.id]).await?;
+        let done = fleet.revoqctl(&["certificate", "suspend", &device.certificate.id, "--no-wait"]).await?;
         let outcome = match done.code {
             0 => ReportedOutcome::Done,
             6 => ReportedOutcome::Refused,

@@ -106,6 +106,7 @@ async fn expect_repeats_store_nothing(fleet: &ProcessFleet, device: &DeviceWithC
     // The first `suspension_holders_max` repetitions are stored, so that no undo lifts them.
     for _ in 0..8 {
         suspend(Selector::Label(label.clone())).await?;
+        drop(suspend(device.selector()).await);
     }
     let before = audited_suspensions(fleet).await?;
     ensure!(before > 0, "the audit log lists no suspension");
@@ -226,7 +227,7 @@ async fn revoke_new_jwt(channel: Channel, tenant: &str) -> Result<(), Status> {
     let jti = (0..30).map(|_| format!("{:032x}", rand::random::<u128>())).collect();
     let request =
         v1::RevokeJwtRequest { tenant: tenant.into(), name: "sso".into(), jti, ..Default::default() };
-    v1::jwts_client::JwtsClient::new(channel).revoke(request).await.map(drop)
+    v1::jwts_client::JwtsClient::new(channel).revoke(revoq_proto::without_wait(request)).await.map(drop)
 }
 
 /// Returns whether a device that is not registered can connect with a JWT.

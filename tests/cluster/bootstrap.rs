@@ -245,7 +245,8 @@ async fn one_surviving_replica_can_continue_alone() -> Result<()> {
     fleet.start_replica(2).await?;
     until("survivor is ready", SETTLE_TIMEOUT, || async { Ok(fleet.replica_ready(2).await.then_some(())) })
         .await?;
-    let issued = fleet.revoqctl(&["--context", &directory, "device", "suspend", "device"]).await?;
+    let issued =
+        fleet.revoqctl(&["--context", &directory, "device", "suspend", "device", "--no-wait"]).await?;
     ensure!(issued.code == 0, "{issued:?}");
 
     for n in [0, 1] {

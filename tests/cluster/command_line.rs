@@ -61,24 +61,17 @@ async fn failures_have_distinct_exit_codes_and_readable_errors() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_repeated_revocation_waits_for_the_fence_and_a_hold_is_warned_about() -> Result<()> {
+async fn a_repeated_revocation_waits_for_the_fence() -> Result<()> {
     let lab = InProcessTestCluster::start(1, 1).await?;
     lab.revoqctl_ok(&["certificate", "issue", "pump", "--out", "pump"]).await?;
     let revoke = async |options: &[&str]| {
-        let command =
-            ["certificate", "revoke", "pump/cert.pem", "--reason", "certificate-hold", "-o", "json"];
+        let command = ["certificate", "revoke", "pump/cert.pem", "--reason", "superseded", "-o", "json"];
         lab.revoqctl(&[&command, options].concat()).await
     };
-    let dry = revoke(&["--dry-run"]).await?;
     let first = revoke(&[]).await?;
-    for done in [&dry, &first] {
-        let is_warned =
-            done.err.contains("Warning: a revocation is permanent") && done.err.contains("`suspend`");
-        ensure!(done.code == 0 && is_warned && done.out.contains("\"warnings\""), "{done:?}");
-    }
-    let again = revoke(&[]).await?;
+    let again = revoke(&["--no-wait"]).await?;
     ensure!(again.code == 4 && again.err.contains("revoqctl cluster fence "), "{again:?}");
-    let waited = revoke(&["--wait"]).await?;
+    let waited = revoke(&[]).await?;
     ensure!(waited.code == 4, "{waited:?}");
     let first: Value = serde_json::from_str(&first.out)?;
     let waited: Value = serde_json::from_str(&waited.out)?;
@@ -114,7 +107,7 @@ async fn the_certificates_of_a_device_can_be_revoked_and_replaced() -> Result<()
     let old = [lab.issue("pump").await?, lab.issue("pump").await?];
     let client = lab.connect(0, &old[0], "pump").await?;
     succeed(&lab, "token create pump").await?;
-    let revoke = "certificate revoke --device pump --certificates-only";
+    let revoke = "certificate revoke --device pump";
     let dry = json(&lab, &format!("{revoke} --dry-run")).await?;
     ensure!(dry["credentials"] == 2 && dry["live_sessions"] == 1, "{dry:#}");
     let done = json(&lab, &format!("{revoke} --wait")).await?;
@@ -132,9 +125,6 @@ async fn the_certificates_of_a_device_can_be_revoked_and_replaced() -> Result<()
     std::fs::write(lab.directory().join("list.csv"), "device\nbare\n")?;
     let listed = succeed(&lab, "certificate revoke --from list.csv --dry-run").await?;
     ensure!(listed.err.contains("revoke the device itself"), "{listed:?}");
-    let whole = succeed(&lab, "certificate revoke --device pump").await?;
-    ensure!(whole.err.contains("permanently revokes device default/pump itself"), "{whole:?}");
-    ensure!(json(&lab, "device show pump").await?["state"] == "revoked");
     lab.cluster.shutdown().await;
     Ok(())
 }

@@ -271,7 +271,7 @@ async fn approval_lifts_no_suspension() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_denial_by_label_or_time_says_how_to_reach_certificates_that_have_never_connected() -> Result<()> {
+async fn a_denial_by_label_says_how_to_reach_certificates_that_have_never_connected() -> Result<()> {
     const WARNING: &str = "does not reach certificates that have never connected";
     let lab = InProcessTestCluster::start(1, 1).await?;
     let factory = ExternalAuthority::root("Pump factory")?;
@@ -284,10 +284,7 @@ async fn a_denial_by_label_or_time_says_how_to_reach_certificates_that_have_neve
     succeed(&lab, "certificate issue issued --authority own").await?;
 
     for (command, is_warned) in [
-        ("suspend --issued-before 2100-01-01 --dry-run", true),
-        ("suspend --issued-before 2100-01-01 --authority pumps --dry-run", true),
-        ("revoke --issued-before 2100-01-01 --authority root --dry-run", true),
-        ("suspend --issued-before 2100-01-01 --authority own --dry-run", false),
+        ("suspend --issued-before 2100-01-01 --dry-run", false),
         ("suspend --authority pumps --dry-run", false),
         ("suspend --label site=north --wait", true),
         ("reactivate --label site=north --wait", false),

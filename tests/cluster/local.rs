@@ -143,7 +143,7 @@ async fn backup_and_restore_work_with_the_defaults() -> Result<()> {
     expect_message(&mut reader, "queued").await?;
     reader.subscribe("state").await?;
     expect_message(&mut reader, "retained").await?;
-    succeed(&cluster, "device suspend reader").await?;
+    succeed(&cluster, "device suspend reader --no-wait").await?;
     reader.ended().await?;
     local.stop().await.map(drop)
 }

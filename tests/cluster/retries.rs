@@ -129,7 +129,7 @@ async fn retry_waits_for_subscription(kind: &str, deletion: &str, body: fn(Strin
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_retry_of_creating_a_webhook_waits_for_its_subscription() -> Result<()> {
     let body = |address| json!({"name": "out", "filter": "data/#", "url": format!("http://{address}")});
-    retry_waits_for_subscription("webhook", "webhook delete out", body).await
+    retry_waits_for_subscription("webhook", "webhook delete out --yes", body).await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

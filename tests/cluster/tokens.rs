@@ -204,7 +204,7 @@ async fn give_to_another_device(
     fleet.replica_process(0).kill().await?;
     fleet.start_replica(0).await?;
     fleet.leader().await?;
-    fleet.revoqctl_ok(&["device", "delete", "previous", "--yes"]).await?;
+    fleet.revoqctl_ok(&["device", "delete", "previous", "--yes", "--no-wait"]).await?;
     fleet.create_token("next", text).await?;
     for number in 0..later_changes {
         fleet.create_token("later", &format!("a-later-token-number-{number}")).await?;

@@ -50,7 +50,10 @@ pub async fn change_state(
         dry_run,
         ..Default::default()
     };
-    Ok(v1::credentials_client::CredentialsClient::new(channel).transition(request).await?.into_inner())
+    Ok(v1::credentials_client::CredentialsClient::new(channel)
+        .transition(revoq_proto::without_wait(request))
+        .await?
+        .into_inner())
 }
 
 /// Issues a certificate with a generated key over `channel`.
@@ -345,7 +348,9 @@ impl ClusterAccess {
         let text = built_in::allow_all().to_string();
         let policy = Some(v1::Policy { tenant: tenant.into(), name: built_in::ALLOW_ALL.into(), text });
         let clients = Some((&revoq_credentials::Attachment::Tenant).into());
-        let mut changed = client.apply(v1::ApplyPolicyRequest { policy, clients, beside: None }).await?;
+        let mut changed = client
+            .apply(v1::ApplyPolicyRequest { policy, clients, beside: None, ..Default::default() })
+            .await?;
         for name in [built_in::OWN_TOPICS, built_in::SERVICES] {
             changed = client.delete(v1::PolicyName { tenant: tenant.into(), name: name.into() }).await?;
         }
@@ -376,7 +381,8 @@ impl ClusterAccess {
     ) -> Result<v1::FenceUpdate> {
         let policy = v1::Policy { tenant: TENANT.into(), name: name.into(), text: text.into() };
         let clients = Some(v1::PolicyClients { clients: Some(clients) });
-        let request = v1::ApplyPolicyRequest { policy: Some(policy), clients, beside: None };
+        let request =
+            v1::ApplyPolicyRequest { policy: Some(policy), clients, beside: None, ..Default::default() };
         let mut client = v1::policies_client::PoliciesClient::new(self.channel(0)?);
         let response = client.apply(request).await?.into_inner();
         self.fence(0, response.revision).await

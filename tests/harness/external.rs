@@ -54,11 +54,26 @@ impl ExternalAuthority {
         name: &str,
         change: impl FnOnce(&mut CertificateParams),
     ) -> Result<LeafCertificate> {
-        let key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256)?;
+        self.certify(&KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256)?, name, change)
+    }
+
+    /// Issues another certificate for the key of `other`.
+    pub fn leaf_for(&self, other: &LeafCertificate, name: &str, serial: u64) -> Result<LeafCertificate> {
+        self.certify(&KeyPair::try_from(&other.key)?, name, |params| {
+            params.serial_number = Some(serial.into());
+        })
+    }
+
+    fn certify(
+        &self,
+        key: &KeyPair,
+        name: &str,
+        change: impl FnOnce(&mut CertificateParams),
+    ) -> Result<LeafCertificate> {
         let mut params = CertificateParams::default();
         params.distinguished_name.push(DnType::CommonName, name);
         change(&mut params);
-        let certificate = params.signed_by(&key, &self.issuer)?;
+        let certificate = params.signed_by(key, &self.issuer)?;
         let key = PrivateKeyDer::try_from(key.serialize_der()).map_err(anyhow::Error::msg)?;
         Ok(LeafCertificate { chain: vec![certificate.der().clone()], key })
     }

@@ -41,7 +41,12 @@ pub(crate) async fn open_tenant(channel: &Channel, tenant: &str) -> Result<()> {
 /// The request that attaches `allow-all` to all clients.
 pub(crate) fn allow_all(tenant: &str) -> v1::ApplyPolicyRequest {
     let policy = Some(to_policy(&tenant.parse().expect("a tenant name"), &built_in::allow_all()));
-    v1::ApplyPolicyRequest { policy, clients: Some((&Attachment::Tenant).into()), beside: None }
+    v1::ApplyPolicyRequest {
+        policy,
+        clients: Some((&Attachment::Tenant).into()),
+        beside: None,
+        ..Default::default()
+    }
 }
 
 pub(crate) async fn create_authority(channel: &Channel, name: &str) -> Result<()> {
@@ -78,7 +83,10 @@ pub(crate) async fn transition(
 ) -> Result<v1::TransitionResponse> {
     let selector = Some(v1::Selector { selector: Some(selector) });
     let request = v1::TransitionRequest { transition: transition.into(), selector, ..Default::default() };
-    Ok(CredentialsClient::new(channel.clone()).transition(request).await?.into_inner())
+    Ok(CredentialsClient::new(channel.clone())
+        .transition(revoq_proto::without_wait(request))
+        .await?
+        .into_inner())
 }
 
 /// Waits until the fence is complete, and returns its last update.

@@ -21,7 +21,12 @@ pub(super) async fn apply_policy(channel: &Channel) -> Result<()> {
     let text = format!("allow connect\n{}allow publish,subscribe #\n", others.collect::<String>());
     let policy = v1::Policy { tenant: TENANT.into(), name: "bench".into(), text };
     let clients = v1::PolicyClients::from(&Attachment::Tenant);
-    let request = v1::ApplyPolicyRequest { policy: Some(policy), clients: Some(clients), beside: None };
+    let request = v1::ApplyPolicyRequest {
+        policy: Some(policy),
+        clients: Some(clients),
+        beside: None,
+        ..Default::default()
+    };
     let applied = v1::policies_client::PoliciesClient::new(channel.clone()).apply(request).await?;
     fence(channel, applied.into_inner().revision).await.map(drop)
 }

@@ -86,16 +86,16 @@ impl DisconnectCause {
         }
     }
 
-    /// Returns whether the client's credential can no longer be relied on, so that `will_on_cut` applies.
-    pub(crate) fn is_cut(self) -> bool {
-        matches!(
-            self,
-            DisconnectCause::Denied
-                | DisconnectCause::Expired
-                | DisconnectCause::CertificateRequired
-                | DisconnectCause::CredentialRequired
-                | DisconnectCause::Lapsed
-        )
+    /// Returns whether the client's will is dropped, given the setting `will_on_cut`.
+    pub(crate) fn drops_will(self, will_on_cut: bool) -> bool {
+        match self {
+            DisconnectCause::Denied => true,
+            DisconnectCause::Expired
+            | DisconnectCause::CertificateRequired
+            | DisconnectCause::CredentialRequired
+            | DisconnectCause::Lapsed => !will_on_cut,
+            _ => false,
+        }
     }
 
     /// Returns the name used in logs and metrics.
@@ -153,7 +153,7 @@ impl ConnectionGate {
         let replace =
             |state| self.state.compare_exchange(state, why as u8, Ordering::SeqCst, Ordering::SeqCst).is_ok();
         let was_open = replace(0);
-        if !was_open && why.is_cut() {
+        if !was_open && why.drops_will(false) {
             replace(DisconnectCause::TakenOver as u8);
         }
         was_open

@@ -236,7 +236,8 @@ impl ControlPlaneClient {
 
     /// Builds a request for [`ControlPlaneClient::channel`].
     pub(crate) fn request<M>(&self, message: M) -> Request<M> {
-        let mut request = Request::new(message);
+        // A command follows the fence itself, so that it can show progress and change replicas.
+        let mut request = revoq_proto::without_wait(message);
         if let Some(secret) = &self.secret {
             request.metadata_mut().insert_bin(PROOF_METADATA, MetadataValue::from_bytes(&secret.proof()));
         }

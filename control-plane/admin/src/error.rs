@@ -377,6 +377,7 @@ fn refusal_remedy(status: &Status) -> Option<String> {
     let fence = format!("`revoqctl cluster fence {revision}` shows whether that is effective everywhere");
     Some(match general {
         Some(general) => format!("{general}. If an earlier command deleted it, {fence}"),
+        None if repeat::unchanged(status).is_none() => fence,
         None => format!("it is already in this state; {fence}"),
     })
 }

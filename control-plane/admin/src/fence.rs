@@ -24,28 +24,44 @@ const EXPLAIN_EVERY: Duration = Duration::from_secs(60);
 /// The limit if none is given: longer than any lease and grace period.
 const FOREVER: Duration = Duration::from_secs(365 * 86_400);
 
+/// The options that make a command wait.
+pub(crate) const WAITING: [&str; 3] = ["wait", "archived", "wait_timeout"];
+
 /// The `--wait` options.
 #[derive(Clone, Copy, Debug, Default, Args)]
 pub struct WaitArgs {
     /// Wait until every broker node has confirmed the change or is fenced, and list the nodes; otherwise exit
-    /// with code 7
+    /// with code 7. This is the default for a suspension, revocation or deletion of credentials
     #[arg(long)]
     pub wait: bool,
+    /// Return once the change is committed, when broker nodes may not enforce it yet
+    #[arg(long, conflicts_with_all = WAITING)]
+    pub no_wait: bool,
     /// Also wait until the change is in the continuous archive, without a limit unless --wait-timeout is given
-    #[arg(long, requires = "wait")]
+    #[arg(long)]
     pub archived: bool,
     /// Wait at most this long [default: until each node's lease and grace period have expired]
-    #[arg(long, value_name = "DURATION", requires = "wait", value_parser = parse::duration)]
+    #[arg(long, value_name = "DURATION", value_parser = parse::duration)]
     pub wait_timeout: Option<Duration>,
 }
 
 impl WaitArgs {
-    /// Waits for the fence of a committed change, if `--wait` is given.
+    /// Makes waiting the default if the change is a denial.
+    #[must_use]
+    pub fn or_for_denial(self, is_denial: bool) -> WaitArgs {
+        WaitArgs { wait: self.wait || (is_denial && !self.no_wait), ..self }
+    }
+
+    pub(crate) fn waits(&self) -> bool {
+        self.wait || self.archived || self.wait_timeout.is_some()
+    }
+
+    /// Waits for the fence of a committed change, if an option asks for that.
     ///
     /// # Errors
     /// [`Error::FenceUnavailable`] if the fence cannot be followed. The change remains committed.
     pub async fn run(&self, api: &ControlPlaneClient, revision: u64) -> Result<Option<Fence>, Error> {
-        if !self.wait {
+        if !self.waits() {
             return Ok(None);
         }
         match self.confirm(api, revision, ArchiveTarget::Command).await {

@@ -293,6 +293,7 @@ fn policies(output: &mut RenderedOutput) {
             is_open: false,
             revision: 17,
             is_filtered: false,
+            ..Default::default()
         });
         output
             .add(title, |screen| screen.document_or_text(&test, || test.summary() + "\n").expect("written"));

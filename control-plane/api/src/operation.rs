@@ -116,6 +116,12 @@ macro_rules! declare {
                 /// See [`AdminAction::takes_expected_count`].
                 fn with_expected_count(&self, count: Option<u64>) -> Api;
 
+                /// Returns the operations for one request, whose [`Operations::denial`] the transport waits for.
+                fn tracking_denial(&self) -> Api;
+
+                /// The revision of the suspension, revocation or deletion that the request has made or repeated.
+                fn denial(&self) -> Option<u64>;
+
                 /// Like [`Operations::transition`], but succeeds if the credentials already have the state.
                 fn ensure_state(&self, caller: AuthenticatedCaller, request: v1::TransitionRequest)
                     -> ApiFuture<'_, v1::TransitionResponse>
@@ -164,6 +170,13 @@ impl AdminAction {
     /// Whether the setting `revocation_threshold` applies to the action.
     pub fn takes_expected_count(self) -> bool {
         matches!(self, Self::Transition | Self::BulkRevoke)
+    }
+
+    /// Whether the action can be a [denial](Operations::denial).
+    pub fn may_deny(self) -> bool {
+        matches!(self, Self::Transition | Self::ChangeSuspensions | Self::BulkRevoke)
+            || matches!(self, Self::TransitionJwtIssuer | Self::RemoveJwtKey | Self::RevokeJwt)
+            || matches!(self, Self::ImportCrl | Self::ConfigureCrlSource | Self::RefreshCrlSource)
     }
 
     /// Whether a gRPC caller needs no certificate.

@@ -43,15 +43,7 @@ pub struct Traffic {
 }
 
 /// A request that changes a tenant's policies.
-#[derive(Clone)]
-pub enum PolicyChange {
-    /// Creates or replaces a policy.
-    Apply(v1::ApplyPolicyRequest),
-    /// Attaches or detaches a policy.
-    Attach(v1::AttachPolicyRequest),
-    /// Deletes a policy.
-    Delete(v1::PolicyName),
-}
+pub type PolicyChange = v1::rehearse_policy_request::Change;
 
 /// The effect of a policy change on a client, from the most to the least severe.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -81,8 +73,8 @@ pub struct PolicyPreview {
     pub devices: Vec<(PolicyEffect, DeviceName)>,
     /// The effect on anonymous clients, if the settings accept any.
     pub anonymous: Option<PolicyEffect>,
-    /// The warnings that the change would return.
-    pub warnings: Vec<String>,
+    /// The live sessions that would be cut, and the warnings.
+    pub cut: v1::ListSessionsResponse,
 }
 
 /// Each method authorizes its caller, and is limited to the caller's scope.

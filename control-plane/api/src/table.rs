@@ -258,15 +258,17 @@ macro_rules! for_each_operation {
             }
             Policies {
                 rpc Apply as ApplyPolicy(ApplyPolicyRequest) -> ChangeResponse
-                    [Administrator, Tenant(policy), POST "/policies"];
+                    [Administrator, Tenant(policy), POST "/policies"] dry_run;
                 rpc List as ListPolicies(ListPoliciesRequest) -> ListPoliciesResponse
                     [Auditor, Tenant(tenant), GET "/policies"];
                 rpc Show as ShowPolicy(PolicyName) -> ShowPolicyResponse
                     [Auditor, Tenant(tenant), GET "/policies/{name}"];
                 rpc Attach as AttachPolicy(AttachPolicyRequest) -> ChangeResponse
-                    [Administrator, Tenant(tenant), POST "/policies/{name}/attach"];
+                    [Administrator, Tenant(tenant), POST "/policies/{name}/attach"] dry_run;
                 rpc Delete as DeletePolicy(PolicyName) -> ChangeResponse
-                    [Administrator, Tenant(tenant), DELETE "/policies/{name}"];
+                    [Administrator, Tenant(tenant), DELETE "/policies/{name}"] dry_run;
+                rpc Rehearse as RehearsePolicy(RehearsePolicyRequest) -> ListSessionsResponse
+                    [Auditor, Tenant(change), POST "/policies"] dry_run;
                 rpc Test as TestPolicies(TestPolicyRequest) -> TestPolicyResponse
                     [Auditor, Tenant(subject), GET "/policy-test"];
                 rpc Explain as ExplainPolicies(ExplainPolicyRequest) -> ExplainPolicyResponse

@@ -2,6 +2,7 @@
 
 use revoq_credentials::TenantName;
 use revoq_proto::v1;
+use revoq_proto::v1::rehearse_policy_request::Change as PolicyChange;
 use revoq_proto::v1::selector::Selector;
 
 /// A field of a request that may name a tenant.
@@ -41,6 +42,16 @@ nested!(
     v1::Policy => tenant, v1::PolicySubject => tenant, v1::TopicMap => tenant, v1::Selector => selector,
     v1::RoleWithin => tenant
 );
+
+impl TenantField for PolicyChange {
+    fn default_to(&mut self, scope: Option<&TenantName>, needs_tenant: bool) {
+        match self {
+            PolicyChange::Apply(request) => request.policy.default_to(scope, needs_tenant),
+            PolicyChange::Attach(v1::AttachPolicyRequest { tenant, .. })
+            | PolicyChange::Delete(v1::PolicyName { tenant, .. }) => tenant.default_to(scope, needs_tenant),
+        }
+    }
+}
 
 impl TenantField for Selector {
     fn default_to(&mut self, scope: Option<&TenantName>, _: bool) {

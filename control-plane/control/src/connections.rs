@@ -2,7 +2,8 @@
 //!
 //! A connection counts towards the tenant of its latest authenticated request, so a proxy can reuse it for any tenant.
 //! A full listener replaces the oldest connection that has made no such request. Together, these keep room for nodes
-//! and cluster administrators.
+//! and cluster administrators. If a tenant has used its share, a caller that may deny credentials replaces the tenant's
+//! oldest connection, so that leaked connections cannot block a denial.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -10,7 +11,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use revoq_api::{ApiError, AuthenticatedCaller, ErrorCode};
+use revoq_api::{AdminAction, ApiError, AuthenticatedCaller, ErrorCode, has_role};
 use revoq_replica::counts::LimitKind;
 use revoq_replica::slots::{SharedSlots, Slot};
 use revoq_resources::open_files;
@@ -27,6 +28,8 @@ pub(crate) struct ConnectionPool {
     slots: SharedSlots,
     /// Aborts each connection that is not authenticated, by its number.
     anonymous: Mutex<BTreeMap<u64, CancellationToken>>,
+    /// The slot of each authenticated connection, and the means to abort it.
+    counted: Mutex<BTreeMap<u64, (Slot, CancellationToken)>>,
     next_number: AtomicU64,
     metrics: Arc<Metrics>,
 }
@@ -38,6 +41,7 @@ impl ConnectionPool {
         Arc::new(ConnectionPool {
             slots: SharedSlots::beside_cluster(connections_max.min(descriptors)),
             anonymous: Mutex::default(),
+            counted: Mutex::default(),
             next_number: AtomicU64::new(0),
             metrics,
         })
@@ -51,7 +55,6 @@ impl ConnectionPool {
             pool: Arc::clone(self),
             number,
             abort,
-            slot: Mutex::default(),
             is_refused: AtomicBool::new(false),
         })
     }
@@ -72,7 +75,6 @@ pub(crate) struct PooledConnection {
     pool: Arc<ConnectionPool>,
     number: u64,
     abort: CancellationToken,
-    slot: Mutex<Option<Slot>>,
     is_refused: AtomicBool,
 }
 
@@ -80,14 +82,24 @@ impl PooledConnection {
     /// Counts the connection towards the tenant of `caller`. After an error, the server must close it.
     pub(crate) fn admit(&self, caller: &AuthenticatedCaller) -> Result<(), ApiError> {
         let tenant = caller.bound_to();
-        let mut slot = self.slot.lock();
-        let is_counted = slot.as_ref().is_some_and(|slot| slot.holder().as_ref() == tenant);
-        if is_counted || matches!(caller, AuthenticatedCaller::Anonymous) {
+        let mut counted = self.pool.counted.lock();
+        let is_of_tenant = |(slot, _): &(Slot, _)| slot.holder().as_ref() == tenant;
+        if counted.get(&self.number).is_some_and(is_of_tenant)
+            || matches!(caller, AuthenticatedCaller::Anonymous)
+        {
             return Ok(());
         }
-        *slot = None;
-        *slot = self.pool.slots.try_acquire(tenant.cloned(), 1);
-        if slot.is_none() && tenant.is_some() {
+        counted.remove(&self.number);
+        let slot = self.pool.slots.try_acquire(tenant.cloned(), 1).or_else(|| {
+            tenant.filter(|_| has_role(caller, AdminAction::Transition.role()))?;
+            let (_, (slot, abort)) = counted.extract_if(.., |_, held| is_of_tenant(held)).next()?;
+            self.pool.metrics.counts.limit(LimitKind::Connections, 1);
+            abort.cancel();
+            Some(slot)
+        });
+        if let Some(slot) = slot {
+            counted.insert(self.number, (slot, self.abort.clone()));
+        } else if tenant.is_some() {
             self.is_refused.store(true, Ordering::Relaxed);
             self.pool.metrics.counts.limit(LimitKind::Connections, 1);
             return Err(ApiError::new(
@@ -97,6 +109,11 @@ impl PooledConnection {
         }
         self.pool.anonymous.lock().remove(&self.number);
         Ok(())
+    }
+
+    /// Is cancelled when the connection must end.
+    pub(crate) fn abort(&self) -> CancellationToken {
+        self.abort.clone()
     }
 
     /// Whether [`Self::admit`] has failed.
@@ -121,6 +138,7 @@ impl PooledConnection {
 
 impl Drop for PooledConnection {
     fn drop(&mut self) {
+        self.pool.counted.lock().remove(&self.number);
         self.pool.anonymous.lock().remove(&self.number);
     }
 }

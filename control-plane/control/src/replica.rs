@@ -426,7 +426,12 @@ impl Replica {
         uses: Option<u32>,
         ttl: Duration,
     ) -> Result<String, Error> {
-        Ok(self.operations.new_join_token(&AuthenticatedCaller::Local, kind, uses, millis(ttl)).await?.0)
+        Ok(self
+            .operations
+            .acting_for(&AuthenticatedCaller::Local)
+            .new_join_token(kind, uses, millis(ttl))
+            .await?
+            .0)
     }
 
     /// Keeps serving until the broker nodes that are shutting down have left the cluster, for at most `limit`.

@@ -9,11 +9,13 @@ use std::time::Duration;
 
 use arc_swap::ArcSwap;
 use axum::Router;
+use axum::body::{Body, HttpBody as _};
 use axum::extract::{ConnectInfo, Request};
 use axum::http::uri::Authority;
 use axum::http::{HeaderValue, header};
 use axum::response::Response;
 use axum::serve::IncomingStream;
+use futures_util::stream::once;
 use revoq_api::Api;
 use revoq_credentials::pem;
 use revoq_credentials::x509;
@@ -179,10 +181,20 @@ async fn respond(
     request.extensions_mut().insert(ConnectionAdmission(Arc::new(move |caller| admitting.admit(caller))));
     request.extensions_mut().insert(ConnectInfo(peer));
     let mut response = router.oneshot(request).await?;
-    if connection.is_refused() {
+    let abort = connection.abort();
+    if connection.is_refused() || abort.is_cancelled() {
         response.headers_mut().insert(header::CONNECTION, HeaderValue::from_static("close"));
     }
-    Ok(response)
+    if response.body().size_hint().exact().is_some() {
+        return Ok(response);
+    }
+    // Without TLS, nothing else ends an aborted connection. A body that fails does.
+    let aborted =
+        once(abort.cancelled_owned()).map(|()| Some(Err(axum::Error::new("the connection was replaced"))));
+    Ok(response.map(|body| {
+        let items = body.into_data_stream().map(Some).chain(tokio_stream::once(None));
+        Body::from_stream(items.merge(aborted).map_while(|item| item))
+    }))
 }
 
 /// Connections that have completed the TLS handshake.

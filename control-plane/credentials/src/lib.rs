@@ -40,7 +40,7 @@ pub use authority_path::{
 pub use cause::Cause;
 pub use event::{Change, Denial, DeviceDenial, Event, LabelChange, Peer, Rebalance};
 pub use features::Feature;
-pub use first_use::{FirstUse, FirstUseOptions, NotTaken, Taken, Template};
+pub use first_use::{CaDefect, CaDefects, FirstUse, FirstUseOptions, NotTaken, Taken, Template};
 pub use ids::{CertificateId, Fingerprint, Millis, NodeId, ParsedSerialNumber, Revision, Serial, TokenId};
 pub use login::{
     HashError, ImportedHash, MosquittoAlgorithm, MosquittoHash, Password, ScramVerifier, Token, TokenText,

@@ -6,7 +6,9 @@
 //!
 //! This module collects the queries of all subjects for other crates. This crate imports them from their subjects.
 
-pub use crate::admission::select::{SelectorMatches, select, select_range, selector_ranges};
+pub use crate::admission::select::{
+    SelectorMatches, select, select_range, selection_digest, selector_ranges,
+};
 pub use crate::admission::snapshot::{SnapshotCursor, snapshot};
 pub use crate::admission::{
     AdmissionEvaluator, authority_denial, bridge_denial, dependents, future_dates, search,

@@ -3,11 +3,11 @@
 use minicbor::Encode;
 use revoq_credentials::records::AuditTarget;
 use revoq_credentials::{
-    CertificateId, Change, Feature, Millis, NodeId, Refusal, Revision, TenantName, TokenId,
+    CertificateId, Change, Feature, Fingerprint, Millis, NodeId, Refusal, Revision, TenantName, TokenId,
 };
 use revoq_rows::{CachedReader, ReadError, Reader, Rows, Write, WriteBuffer};
 
-use crate::command::Command;
+use crate::command::{Command, OVERTAKEN_PLAN};
 use crate::counts::ClusterRowCounts;
 use crate::signature_cache::SignatureCache;
 use crate::{counts, format, keys};
@@ -35,6 +35,10 @@ pub(crate) struct CommandTransaction<'a> {
     pub(crate) consequences: Vec<(Command, Vec<AuditEntryDraft>)>,
     /// The tenant in which the operation has created a device, and whose quota must therefore be checked.
     pub(crate) grown_tenant: Option<TenantName>,
+    /// The compromised keys that certificates which are not revoked yet may have.
+    pub(crate) compromised_keys: Vec<(TenantName, Fingerprint)>,
+    /// See [`Command::condition`].
+    pub(crate) condition: Option<Fingerprint>,
     /// The change that the current batch is part of.
     pub(crate) part_of: Option<u64>,
     /// Whether the command is part of a run of `revoqctl apply`, which states every change itself.
@@ -91,9 +95,23 @@ impl<'a> CommandTransaction<'a> {
             entries: Vec::new(),
             consequences: Vec::new(),
             grown_tenant: None,
+            compromised_keys: Vec::new(),
+            condition: None,
             part_of: None,
             is_declared: false,
             signatures: SignatureCache::default(),
+        }
+    }
+
+    /// Refuses the command unless its [condition](Command::condition) is the digest of what it finds now.
+    pub(crate) fn check_condition(&self, digest: impl FnOnce() -> Fingerprint) -> Result<(), Refusal> {
+        match self.condition {
+            Some(planned) if planned != digest() => Err(Refusal::precondition(
+                OVERTAKEN_PLAN,
+                "has changed since the change was planned",
+                "try again",
+            )),
+            _ => Ok(()),
         }
     }
 

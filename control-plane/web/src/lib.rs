@@ -2,6 +2,7 @@
 
 mod blocking;
 mod console;
+mod policy_change;
 mod rest;
 mod status;
 

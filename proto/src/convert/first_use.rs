@@ -1,7 +1,7 @@
 //! Conversions of first-use rules, which register an external authority's certificates.
 use std::collections::BTreeMap;
 
-use revoq_credentials::{FirstUse, FirstUseOptions, LabelKey, Template};
+use revoq_credentials::{CaDefect, FirstUse, FirstUseOptions, LabelKey, Template};
 
 use super::ConvertError;
 use super::values::parse;
@@ -20,6 +20,7 @@ impl From<&FirstUse> for v1::FirstUse {
             existing_devices: rule.options().existing_devices,
             direct_only: rule.options().direct_only,
             several_keys: rule.options().several_keys.then_some(true),
+            accepted_defects: rule.options().accepted_defects.iter().map(|one| one.to_string()).collect(),
         }
     }
 }
@@ -39,10 +40,13 @@ impl TryFrom<v1::FirstUse> for FirstUse {
                 return Err(ConvertError::new("first_use.labels", key, "each label key may be given once"));
             }
         }
+        let defects =
+            wire.accepted_defects.iter().map(|name| parse::<CaDefect>("first_use.accepted_defects", name));
         let options = FirstUseOptions {
             existing_devices: wire.existing_devices,
             direct_only: wire.direct_only,
             several_keys: wire.several_keys(),
+            accepted_defects: defects.collect::<Result<_, _>>()?,
         };
         FirstUse::new(wire.needs_approval, device, labels)
             .map(|rule| rule.with_options(options))
@@ -64,6 +68,7 @@ mod tests {
             existing_devices: true,
             direct_only: false,
             several_keys: Some(true),
+            accepted_defects: vec!["policy-constraints".to_owned()],
         };
         let rule = FirstUse::try_from(good.clone()).expect("valid");
         assert_eq!(v1::FirstUse::from(&rule), good);

@@ -124,11 +124,12 @@ impl AdministratorWorker {
             comment: comment(number),
             ..Default::default()
         };
-        let outcome = match timeout(RESPONSE_TIMEOUT, client.transition(request)).await {
-            Ok(Ok(response)) => OperationOutcome::Done { revision: response.into_inner().revision },
-            Ok(Err(status)) => classify_error(&status),
-            Err(_) => OperationOutcome::Unknown,
-        };
+        let outcome =
+            match timeout(RESPONSE_TIMEOUT, client.transition(revoq_proto::without_wait(request))).await {
+                Ok(Ok(response)) => OperationOutcome::Done { revision: response.into_inner().revision },
+                Ok(Err(status)) => classify_error(&status),
+                Err(_) => OperationOutcome::Unknown,
+            };
         self.workload.recorder.respond(number, outcome);
         if matches!(outcome, OperationOutcome::Done { .. }) {
             *credential.seen.lock() = after(change);

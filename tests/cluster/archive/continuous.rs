@@ -77,7 +77,12 @@ async fn write_policies(fleet: &ProcessFleet, rounds: usize) -> Result<()> {
     for round in 0..rounds {
         let lines: Vec<_> = (0..100).map(|n| format!("allow publish {round}/{n:0900}")).collect();
         let policy = v1::Policy { tenant: "default".into(), name: "large".into(), text: lines.join("\n") };
-        let request = v1::ApplyPolicyRequest { policy: Some(policy), clients: None, beside: None };
+        let request = v1::ApplyPolicyRequest {
+            policy: Some(policy),
+            clients: None,
+            beside: None,
+            ..Default::default()
+        };
         v1::policies_client::PoliciesClient::new(fleet.channel(0)?).apply(request).await?;
     }
     Ok(())

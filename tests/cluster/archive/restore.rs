@@ -350,7 +350,7 @@ async fn restored_messages_lose_what_the_segments_revoke_or_delete() -> Result<(
         "device revoke revoked --yes",
         "device delete deleted --yes",
         "tenant delete other --yes",
-        "webhook delete gone",
+        "webhook delete gone --yes",
         &save,
     ] {
         succeed(&fleet, line).await?;

@@ -159,7 +159,14 @@ async fn a_multipart_base_replaces_an_older_one_and_is_restored_with_s3() -> Res
     let mut policies = v1::policies_client::PoliciesClient::new(fleet.channel(0)?);
     for n in 0..90 {
         let policy = v1::Policy { tenant: TENANT.into(), name: format!("large-{n}"), text: text.clone() };
-        policies.apply(v1::ApplyPolicyRequest { policy: Some(policy), clients: None, beside: None }).await?;
+        policies
+            .apply(v1::ApplyPolicyRequest {
+                policy: Some(policy),
+                clients: None,
+                beside: None,
+                ..Default::default()
+            })
+            .await?;
     }
     drop(policies);
     let last = stdout(&fleet, "policy show large-89").await?;

@@ -570,7 +570,7 @@ async fn a_denial_by_time_follows_a_lost_intermediate_once_it_is_known() -> Resu
     let fleet = &ProcessFleet::start(patient(single_replica_plan())).await?;
     let leaf = restore_without_intermediate(fleet).await?;
     let mut live = until("first use", RESTORE_TIMEOUT, || try_connect(fleet, &leaf)).await?;
-    let denial = "certificate revoke --authority plant --issued-before now --wait";
+    let denial = "certificate revoke --authority plant --issued-before now --accept-unknown-issuers";
     succeed(fleet, denial).await?;
     live.ping().await?;
     succeed(fleet, "authority trust hall --certificate hall.pem").await?;

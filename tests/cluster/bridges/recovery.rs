@@ -56,7 +56,7 @@ async fn delete_tenant(fleet: &ProcessFleet, local: &Endpoint, peer: &Peer, clie
     wait_until_drained(fleet, BRIDGE).await?;
     succeed(fleet, &format!("bridge update {BRIDGE} --topic up/#")).await?;
     for line in ["device delete tester", "device delete bridge-plant", "authority delete factory"] {
-        succeed(fleet, &format!("{line} --tenant acme --yes")).await?;
+        succeed(fleet, &format!("{line} --tenant acme --yes --no-wait")).await?;
     }
     wait_until_drained(fleet, BRIDGE).await?;
     let wait_for_bridges = async |exist: bool| {
@@ -67,7 +67,7 @@ async fn delete_tenant(fleet: &ProcessFleet, local: &Endpoint, peer: &Peer, clie
         .await
     };
     wait_for_bridges(true).await?;
-    succeed(fleet, "tenant delete acme --yes").await?;
+    succeed(fleet, "tenant delete acme --yes --no-wait").await?;
     wait_for_bridges(false).await?;
     let shown = run(fleet, &format!("bridge show {BRIDGE}")).await?;
     ensure!(shown.code == 3, "{shown:?}");

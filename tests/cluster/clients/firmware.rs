@@ -101,7 +101,7 @@ async fn only_the_suspended_clients_of_the_tenant_are_closed_without_connack() -
         "setting set client_certificate optional",
         "device suspend registered",
         "device suspend valve",
-        "authority suspend line",
+        "authority suspend line --accept-unknown-issuers",
         "device revoke former --yes",
     ] {
         succeed(&lab, line).await?;

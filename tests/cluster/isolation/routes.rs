@@ -432,7 +432,13 @@ async fn routes_for_sessions_messages_and_nodes_report_their_effect() -> Result<
         ("DELETE", (session, ""), "/session/device", json!("pump")),
         ("GET", (session, ""), "/items", json!([])),
         ("GET", ("/retained/by-publisher?tenant=acme&device=pump", ""), "/unrecorded", json!(1)),
-        ("DELETE", ("/retained/by-publisher?tenant=acme&device=pump", ""), "/messages", json!(0)),
+        ("DELETE", ("/retained/by-publisher?tenant=acme&device=pump", ""), "/status", json!(409)),
+        (
+            "DELETE",
+            ("/retained/by-publisher?tenant=acme&device=pump&skip_unrecorded=1", ""),
+            "/messages",
+            json!(0),
+        ),
         (
             "DELETE",
             ("/retained/by-publisher?tenant=acme&unrecorded=true&topic=a", ""),

@@ -458,6 +458,12 @@ fn logins(&RequestTarget { tenant, of, fresh, spare }: &RequestTarget<'_>) -> Ve
     ]
 }
 
+fn policy_rehearsal(tenant: &str) -> v1::RehearsePolicyRequest {
+    let change =
+        v1::rehearse_policy_request::Change::Delete(message!(PolicyName, tenant: tenant, name: "open"));
+    v1::RehearsePolicyRequest { change: Some(change) }
+}
+
 fn policies(&RequestTarget { tenant, fresh, .. }: &RequestTarget<'_>) -> Vec<RpcCase> {
     let policy = message!(Policy, tenant: tenant, name: fresh, text: "allow connect");
     let attach = message!(AttachPolicyRequest, tenant: tenant, policy: fresh, clients: all_clients());
@@ -467,6 +473,7 @@ fn policies(&RequestTarget { tenant, fresh, .. }: &RequestTarget<'_>) -> Vec<Rpc
     vec![
         rpc("Policies.Apply", OwnOnly, message!(ApplyPolicyRequest, policy: policy)),
         rpc("Policies.Attach", OwnOnly, attach),
+        rpc("Policies.Rehearse", OwnOnly, policy_rehearsal(tenant)),
         rpc("Policies.List", OwnOnly, message!(ListPoliciesRequest, tenant: tenant)),
         rpc("Policies.Show", OwnOnly, message!(PolicyName, tenant: tenant, name: "open")),
         rpc(
@@ -604,6 +611,7 @@ fn dry_runs(target: &RequestTarget<'_>) -> Vec<RpcCase> {
     let apply = message!(ApplyConfigurationRequest, declarations: declarations, dry_run: true);
     let mut all = vec![
         rpc("Configuration.Apply", OwnOnly, apply),
+        rpc("Policies.Rehearse", OwnOnly, policy_rehearsal(tenant)),
         rpc("TopicMaps.Set", OwnOnly, message!(SetTopicMapRequest, map: map, dry_run: true)),
         rpc("TopicMaps.Delete", OwnOnly, message!(SetTopicMapRequest, map: unmap, dry_run: true)),
         rpc("Sessions.Purge", OwnOnly, purge),
@@ -693,7 +701,7 @@ async fn no_dry_run_of_an_rpc_changes_anything() -> Result<()> {
     let fixture = IsolationFixture::start().await?;
     let table = dry_runs(&RequestTarget { tenant: ACME, ..fixture.acme_target() });
     let mut dry = served(Some("dry_run"))?;
-    dry.insert("Settings.Rehearse".to_owned());
+    dry.extend(["Settings.Rehearse", "Policies.Rehearse"].map(str::to_owned));
     // A healthy cluster rejects these calls. `chaos::replacement` and `chaos::dead_nodes` cover their dry runs.
     dry.remove("Cluster.RecoverMessages");
     dry.remove("Nodes.DeclareDead");

@@ -110,7 +110,8 @@ async fn a_container_layout_with_many_user_blocks_is_imported_once() -> Result<(
     let listed = lab.revoqctl_json(&["policy", "list"]).await?;
     let edited = listed["items"][1_500]["name"].as_str().context("a policy")?;
     let policy = v1::Policy { tenant: "default".into(), name: edited.into(), text: "allow publish #".into() };
-    let request = v1::ApplyPolicyRequest { policy: Some(policy), clients: None, beside: None };
+    let request =
+        v1::ApplyPolicyRequest { policy: Some(policy), clients: None, beside: None, ..Default::default() };
     v1::policies_client::PoliciesClient::new(lab.channel(0)?).apply(request).await?;
     ensure!(import(&lab, &[]).await?["changes"].to_string().contains(edited), "the edit is not undone");
 

@@ -52,7 +52,6 @@ async fn an_exhausted_rate_stops_the_audit_log_but_no_denial() -> Result<()> {
     }
     ensure!(json(&lab, "device show d4 --tenant acme").await?["state"] == "revoked");
 
-    // The first repetition of a suspension is stored, so that no undo lifts it.
     fails(&lab, &format!("{OLGA} {}", denials[0]), "suspended").await?;
     let before = audit_entries(&lab).await?;
     for line in denials {

@@ -124,7 +124,10 @@ async fn messages_name_their_publisher_with_replicated_sessions() -> Result<()> 
     let lab = check("replicated").await?;
     let both = json(&lab, "retained list data/both --device pump").await?;
     let password = both["items"][0]["publisher"]["credentials"][1].as_str().context("a second credential")?;
-    ensure!(json(&lab, &format!("retained delete --fingerprint {password}")).await?["messages"] == 4);
+    ensure!(
+        json(&lab, &format!("retained delete --fingerprint {password} --skip-unrecorded")).await?["messages"]
+            == 4
+    );
     lab.cluster.shutdown().await;
     Ok(())
 }

@@ -56,7 +56,7 @@ async fn a_selection_covers_every_topic_and_reports_unrecorded_messages() -> Res
     expect_listed(&lab, "--device victim", 0, 1).await?;
     expect_listed(&lab, "--device pump state", 1, 0).await?;
     expect_listed(&lab, "--unrecorded", 1, 0).await?;
-    for command in ["list --device victim", "delete --device pump --dry-run"] {
+    for command in ["list --device victim", "delete --device pump --dry-run --skip-unrecorded"] {
         let done = succeed(&lab, &format!("retained {command}")).await?;
         ensure!(done.err.contains("may be incomplete"), "{done:?}");
         ensure!(done.err.contains("misspelled") == command.contains("victim"), "{done:?}");
@@ -69,7 +69,10 @@ async fn a_selection_covers_every_topic_and_reports_unrecorded_messages() -> Res
 
     lab.set("message_access", "withhold").await?;
     ensure!(json(&lab, "retained list --device pump").await?["items"][0]["payload"] == "");
-    let deleted = json(&lab, &format!("retained delete {credential}")).await?;
+    for line in ["retained delete --device pump", "retained delete --device pump --dry-run"] {
+        fails(&lab, line, "deleted nothing").await?;
+    }
+    let deleted = json(&lab, &format!("retained delete {credential} --skip-unrecorded")).await?;
     ensure!(deleted["messages"] == 3 && deleted["unrecorded"] == 1, "{deleted}");
     let detail = format!("3 retained messages from credential {}", fingerprint(&stolen));
     ensure!(stdout(&lab, "audit list --output json").await?.contains(&detail));
@@ -95,7 +98,7 @@ async fn a_selection_spans_many_pages() -> Result<()> {
     crate::backup::retain(&mut connect("last").await?, "zone", "x").await?;
     expect_listed(&lab, "--device last", 1, 1_500).await?;
     expect_listed(&lab, "--device pump", many, 1_500).await?;
-    let deleted = json(&lab, "retained delete --device pump").await?;
+    let deleted = json(&lab, "retained delete --device pump --skip-unrecorded").await?;
     ensure!(deleted["messages"] == many && deleted["unrecorded"] == 1_500, "{deleted}");
     expect_listed(&lab, "--device pump", 0, 1_500).await?;
     expect_listed(&lab, "--device camera", large, 1_500).await?;

@@ -58,7 +58,7 @@ async fn denials_succeed_and_a_rejected_replacement_has_a_remedy() -> Result<()>
     for (change, cause) in [
         ("device create mixer", "label site=west"),
         ("device revoke mixer --yes", "revoked"),
-        ("authority suspend plant --yes", "authority suspended"),
+        ("authority suspend plant --accept-unknown-issuers", "authority suspended"),
     ] {
         succeed(fleet, change).await?;
         let explanation = stdout(fleet, "certificate explain stock.pem").await?;

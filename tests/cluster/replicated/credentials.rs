@@ -87,7 +87,7 @@ async fn supersede(lab: &InProcessTestCluster, device: &DeviceWithCertificate) -
         ..Default::default()
     };
     let mut client = v1::credentials_client::CredentialsClient::new(lab.channel(0)?);
-    let revision = client.transition(request).await?.into_inner().revision;
+    let revision = client.transition(revoq_proto::without_wait(request)).await?.into_inner().revision;
     lab.fence(0, revision).await?;
     Ok(())
 }
@@ -145,7 +145,11 @@ async fn a_dry_run_counts_offline_sessions_and_their_queued_messages() -> Result
             dry_run: true,
             ..Default::default()
         };
-        async move { anyhow::Ok(discarded(&client.transition(request).await?.into_inner().sessions)) }
+        async move {
+            anyhow::Ok(discarded(
+                &client.transition(revoq_proto::without_wait(request)).await?.into_inner().sessions,
+            ))
+        }
     };
     let certificate = || Selector::CertificateId(fixture.device.certificate.id.clone());
     until("the client counts as offline", PURGE_TIMEOUT, || async {

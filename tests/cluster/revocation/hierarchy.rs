@@ -64,7 +64,7 @@ async fn denying_an_authority_that_was_trusted_later_cuts_existing_sessions() ->
     let mut other = session(&lab, &stranger).await?;
 
     trust(&lab, "root", &root, "").await?;
-    succeed(&lab, "authority suspend root --wait").await?;
+    succeed(&lab, "authority suspend root --accept-unknown-issuers").await?;
     a.ended().await?;
     b.ended().await?;
     // Trusting the intermediate reveals that it is below the suspended root.
@@ -74,7 +74,7 @@ async fn denying_an_authority_that_was_trusted_later_cuts_existing_sessions() ->
     ensure!(lab.status(0).await?.denied == 0, "certificates were denied individually");
 
     succeed(&lab, "authority reactivate root --wait").await?;
-    succeed(&lab, "certificate revoke --authority root --issued-before now --yes --wait").await?;
+    succeed(&lab, "certificate revoke --authority root --issued-before now --yes").await?;
     for leaf in &leaves {
         ensure!(is_rejected(&lab, leaf).await?, "the selector missed a certificate below the root");
     }
@@ -151,11 +151,11 @@ async fn a_missing_intermediate_is_taken_from_other_registrations_or_reported() 
     let mut reported = session(&lab, &alone).await?;
 
     // The leader may or may not have linked `before` to the root by now.
-    let done = succeed(&lab, "authority revoke root --yes --wait").await?;
+    let done = run(&lab, "authority revoke root --yes").await?;
     for session in cut {
         session.ended().await?;
     }
-    ensure!(done.err.contains("not affected: `CN=Unknown`. If"), "{done:?}");
+    ensure!(done.code == 4 && done.err.contains("not affected: `CN=Unknown`. If"), "{done:?}");
     reported.ping().await?;
     trust(&lab, "unknown", &unknown, "").await?;
     reported.ended().await?;

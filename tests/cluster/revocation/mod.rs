@@ -1,7 +1,11 @@
 //! Revocations hold through CA hierarchies, restores and upgrades, and across tenants.
 
+mod fences;
 mod first_use;
 mod hierarchy;
+mod previews;
+mod random_fleets;
+mod reach;
 pub(crate) mod restore;
 mod serials;
 mod tenants;

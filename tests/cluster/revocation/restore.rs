@@ -377,3 +377,22 @@ async fn the_upgrade_suspends_what_a_released_replay_missed_with_releases() -> R
     ensure!(audit.lines().any(|line| line.contains("repair") && line.contains("default/by-root")), "{audit}");
     Ok(())
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_undo_never_lifts_a_recovered_suspension() -> Result<()> {
+    let fleet = start(Vec::new()).await?;
+    let [stolen, good] = [fleet.issue("stolen").await?, fleet.issue("good").await?];
+    succeed(&fleet, "cluster backup state.backup").await?;
+    succeed(&fleet, "device suspend stolen").await?;
+    succeed(&fleet, "device suspend --all").await?;
+    let context = restore(&fleet, binary("revoq-control")?).await?;
+    replay(&fleet, &context).await?;
+    fleet.wait_ready().await?;
+    let again = crate::revoqctl::json(&fleet, &format!("{context} device suspend --all")).await?;
+    run(&fleet, &format!("{context} device reactivate --undo {} --wait", again["revision"])).await?;
+    ensure!(is_rejected(&fleet, &stolen.leaf).await?);
+    succeed(&fleet, &format!("{context} device reactivate good --wait")).await?;
+    until("the other device is accepted", TIMEOUT, || connect(&fleet, &good.leaf)).await?;
+    ensure!(is_rejected(&fleet, &stolen.leaf).await?);
+    Ok(())
+}

@@ -88,8 +88,8 @@ async fn the_reason_of_a_revocation_can_be_raised_to_compromise() -> Result<()> 
         .serialize_request(&KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?)?;
     std::fs::write(lab.directory().join("pump.csr"), request.pem()?)?;
     succeed(&lab, "certificate sign pump --csr pump.csr").await?;
-    succeed(&lab, "certificate revoke --device pump --yes").await?;
-    let compromise = "certificate revoke --device pump --reason key-compromise --yes";
+    succeed(&lab, "device revoke pump --yes").await?;
+    let compromise = "device revoke pump --reason key-compromise --yes";
     succeed(&lab, compromise).await?;
     ensure!(run(&lab, compromise).await?.code == 4, "the repeated revocation was not refused");
     let refused = run(&lab, "certificate sign valve --csr pump.csr").await?;

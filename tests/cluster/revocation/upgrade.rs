@@ -43,10 +43,12 @@ async fn the_suspension_of_a_root_outlasts_an_upgrade_with_releases() -> Result<
     ensure!(is_rejected(&fleet, &pump).await?);
     succeed(&fleet, "authority reactivate root --wait").await?;
     cut_by_root(&fleet, &pump).await?;
-    ensure!(
-        !is_rejected(&fleet, &with_issuer(line.leaf("new", 2)?, &line)).await?,
-        "the trusted intermediate stopped working"
-    );
+    fleet.wait_feature("format-8").await?;
+    let new = with_issuer(line.leaf("new", 2)?, &line);
+    ensure!(is_rejected(&fleet, &new).await?, "the defect of the intermediate was not accepted");
+    succeed(&fleet, "authority registration line on-first-use --accept-defect no-key-cert-sign --wait")
+        .await?;
+    until("the trusted intermediate works again", TIMEOUT, || connect(&fleet, &new)).await?;
     ensure!(
         fleet
             .status(0)

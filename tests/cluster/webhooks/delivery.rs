@@ -34,7 +34,7 @@ async fn messages_and_events_arrive_signed_and_in_order() -> Result<()> {
     wait_for_status(&lab, |now| now["state"] == "active" && now["delivered"] == 5 && now["backlog"] == 0)
         .await?;
 
-    succeed(&lab, "webhook delete hook").await?;
+    succeed(&lab, "webhook delete hook --yes").await?;
     lab.set("events", "on").await?;
     create(&lab, "$revoq/events/presence/#", &receiver.url).await?;
     publisher.publish_acknowledged("data/a", "after the deletion").await?;

@@ -145,7 +145,7 @@ async fn a_closed_cluster_sends_no_backlog() -> Result<()> {
     let mut sensor = fleet.connect(0, &fleet.issue("sensor").await?, "sensor").await?;
     sensor.publish_acknowledged("data/a", "backlog").await?;
     succeed(&fleet, "cluster backup --messages state.backup").await?;
-    succeed(&fleet, "webhook delete deleted").await?;
+    succeed(&fleet, "webhook delete deleted --yes").await?;
     super::write(&fleet, "audit.json", succeed(&fleet, "audit list --all --output json").await?.out)?;
     destroy_all_replicas(&fleet).await?;
 

@@ -38,17 +38,13 @@ async fn changes(
     Ok(changes)
 }
 
-async fn denied_while_offline(
-    sessions: &'static str,
-    will_on_cut: &'static str,
-    seconds: u32,
-) -> Result<bool> {
-    let fleet = start(sessions, &[("will_on_cut", will_on_cut)]).await?;
+async fn denied_while_offline(sessions: &'static str, seconds: u32) -> Result<bool> {
+    let fleet = start(sessions, &[("will_on_cut", "true")]).await?;
     let bystander = fleet.issue("bystander").await?;
     let mut subscriber = connect(&fleet, 1, &bystander, without_will("subscriber", 0)?).await?;
     subscriber.subscribe("wills/#").await?;
     let changes = changes(&fleet, seconds).await?;
-    let mut published = vec!["wills/bystander".to_owned()];
+    let published = vec!["wills/bystander".to_owned()];
     connect(&fleet, 0, &bystander, with_will(&published[0], seconds, NEVER)?).await?;
     let timer = WillDelayWindow { seconds, started: Instant::now() };
     let offline = |(topic, _client, transition, selector)| (topic, transition, selector);
@@ -60,28 +56,23 @@ async fn denied_while_offline(
     if !timer.is_running() {
         return Ok(false);
     }
-    match will_on_cut {
-        "true" => published.extend(changes.into_iter().map(|(topic, ..)| topic)),
-        _ => wait_dropped(&fleet, "credential", changes.len()).await?,
-    }
+    wait_dropped(&fleet, "credential", changes.len()).await?;
     expect(&mut subscriber, &published).await?;
     Ok(true)
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn will_on_cut_applies_to_offline_clients_with_replicated_sessions() -> Result<()> {
-    with_timers(async |seconds| denied_while_offline("replicated", "false", seconds).await).await?;
-    with_timers(async |seconds| denied_while_offline("replicated", "true", seconds).await).await
+async fn a_denial_drops_the_wills_of_offline_clients_with_replicated_sessions() -> Result<()> {
+    with_timers(async |seconds| denied_while_offline("replicated", seconds).await).await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn will_on_cut_applies_to_offline_clients_with_node_sessions() -> Result<()> {
-    with_timers(async |seconds| denied_while_offline("node", "false", seconds).await).await?;
-    with_timers(async |seconds| denied_while_offline("node", "true", seconds).await).await
+async fn a_denial_drops_the_wills_of_offline_clients_with_node_sessions() -> Result<()> {
+    with_timers(async |seconds| denied_while_offline("node", seconds).await).await
 }
 
 async fn tenant_suspended(sessions: &'static str, seconds: u32) -> Result<bool> {
-    let fleet = start(sessions, &[("will_on_cut", "false")]).await?;
+    let fleet = start(sessions, &[("will_on_cut", "true")]).await?;
     let device = fleet.issue("device").await?;
     let _connected = connect(&fleet, 0, &device, with_will("wills/connected", 0, NEVER)?).await?;
     let offline = connect(&fleet, 0, &device, with_will("wills/offline", seconds, NEVER)?).await?;
@@ -99,25 +90,21 @@ async fn tenant_suspended(sessions: &'static str, seconds: u32) -> Result<bool> 
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn will_on_cut_applies_to_a_suspended_tenant() -> Result<()> {
+async fn a_suspended_tenant_publishes_no_will() -> Result<()> {
     with_timers(async |seconds| tenant_suspended("replicated", seconds).await).await?;
     with_timers(async |seconds| tenant_suspended("node", seconds).await).await
 }
 
-/// Deleting a device removes its labels, so the policy that denied its will can no longer be evaluated.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_will_that_depends_on_the_labels_of_a_deleted_device_is_dropped() -> Result<()> {
+async fn the_will_of_a_deleted_device_is_dropped() -> Result<()> {
     for sessions in ["replicated", "node"] {
         let fleet = start(sessions, &[]).await?;
         fleet.revoqctl_ok(&["device", "create", "pump", "--label", "site=north"]).await?;
         connect(&fleet, 0, &fleet.issue("pump").await?, with_will("wills/pump", NEVER, NEVER)?).await?;
         wait_connected(&fleet, 0).await?;
-        super::set_policy(&fleet, "").await?;
-        let label = v1::policy_clients::WithLabel { key: "site".into(), value: None };
-        fleet.apply_policy("muted", "deny publish #", v1::policy_clients::Clients::Label(label)).await?;
         let pump = v1::DeviceName { tenant: TENANT.into(), name: "pump".into() };
         fleet.change(0, Transition::Delete, Selector::Device(pump)).await?;
-        wait_dropped(&fleet, "undecidable", 1).await?;
+        wait_dropped(&fleet, "credential", 1).await?;
         expect_retained(&fleet, 0, &[]).await?;
     }
     Ok(())

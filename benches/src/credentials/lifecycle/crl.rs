@@ -102,7 +102,7 @@ async fn measure(
     let refresh = async {
         let request =
             v1::RefreshCrlSourceRequest { tenant: TENANT.into(), name: SOURCE.into(), dry_run: false };
-        let done = client.refresh(request).await?.into_inner();
+        let done = client.refresh(revoq_proto::without_wait(request)).await?.into_inner();
         fence(&cluster.channel, done.revision).await.map(|_| done)
     };
     let (done, more) = cluster.measure("one_more", refresh).await?;

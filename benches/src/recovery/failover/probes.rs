@@ -218,7 +218,7 @@ impl Suspect {
         let transition = |channel: Channel| {
             let request = request.clone();
             async move {
-                match CredentialsClient::new(channel).transition(request).await {
+                match CredentialsClient::new(channel).transition(revoq_proto::without_wait(request)).await {
                     Ok(response) => Ok(response.into_inner().revision),
                     // An earlier attempt whose response was lost may have suspended the certificate.
                     Err(status) => revoq_proto::repeat::unchanged(&status)

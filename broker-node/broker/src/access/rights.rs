@@ -1,5 +1,6 @@
 //! Authorizes a client's actions by the policies of its tenant.
 
+use std::net::IpAddr;
 use std::sync::Arc;
 
 use revoq_credentials::policy::{self, ClientLimits, Value};
@@ -104,6 +105,16 @@ impl ClientRights {
     pub(crate) fn set_details(&mut self, details: Arc<ClientDetails>) {
         self.details = Some(details);
         self.has_new_details = true;
+    }
+
+    /// Returns the details from which the rights were compiled.
+    pub(crate) fn details(&self) -> Option<Arc<ClientDetails>> {
+        self.details.clone()
+    }
+
+    /// Returns whether `limit addresses` allows an address.
+    pub(crate) fn allows_address(&self, address: IpAddr) -> bool {
+        self.limits.as_ref().is_none_or(|limits| limits.allows_address(address))
     }
 
     fn compile(

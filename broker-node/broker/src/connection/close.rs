@@ -118,6 +118,10 @@ impl MqttConnection {
     /// Stops all session output except the final packet. A partially written packet stays truncated, and then
     /// the final packet cannot be sent.
     fn cut(&mut self, why: DisconnectCause) -> Option<CloseReason> {
+        if why == DisconnectCause::Policy {
+            // If a sweep has shut the gate, this records the statement for the diagnosis.
+            self.ensure_rights_current(clock::now());
+        }
         if let Some(streams) = self.stream.take_data_streams() {
             streams.reset();
         }
@@ -174,11 +178,8 @@ impl MqttConnection {
         let recorded = if let Some(mut reason) = reason {
             tracing::debug!(connection = entry.id, cause = ?reason.cause, "connection ended");
             reason.will.take_if(|_| is_will_void);
-            let is_cut = why.is_some_and(DisconnectCause::is_cut);
-            if is_cut
-                && !self.server.access.view.load().settings().will_on_cut
-                && reason.will.take().is_some()
-            {
+            let will_on_cut = self.server.access.view.load().settings().will_on_cut;
+            if why.is_some_and(|why| why.drops_will(will_on_cut)) && reason.will.take().is_some() {
                 self.server.metrics.dropped_wills(WillDenial::Credential).inc();
             }
             let cause = presence_reason(&reason.cause, why);

@@ -35,11 +35,9 @@ async fn look_up_details(server: Arc<MqttServer>, principal: Principal) -> Arc<C
 impl MqttServer {
     /// Returns whether the policies deny a connection, and records why.
     pub(super) fn denies_connection(&self, entry: &ConnectionEntry, rights: &ClientRights) -> bool {
-        let is_elsewhere =
-            rights.limits.as_ref().is_some_and(|limits| !limits.allows_address(entry.address.ip()));
         let cause = if !rights.may_connect() {
             rights.denying_statement(CompiledPolicyRules::connect).unwrap_or_default()
-        } else if is_elsewhere {
+        } else if !rights.allows_address(entry.address.ip()) {
             Explanation::new(
                 Cause::LimitAddresses,
                 format!("`limit addresses` excludes {}", entry.address.ip()),
@@ -56,6 +54,7 @@ impl MqttServer {
         let own = rights.limits.as_deref().cloned().unwrap_or_default();
         let device = entry.device.is_some().then_some(entry.key);
         session.set_publish_budget(self.access.budgets.find(Share::of(&entry.tenant), device, &own));
+        *entry.details.lock() = rights.details();
         entry.activity.lock().connections_max = own.connections.unwrap_or(0);
         self.access.history.mark_changed(entry.key);
     }
@@ -89,7 +88,10 @@ impl MqttConnection {
         let entry = registered.entry();
         *stamp = publisher_stamp(&access.view.load(), &entry.principal(), &entry.client_id);
         match subscriptions.renew(&access.view.load(), &entry.principal(), &entry.client_id) {
-            RightsUpdate::Same => *policy_version = changes,
+            RightsUpdate::Same => {
+                *policy_version = changes;
+                *entry.details.lock() = subscriptions.rights.details();
+            }
             RightsUpdate::Changed => {
                 *policy_version = changes;
                 self.session.handle_topic_maps(subscriptions.rights.topic_maps().clone());

@@ -13,6 +13,7 @@ use super::activity::ConnectionActivity;
 use super::inspection::InspectionRequests;
 use crate::gate::{ConnectionGate, DisconnectCause};
 use crate::history::ClientIdentity;
+use crate::lookup::ClientDetails;
 use crate::mailbox::DeliveryMailbox;
 
 /// How a client is connected.
@@ -51,6 +52,8 @@ pub(crate) struct ConnectionEntry {
     pub(crate) id: u64,
     pub(crate) key: ClientKey,
     pub(crate) activity: Mutex<ConnectionActivity>,
+    /// The details that the connection has looked up for its policies, if any.
+    pub(crate) details: Mutex<Option<Arc<ClientDetails>>>,
     /// Only its secret can change.
     principal: Mutex<Arc<Principal>>,
     pub(crate) tenant: TenantName,
@@ -114,6 +117,7 @@ impl ConnectionEntry {
             id,
             key: ClientKey::new(principal.tenant.as_str(), device, client_id.as_str()),
             activity: Mutex::default(),
+            details: Mutex::default(),
             not_after: AtomicU64::new(expiry(&principal)),
             tenant: principal.tenant.clone(),
             device: principal.device.clone(),

@@ -102,7 +102,7 @@ impl ConnectionSweepResult {
         self.by_cause[why.index()]
     }
 
-    fn shut(&mut self, entry: &Arc<ConnectionEntry>, why: DisconnectCause) {
+    pub(crate) fn shut(&mut self, entry: &Arc<ConnectionEntry>, why: DisconnectCause) {
         let live = u64::from(entry.shut_without_waking(why));
         self.sessions += live;
         self.by_cause[why.index()] += live;

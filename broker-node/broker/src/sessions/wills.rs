@@ -12,7 +12,7 @@ use futures_util::StreamExt as _;
 use parking_lot::Mutex;
 use revoq_credentials::admission::will::{self, WillDenial};
 use revoq_credentials::settings::table;
-use revoq_credentials::{AdmissionVerdict, Principal, State, TenantName, View};
+use revoq_credentials::{Principal, State, TenantName, View};
 use revoq_message_log::WillAuthorization;
 use revoq_mqtt::ClientId;
 use revoq_session::Message;
@@ -91,8 +91,8 @@ impl FiredWill {
     /// Fails with [`WillDenial::Undecidable`] if the policies need client details that have not been looked
     /// up.
     fn authorize(&mut self, view: &View) -> Result<(), WillDenial> {
-        let is_admitted = view.verdict(&self.principal, clock::now().millis()) == AdmissionVerdict::Allow;
-        let client = Some(will::WillOwner { id: self.client_id.as_str(), is_admitted });
+        let verdict = view.verdict(&self.principal, clock::now().millis());
+        let client = Some(will::WillOwner { id: self.client_id.as_str(), verdict });
         will::check(view, &self.principal.tenant, self.message.topic(), client)?;
         if self.rights.renew(view, &self.principal, &self.client_id) == RightsUpdate::NeedDetails {
             return Err(WillDenial::Undecidable);

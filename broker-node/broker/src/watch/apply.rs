@@ -11,6 +11,7 @@ use revoq_proto::{NO_LINK_TO_MAX, v1};
 use v1::broker_message::Cut;
 
 use super::limits::LimitedClients;
+use super::lockouts::ChangedPolicies;
 use super::{Sweep, WatchContext};
 use crate::clock::since_boot;
 use crate::gate::DisconnectCause;
@@ -51,6 +52,10 @@ pub(super) fn events(context: &WatchContext, events: &[Event], received: Instant
         AppliedChanges { is_removed, limited, ..AppliedChanges::new(context.access.view.load().revision()) };
     for (revision, affected) in affected {
         applied.sweep(context, revision, affected, received);
+    }
+    let mut policies = ChangedPolicies::default();
+    if let Some(last) = events.iter().filter(|event| policies.add(event)).map(|event| event.revision).max() {
+        applied.record(context, last, policies.sweep(&context.access), received);
     }
     applied.notify(context);
     if events.iter().flat_map(|event| &event.changes).any(may_change_quotas) {
@@ -163,7 +168,17 @@ impl AppliedChanges {
         if affected.is_empty() {
             return;
         }
-        let swept = context.access.sweep(&affected);
+        self.record(context, revision, context.access.sweep(&affected), received);
+        self.credentials.extend(affected);
+    }
+
+    fn record(
+        &mut self,
+        context: &WatchContext,
+        revision: Revision,
+        swept: ConnectionSweepResult,
+        received: Instant,
+    ) {
         let took = received.elapsed();
         if swept.sessions > 0 {
             context.metrics.gate_seconds.observe(took.as_secs_f64());
@@ -171,7 +186,6 @@ impl AppliedChanges {
             self.cuts.push(Cut { revision: revision.0, sessions: swept.sessions, gate_micros });
         }
         self.sweeps.push(swept);
-        self.credentials.extend(affected);
     }
 
     /// Drops what was looked up in another epoch, and shuts the gates that rely on it. The rows of those

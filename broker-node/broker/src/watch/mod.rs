@@ -7,6 +7,7 @@ mod inquiries;
 mod inspection;
 pub(crate) mod lease;
 mod limits;
+mod lockouts;
 mod messages;
 mod notices;
 mod publishing;

@@ -89,17 +89,16 @@ pub struct SelectorArgs {
 #[derive(Clone, Debug, Args)]
 #[command(next_help_heading = "Bulk selectors")]
 pub struct BulkSelectorArgs {
-    /// Select the device itself, including its certificates, passwords and tokens
+    /// Select the certificates of this device; a suspension applies to the whole device
     #[arg(long)]
     pub device: Option<DeviceName>,
     /// Select the credentials of devices with this label
     #[arg(long, value_name = "KEY=VALUE", value_parser = parse::label)]
     pub label: Option<Label>,
-    /// Select this authority, including every certificate it issued; with --issued-before, select only its
-    /// certificates
+    /// With --issued-before, select only this authority's certificates; alone, suspend or reactivate the authority
     #[arg(long)]
     pub authority: Option<AuthorityName>,
-    /// Select the whole tenant, including everything in it
+    /// Suspend or reactivate the whole tenant
     #[arg(long)]
     pub tenant_all: bool,
     /// Select certificates issued or registered before this time: 2026-03-01, 2026-03-01T12:00:00Z, "90m

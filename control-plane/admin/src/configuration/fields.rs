@@ -93,6 +93,7 @@ impl Fields {
             self.literal("existing_devices", rule.existing_devices.then_some(true));
             self.literal("direct_only", rule.direct_only.then_some(true));
             self.literal("several_keys", rule.several_keys);
+            self.list("accepted_defects", rule.accepted_defects.into_iter().map(Field::Text));
         }
         self.certificates("certificate", Some(pem::encode(pem::CERTIFICATE, &authority.certificate)));
     }

@@ -166,6 +166,7 @@ impl TenantReader<'_> {
             existing_devices: table.read("existing_devices", Value::boolean).unwrap_or_default(),
             direct_only: table.read("direct_only", Value::boolean).unwrap_or_default(),
             several_keys: table.read("several_keys", Value::boolean),
+            accepted_defects: table.list("accepted_defects", Value::name::<revoq_credentials::CaDefect>),
         };
         if needs_approval.is_none() && rule != v1::FirstUse::default() {
             table.report(

@@ -84,7 +84,7 @@ fn first_use(direct_only: bool) -> v1::FirstUse {
         labels,
         existing_devices: true,
         direct_only,
-        several_keys: None,
+        ..Default::default()
     }
 }
 

@@ -115,7 +115,7 @@ async fn usage_errors_are_reported_before_any_request() {
         ("certificate revoke --certificates-only --device a --tenant-all", "more than one selector"),
         ("certificate approve", "--all"),
         ("certificate show", "name a certificate"),
-        ("device suspend a --wait-timeout 5s", "--wait"),
+        ("device suspend a --no-wait --wait-timeout 5s", "cannot be used with"),
         ("device suspend a --timeout soon", "90s"),
         ("tenant create Über", "a-z 0-9"),
         ("session disconnect", "--client-id"),
@@ -154,22 +154,6 @@ async fn revoking_by_serial_number_prompts_for_confirmation() {
         assert_eq!(seen.len(), asked, "{seen:?}");
         assert_eq!(seen.last().map(|request| request.dry_run), Some(code != 0));
     }
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_prompt_says_if_a_certificate_command_denies_the_owner_itself() {
-    let env = CliTestEnv::start([MockResponses::default()]).await;
-    for (line, owner, alternative) in [
-        ("revoke --device pump", "revokes device default/pump itself", "--certificates-only"),
-        ("delete --device pump", "deletes device default/pump itself", "--certificates-only"),
-        ("revoke --authority factory", "authority default/factory itself", "--issued-before now"),
-        ("revoke --tenant-all", "tenant default itself", "--issued-before now"),
-    ] {
-        let (code, text) = env.run_in_terminal(&format!("certificate {line}"), "no\n").await;
-        let (prompt, _) = text.split_once("Type yes to continue").expect(&text);
-        assert!(code == Some(4) && prompt.contains(owner) && prompt.contains(alternative), "{text}");
-    }
-    assert!(env.servers[0].transition_requests().iter().all(|request| request.dry_run));
 }
 
 #[tokio::test]

@@ -39,8 +39,15 @@ impl MockPolicies {
 
 #[tonic::async_trait]
 impl policies_server::Policies for MockPolicies {
+    async fn rehearse(
+        &self,
+        _: Request<v1::RehearsePolicyRequest>,
+    ) -> Result<Response<v1::ListSessionsResponse>, Status> {
+        Err(Status::unimplemented("the cluster tests cover dry runs"))
+    }
+
     async fn apply(&self, request: Request<v1::ApplyPolicyRequest>) -> Reply<v1::ChangeResponse> {
-        let v1::ApplyPolicyRequest { policy, clients, beside } = request.into_inner();
+        let v1::ApplyPolicyRequest { policy, clients, beside, .. } = request.into_inner();
         let (tenant, parsed) = convert::policy(&policy.unwrap_or_default()).expect("a policy");
         let name = parsed.name.to_string();
         let policy = Some(convert::to_policy(&tenant, &parsed));

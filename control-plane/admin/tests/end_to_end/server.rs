@@ -68,7 +68,7 @@ impl Default for MockResponses {
     fn default() -> MockResponses {
         MockResponses {
             transition: Ok(v1::TransitionResponse { revision: 18, credentials: 2, ..Default::default() }),
-            fence: Vec::new(),
+            fence: vec![Ok(v1::FenceUpdate { revision: 18, complete: true, ..Default::default() })],
             events: Vec::new(),
             issued: Ok(v1::IssueCertificateResponse::default()),
             trusted: v1::CreateAuthorityResponse::default(),

@@ -54,10 +54,13 @@ pub struct TransitionResult {
     /// Dry run: messages queued in those sessions.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub messages_waiting: Option<u64>,
+    /// Dry run: identifies the matches, so that the change can be limited to them.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub selection: Option<String>,
     /// Consequences that the caller may not expect.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub warnings: Vec<String>,
-    /// The fence, with `--wait`.
+    /// The fence, if it was waited for.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub fence: Option<Fence>,
 }
@@ -89,6 +92,7 @@ impl TransitionResult {
                 .filter(|of| of.node > 0)
                 .map(NodeSessionCount::from)
                 .collect(),
+            selection: non_empty(wire.selection),
             warnings: wire.warnings,
             fence: None,
         }

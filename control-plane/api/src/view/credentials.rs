@@ -151,6 +151,9 @@ pub struct Authority {
     /// Present if certificates with different keys can join one device.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub several_keys: Option<bool>,
+    /// The defects that the CA certificates of such a registration may have.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub accepted_defects: Vec<String>,
     /// For an issuing authority below an external CA: that CA's subject.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub issuer: Option<String>,
@@ -168,6 +171,7 @@ impl From<v1::Authority> for Authority {
             Some(_) => RegistrationMode::OnFirstUse,
         };
         let existing_devices = wire.first_use.iter().any(|rule| rule.existing_devices).then_some(true);
+        let accepted_defects = wire.first_use.iter().flat_map(|rule| rule.accepted_defects.clone()).collect();
         let direct_only = wire.first_use.iter().any(|rule| rule.direct_only).then_some(true);
         let several_keys = wire.first_use.iter().any(v1::FirstUse::several_keys).then_some(true);
         let (device_name, labels) = wire.first_use.map(|rule| (rule.device, rule.labels)).unzip();
@@ -192,6 +196,7 @@ impl From<v1::Authority> for Authority {
             existing_devices,
             direct_only,
             several_keys,
+            accepted_defects,
             device_labels: labels.map(|label| (label.key, label.value)).collect(),
             pem: pem::encode(pem::CERTIFICATE, &wire.certificate),
         }
@@ -206,7 +211,7 @@ impl Tabular for Authority {
         let labels = self.device_labels.iter().map(|(key, value)| format!("{key}={value}"));
         fields! { self:
             tenant, name, state, kind, [issuer], [registration], [device_name], [existing_devices], [direct_only],
-            [several_keys],
+            [several_keys], "accepted_defects" => self.accepted_defects.join(","),
             "device_labels" => labels.collect::<Vec<_>>().join(","),
             fingerprint, not_before, not_after, created,
         }

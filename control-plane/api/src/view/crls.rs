@@ -131,7 +131,7 @@ pub struct CrlImport {
     /// Consequences that the caller may not expect.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub warnings: Vec<String>,
-    /// The fence, with `--wait`.
+    /// The fence, if it was waited for.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub fence: Option<Fence>,
 }

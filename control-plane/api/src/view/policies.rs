@@ -254,6 +254,9 @@ pub struct PolicyTestResult {
     /// denying statement. Omitted if false.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_filtered: bool,
+    /// The `limit addresses` line that an allowed connection must also meet. Omitted if there is none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub address_limit: Option<String>,
     /// The revision at which the policies were evaluated.
     pub revision: u64,
 }
@@ -263,6 +266,7 @@ impl From<v1::TestPolicyResponse> for PolicyTestResult {
         PolicyTestResult {
             allowed: wire.allowed,
             is_filtered: wire.is_filtered,
+            address_limit: non_empty(wire.address_limit),
             by: wire.by.map(PolicyStatement::from),
             is_open: wire.is_open,
             revision: wire.revision,
@@ -279,10 +283,11 @@ impl PolicyTestResult {
             None if self.is_filtered => "no statement allows all of these topics".to_owned(),
             None => "no statement in the device's policies matches".to_owned(),
         };
-        let verdict = match (self.allowed, self.is_filtered) {
-            (true, true) => "yes, but deliveries are filtered",
-            (true, false) => "yes",
-            (false, _) => "no",
+        let verdict = match &self.address_limit {
+            _ if !self.allowed => "no".to_owned(),
+            Some(limit) => format!("only within `{limit}`"),
+            None if self.is_filtered => "yes, but deliveries are filtered".to_owned(),
+            None => "yes".to_owned(),
         };
         format!("{verdict}: {why} (at revision {})", self.revision)
     }

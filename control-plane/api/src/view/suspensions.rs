@@ -23,10 +23,13 @@ pub struct SuspensionsChanged {
     /// Dry run: live sessions that would be cut.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub live_sessions: Option<u64>,
+    /// Dry run: identifies the matches, so that the change can be limited to them.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub selection: Option<String>,
     /// Consequences that the caller may not expect.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub warnings: Vec<String>,
-    /// The fence, with `--wait`.
+    /// The fence, if it was waited for.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub fence: Option<Fence>,
 }
@@ -50,6 +53,7 @@ impl SuspensionsChanged {
             changed: wire.changed,
             unchanged: wire.unchanged,
             live_sessions: request.dry_run.then_some(wire.sessions),
+            selection: super::non_empty(wire.selection),
             warnings: wire.warnings,
             fence: None,
         }

@@ -35,6 +35,9 @@ impl Tabular for TopicMap {
 pub struct TopicMapChange {
     /// The revision of the change. Null for a dry run.
     pub revision: Option<u64>,
+    /// Dry run: live sessions that would be cut.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub live_sessions: Option<u64>,
     /// Dry run: persistent sessions of offline clients that would end.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub sessions_away: Option<u64>,
@@ -54,13 +57,12 @@ impl TopicMapChange {
     #[must_use]
     pub fn new(dry_run: bool, wire: &v1::SetTopicMapResponse) -> TopicMapChange {
         let sum = |of: fn(&v1::SessionCount) -> u64| dry_run.then(|| wire.sessions.iter().map(of).sum());
-        let missing = wire.sessions.iter().filter(|node| node.sessions == 0 && node.away == 0);
-        let missing: Vec<_> = missing.map(|node| node.node_name.clone()).collect();
         TopicMapChange {
             revision: (!dry_run).then_some(wire.revision),
+            live_sessions: sum(|node| node.sessions),
             sessions_away: sum(|node| node.away),
             messages_waiting: sum(|node| node.waiting),
-            warnings: super::uncounted_nodes_warning(&missing).into_iter().collect(),
+            warnings: wire.warnings.clone(),
             fence: None,
         }
     }
@@ -71,10 +73,10 @@ impl TopicMapChange {
         match self.revision {
             Some(revision) => format!("changed; revision {revision}"),
             None => format!(
-                "dry run: {} of offline clients would end, discarding {}; connected clients that \
-                 subscribe to these topics would have to reconnect",
+                "dry run: {} of offline clients would end, discarding {}; {} would have to reconnect",
                 plural(self.sessions_away.unwrap_or_default(), "persistent session"),
-                plural(self.messages_waiting.unwrap_or_default(), "queued message")
+                plural(self.messages_waiting.unwrap_or_default(), "queued message"),
+                plural(self.live_sessions.unwrap_or_default(), "connected client")
             ),
         }
     }

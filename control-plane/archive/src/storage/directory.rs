@@ -3,8 +3,8 @@
 use std::fs::{self, File};
 use std::io::{self, Write as _};
 use std::ops::Range;
-use std::os::unix::fs::{FileExt as _, OpenOptionsExt as _};
-use std::path::{Path, PathBuf};
+use std::os::unix::fs::FileExt as _;
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -16,7 +16,8 @@ use super::{PAGE_FILES, if_found, with_timeout};
 
 /// A call that has timed out keeps its thread. This limit leaves the other blocking threads to the replica.
 const THREADS_MAX: usize = 8;
-const PARTIAL_PREFIX: &str = ".revoq-partial-";
+/// The name of every draft, which follows a dot.
+const PARTIAL: &str = "revoq-partial";
 /// A partial file that has not grown for this long has no writer.
 const ABANDONED_AFTER: Duration = Duration::from_secs(3600);
 
@@ -115,7 +116,7 @@ impl Directory {
 
     pub(super) async fn delete_abandoned(&self) -> io::Result<()> {
         let mut names = self.names().await?;
-        names.retain(|name| name.starts_with(PARTIAL_PREFIX));
+        names.retain(|name| name.strip_prefix('.').is_some_and(|name| name.starts_with(PARTIAL)));
         self.run(move |path| {
             for file in names.iter().map(|name| path.join(name)) {
                 let Some(metadata) = if_found(fs::metadata(&file))? else { continue };
@@ -129,57 +130,44 @@ impl Directory {
     }
 }
 
-/// A file that is written under a temporary name. Dropping it deletes that name.
+/// A file that is written in parts, as a [draft](durable::draft). Dropping it deletes the draft.
 pub(super) struct PartialFile {
     directory: Directory,
     /// `None` before the first part and after the last.
-    temporary: Option<PathBuf>,
+    draft: Option<durable::Draft>,
 }
 
 impl PartialFile {
     pub(super) fn new(directory: Directory) -> PartialFile {
-        PartialFile { directory, temporary: None }
+        PartialFile { directory, draft: None }
     }
 
     /// Syncs each part, so that no single call has gigabytes to flush.
     pub(super) async fn append(&mut self, name: &str, part: Vec<u8>, is_last: bool) -> io::Result<()> {
-        let is_first = self.temporary.is_none();
         let target = self.directory.path.join(name);
-        let temporary = match &self.temporary {
-            Some(path) => path.clone(),
-            None => self.temporary.insert(self.directory.path.join(temporary_name()?)).clone(),
-        };
+        let begun = self.draft.take();
         let append = move |directory: &Path| {
             durable::create_directory(directory, 0o700)?;
-            let mut file = File::options().append(true).create_new(is_first).mode(0o600).open(&temporary)?;
-            file.write_all(&part)?;
-            file.sync_all()?;
-            if is_last {
-                durable::rename(&temporary, &target)?;
+            let mut draft = begun.map_or_else(|| durable::draft(&directory.join(PARTIAL), 0o600), Ok)?;
+            draft.as_file_mut().write_all(&part)?;
+            match is_last {
+                true => durable::commit(draft, &target).map(|_| None),
+                false => draft.as_file().sync_all().map(|()| Some(draft)),
             }
-            Ok(())
         };
-        self.directory.run(append).await?;
-        self.temporary.take_if(|_| is_last);
+        self.draft = self.directory.run(append).await?;
         Ok(())
     }
 }
 
+/// The file system may hang, so the draft is deleted on one of the directory's threads.
 impl Drop for PartialFile {
     fn drop(&mut self) {
-        if let (Some(path), Ok(runtime)) = (self.temporary.take(), tokio::runtime::Handle::try_current()) {
+        if let (Some(draft), Ok(runtime)) = (self.draft.take(), tokio::runtime::Handle::try_current()) {
             let directory = self.directory.clone();
-            runtime.spawn(async move { directory.run(move |_| fs::remove_file(path)).await });
+            runtime.spawn(async move { directory.run(move |_| draft.close()).await });
         }
     }
-}
-
-/// The name is random, because a deposed leader may be writing the same file.
-fn temporary_name() -> io::Result<String> {
-    let mut random = [0; 8];
-    aws_lc_rs::rand::fill(&mut random)
-        .map_err(|_| io::Error::other("the system provides no random numbers"))?;
-    Ok(format!("{PARTIAL_PREFIX}{}", hex::encode(random)))
 }
 
 #[cfg(test)]

@@ -36,7 +36,8 @@ use crate::listener::PeerInfo;
 
 const RAFT_APPEND: &str = "/revoq.v1.Raft/Append";
 const RECOVERY_REPORT: &str = "/revoq.v1.Recovery/Report";
-/// The maximum number of gRPC calls and streams that tenants have in progress on one replica.
+/// The maximum number of gRPC streams and calls of auditors that tenants have in progress on one replica, and also of their other
+/// calls.
 const TENANT_CALLS_MAX: usize = 4_096; // limit: lists
 
 /// Authenticates and authorizes each gRPC call, before its message is read.
@@ -273,12 +274,29 @@ fn permit(
 #[derive(Clone)]
 pub(crate) struct AccessLayer {
     access: Arc<GrpcAccess>,
-    calls: SharedSlots,
+    calls: CallPools,
+}
+
+/// Separate pools, so that leaked streams cannot block a denial.
+#[derive(Clone)]
+struct CallPools {
+    observers: SharedSlots,
+    operators: SharedSlots,
+}
+
+impl CallPools {
+    fn of(&self, caller: &AuthenticatedCaller, path: &str) -> &SharedSlots {
+        use AdminAction::{Follow, Trace, Transition, WatchEvents};
+        let is_endless =
+            matches!(requirement(path), Some(CallerRequirement::May(WatchEvents | Trace | Follow)));
+        if is_endless || !has_role(caller, Transition.role()) { &self.observers } else { &self.operators }
+    }
 }
 
 impl AccessLayer {
     pub(crate) fn new(access: Arc<GrpcAccess>) -> AccessLayer {
-        AccessLayer { access, calls: SharedSlots::beside_cluster(TENANT_CALLS_MAX) }
+        let pool = || SharedSlots::beside_cluster(TENANT_CALLS_MAX);
+        AccessLayer { access, calls: CallPools { observers: pool(), operators: pool() } }
     }
 }
 
@@ -294,18 +312,23 @@ impl<S> Layer<S> for AccessLayer {
 #[derive(Clone)]
 pub(crate) struct AccessControlledService<S> {
     access: Arc<GrpcAccess>,
-    calls: SharedSlots,
+    calls: CallPools,
     inner: S,
 }
 
 impl<S> AccessControlledService<S> {
     /// Counts a call and its connection towards the caller's tenant. The slot must be kept until the call ends.
-    fn admit(&self, caller: &AuthenticatedCaller, info: Option<&PeerInfo>) -> Result<Option<Slot>, Status> {
+    fn admit(
+        &self,
+        caller: &AuthenticatedCaller,
+        path: &str,
+        info: Option<&PeerInfo>,
+    ) -> Result<Option<Slot>, Status> {
         if let Some(info) = info {
             info.connection.admit_or_abort(caller)?;
         }
         let Some(tenant) = caller.bound_to() else { return Ok(None) };
-        self.calls.try_acquire(Some(tenant.clone()), 1).map(Some).ok_or_else(|| {
+        self.calls.of(caller, path).try_acquire(Some(tenant.clone()), 1).map(Some).ok_or_else(|| {
             self.access.state.counts.limit(LimitKind::Calls, 1);
             Status::resource_exhausted(
                 "the tenant has used its share of this replica's concurrent calls; end some streams, or use another replica",
@@ -332,7 +355,7 @@ where
         let peer = info.and_then(|info| info.certificate.clone());
         let caller = self.access.authorize(request.uri().path(), peer.as_deref(), request.headers());
         let admitted = caller.and_then(|caller| {
-            let slot = self.admit(&caller, info)?;
+            let slot = self.admit(&caller, request.uri().path(), info)?;
             Ok((caller.limited_to(requested_tenant(request.headers())?), slot))
         });
         match admitted {

@@ -10,6 +10,7 @@ use tonic::metadata::{MetadataMap, MetadataValue};
 use tonic::service::Routes;
 use tonic::{Request, Response, Status};
 
+use super::denials;
 use super::new_fields::has_new_field;
 use super::uploads::UploadService;
 
@@ -84,7 +85,10 @@ macro_rules! service {
                 }
                 let api = self.api(&caller, request.metadata())?;
                 let api = with_expected_count(api, AdminAction::$Action, request.metadata())?;
-                let mut response = Response::new(api.[<$Action:snake>](caller, request.into_inner()).await?);
+                let api = denials::tracking(api, AdminAction::$Action, request.metadata())?;
+                let result = api.[<$Action:snake>](caller.clone(), request.into_inner()).await;
+                denials::wait(&api, caller).await?;
+                let mut response = Response::new(result?);
                 mark_repeat(&api, response.metadata_mut());
                 Ok(response)
             })*

@@ -3,6 +3,7 @@
 mod access;
 mod admin;
 mod backups;
+mod denials;
 mod enrolment;
 mod identity;
 mod join_tokens;

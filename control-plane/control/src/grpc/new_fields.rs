@@ -17,7 +17,13 @@ pub(super) fn has_new_field(request: &dyn Any) -> bool {
         || is(request, |it: &v1::UpdateWebhookRequest| it.authorization.is_some())
         || is(request, |it: &v1::ConfigureBridgeRequest| it.options.is_some())
         || is(request, |it: &v1::DeleteRetainedRequest| it.publisher.is_some())
+        || is(request, |it: &v1::TrustAuthorityRequest| it.first_use.iter().any(accepts_defects))
+        || is(request, |it: &v1::SetFirstUseRequest| it.first_use.iter().any(accepts_defects))
         || is(request, |it: &v1::ConfigureJwtIssuerRequest| {
             it.audience_claim.is_some() || it.device_format.is_some() || it.authorization.is_some()
         })
+}
+
+fn accepts_defects(rule: &v1::FirstUse) -> bool {
+    !rule.accepted_defects.is_empty()
 }

@@ -199,7 +199,7 @@ async fn certificate_hold_warns_and_a_repeat_redirects_to_the_fence() -> Result<
     let (_, page) = browser.request(address, &[]).await?;
     ensure!(page.contains("/change?transition=suspend&amp;kind=device"), "{page}");
     let (code, page) = browser.request(address, &["-d", "reason=certificateHold"]).await?;
-    ensure!(code == 200 && page.contains("is permanent") && page.contains("id=\"fence\""), "{page}");
+    ensure!(code == 400 && page.contains("is permanent"), "{page}");
     let (code, page) = browser.request(address, &["-L", "-d", "comment=again"]).await?;
     ensure!(code == 200 && page.contains("id=\"fence\""), "{code}: {page}");
     replicas.stop().await;

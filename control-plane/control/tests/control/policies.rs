@@ -34,7 +34,7 @@ fn policy(
     clients: Option<v1::PolicyClients>,
 ) -> v1::ApplyPolicyRequest {
     let policy = v1::Policy { tenant: tenant.into(), name: name.into(), text: text.into() };
-    v1::ApplyPolicyRequest { policy: Some(policy), clients, beside: None }
+    v1::ApplyPolicyRequest { policy: Some(policy), clients, beside: None, ..Default::default() }
 }
 
 fn attach_own(tenant: &str) -> v1::AttachPolicyRequest {

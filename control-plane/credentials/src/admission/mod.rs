@@ -76,6 +76,19 @@ pub enum RejectionCause {
     CredentialRequired,
 }
 
+impl RejectionCause {
+    /// Whether a suspension, revocation or deletion is the cause.
+    pub fn is_denial(self) -> bool {
+        use RejectionCause::*;
+        match self {
+            Certificate(_) | Password(_) | Token(_) | Jwt(_) | JwtIssuer(_) | JwtWithdrawn => true,
+            Authority(_) | AuthorityUnknown | Predecessor(_) | Device(_) | Tenant(_) => true,
+            Unrecorded | NotYetValid | UnusableKey(_) | Expired | TokenExpired => false,
+            CertificateRequired | CredentialRequired => false,
+        }
+    }
+}
+
 impl fmt::Display for RejectionCause {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {

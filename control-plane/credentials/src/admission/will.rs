@@ -6,6 +6,7 @@
 
 use revoq_mqtt::Topic;
 
+use super::AdmissionVerdict;
 use super::view::View;
 use crate::names::TenantName;
 
@@ -14,7 +15,7 @@ use crate::names::TenantName;
 pub enum WillDenial {
     /// The topic is reserved for the server.
     ReservedTopic,
-    /// The client's credential is denied and `will_on_cut` is off, or its tenant is deleted.
+    /// The client's credential is denied, or it is rejected for another cause and `will_on_cut` is off.
     Credential,
     /// The client's policies do not allow the PUBLISH.
     Policy,
@@ -43,8 +44,8 @@ impl WillDenial {
 pub struct WillOwner<'a> {
     /// The client identifier.
     pub id: &'a str,
-    /// Whether the client's credentials would be accepted now.
-    pub is_admitted: bool,
+    /// The verdict on the client's credentials now.
+    pub verdict: AdmissionVerdict,
 }
 
 /// Checks everything except the policies. `client` is `None` if the client is unknown.
@@ -60,9 +61,12 @@ pub fn check(
     }
     // A deleted tenant has no policies, which would otherwise allow everything.
     view.tenant(tenant).ok_or(WillDenial::Credential)?;
-    match (view.settings().will_on_cut, client.map(|client| client.is_admitted)) {
-        (true, _) | (false, Some(true)) => Ok(()),
-        (false, Some(false)) => Err(WillDenial::Credential),
-        (false, None) => Err(WillDenial::Undecidable),
+    match client.map(|client| client.verdict) {
+        // It would follow the fence of the denial.
+        Some(AdmissionVerdict::Deny(cause)) if cause.is_denial() => Err(WillDenial::Credential),
+        _ if view.settings().will_on_cut => Ok(()),
+        Some(AdmissionVerdict::Allow) => Ok(()),
+        Some(AdmissionVerdict::Deny(_)) => Err(WillDenial::Credential),
+        None => Err(WillDenial::Undecidable),
     }
 }

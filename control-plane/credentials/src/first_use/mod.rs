@@ -4,6 +4,7 @@
 //! Broker nodes and the control plane evaluate the same [`ExternalAuthorities`](crate::ExternalAuthorities),
 //! so that broker nodes do not forward requests that would be refused.
 
+mod defect;
 mod template;
 
 use std::collections::BTreeMap;
@@ -14,7 +15,8 @@ use crate::ids::{Fingerprint, Millis};
 use crate::limits::LABELS_PER_DEVICE_MAX;
 use crate::names::{DeviceName, LabelKey, LabelValue, Labels, NameError, TenantName};
 use crate::state::State;
-use crate::x509::{Field, Fields, X509Error};
+use crate::x509::{self, Field, Fields, X509Error};
+pub use defect::{CaDefect, CaDefects};
 pub use template::Template;
 
 /// An external authority's rule for registering certificates on first use.
@@ -45,13 +47,15 @@ pub struct FirstUseOptions {
     #[n(1)]
     pub direct_only: bool,
     /// Lets certificates with different keys join one device. It needs [`Feature::Format8`](crate::Feature).
-    #[cbor(n(2), skip_if = "is_false")]
+    #[cbor(n(2), skip_if = "is_default")]
     pub several_keys: bool,
+    /// The defects that CA certificates may have. Any needs [`Feature::Format8`](crate::Feature).
+    #[cbor(n(3), skip_if = "is_default")]
+    pub accepted_defects: CaDefects,
 }
 
-#[expect(clippy::trivially_copy_pass_by_ref, reason = "minicbor passes a reference")]
-fn is_false(value: &bool) -> bool {
-    !*value
+fn is_default<T: Default + PartialEq>(value: &T) -> bool {
+    *value == T::default()
 }
 
 impl FirstUse {
@@ -112,6 +116,28 @@ impl FirstUse {
         self.options().several_keys || self.options().existing_devices
     }
 
+    /// Rejects a defect that the rule does not accept, in the DER certificates of its authority and of intermediates.
+    ///
+    /// # Errors
+    /// The problem with its remedy.
+    pub fn check_defects(&self, authority: &[u8], intermediates: &[Vec<u8>]) -> Result<(), String> {
+        for defect in CaDefect::ALL.into_iter().filter(|one| !self.options().accepted_defects.contains(*one))
+        {
+            // Path validation has ignored the other certificates that may not sign.
+            let others =
+                intermediates.iter().map(Vec::as_slice).filter(|_| defect != CaDefect::NoKeyCertSign);
+            if let Some(der) = others.chain([authority]).find(|der| defect.is_in(der)) {
+                return Err(format!(
+                    "the CA certificate {} {}: have it reissued, or give `revoqctl authority registration` the \
+                     option --accept-defect {defect}",
+                    x509::quoted(&x509::parse(der).map_or_default(|parsed| parsed.subject_text)),
+                    defect.description()
+                ));
+            }
+        }
+        Ok(())
+    }
+
     /// The registration mode: `required` without a rule, otherwise `on-first-use` or `on-approval`.
     pub fn kind(rule: Option<&FirstUse>) -> &'static str {
         match rule {
@@ -133,6 +159,7 @@ impl FirstUse {
         text.extend(options.existing_devices.then_some(", existing devices"));
         text.extend(options.direct_only.then_some(", direct only"));
         text.extend(options.several_keys.then_some(", several keys"));
+        text.extend(options.accepted_defects.iter().map(|defect| format!(", accepts {defect}")));
         text
     }
 

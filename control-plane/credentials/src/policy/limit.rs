@@ -85,6 +85,11 @@ impl ClientLimits {
         ClientLimits { connections: None, addresses: None, ..*self }.lines().join(" and ")
     }
 
+    /// The limit on addresses, as a policy line.
+    pub fn address_line(&self) -> Option<String> {
+        self.addresses.clone().map(|allowed| Limit::Addresses(Some(allowed)).to_string())
+    }
+
     /// The limits as canonical policy lines. Lifted limits are omitted.
     pub fn lines(&self) -> Vec<String> {
         let limits = [

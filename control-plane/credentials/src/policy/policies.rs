@@ -76,6 +76,11 @@ impl TenantPolicies {
         }
     }
 
+    /// Whether any policy has this attachment.
+    pub fn has_attachment(&self, attachment: &Attachment) -> bool {
+        self.attached.contains_key(attachment)
+    }
+
     /// Removes one attachment.
     pub fn detach(&mut self, name: &PolicyName, attachment: &Attachment) {
         let Some(names) = self.attached.get_mut(attachment) else { return };

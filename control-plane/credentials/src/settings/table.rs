@@ -162,8 +162,8 @@ settings! {
     /// cannot publish under another token. A change applies to later connections.
     TOPIC_TOKEN = "topic_token": Text, "none", Cluster, Nodes, Format6;
 
-    /// Whether a will is published if its session is cut, or if its credential is no longer accepted when it fires: true or
-    /// false.
+    /// Whether a will is published if its client's credential has expired or has become insufficient, or if its broker node
+    /// has lost its lease: true or false. The will of a suspended, revoked or deleted client is never published.
     WILL_ON_CUT = "will_on_cut": Keywords(&["true", "false"]), "true", Cluster, Nodes,;
 }
 

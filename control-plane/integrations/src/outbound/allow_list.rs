@@ -41,6 +41,11 @@ pub struct AllowList {
 }
 
 impl AllowList {
+    /// Whether the list has the entry `public`.
+    pub fn allows_public(&self) -> bool {
+        self.allows_public
+    }
+
     /// An IPv4-mapped IPv6 address counts as the IPv4 address that it reaches.
     pub fn allows(&self, address: IpAddr) -> bool {
         let address = address.to_canonical();

@@ -49,6 +49,7 @@ pub use persistent::{
 pub use presence::{DevicePresence, LastDisconnect, device_presence, expired_session};
 pub use quotas::{
     DropCounts, QueueInfo, drops, evictions, largest_queues, needs_eviction, quota, quota_settings, quotas,
+    trimmed_by,
 };
 pub use resume::{are_drained, in_flight, in_flight_copy, queues_of, resume_state, subscriptions};
 pub use retained::{MessageContent, StoredRetainedMessage, retained, retained_matching};

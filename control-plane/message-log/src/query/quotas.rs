@@ -107,9 +107,39 @@ pub fn quota_settings(reader: &dyn Reader) -> Result<BTreeMap<String, QuotaSetti
 /// Whether a tenant exceeds its quota and allows eviction.
 pub fn needs_eviction(reader: &dyn Reader, tenant: &str) -> Result<bool, ReadError> {
     let usage = tenant_usage(reader, tenant)?.queue_usage();
-    let quota = quota(reader, tenant)?;
-    Ok(quota
-        .is_some_and(|quota| quota.overflow == QueueOverflowPolicy::DropOldest && usage > quota.queue_bytes))
+    Ok(quota(reader, tenant)?.is_some_and(|quota| evicts(&quota, usage)))
+}
+
+fn evicts(quota: &TenantQuota, usage: u64) -> bool {
+    quota.overflow == QueueOverflowPolicy::DropOldest && usage > quota.queue_bytes
+}
+
+/// Returns those of a tenant's `limit` largest queues that another quota would trim. Each comes with the number of messages
+/// that it would lose, if they had equal sizes.
+pub fn trimmed_by(
+    reader: &dyn Reader,
+    tenant: &str,
+    quota: TenantQuota,
+    time: u64,
+    limit: usize,
+) -> Result<Vec<(QueueInfo, u64)>, ReadError> {
+    let levels = levels(reader, tenant, quota, time)?.unwrap_or_default();
+    let is_counted = quota.overflow == QueueOverflowPolicy::DropOldest
+        && tenant_usage(reader, tenant)?.queued > quota.queue_messages;
+    if levels == [None; 2] && !is_counted {
+        return Ok(Vec::new());
+    }
+    let lost = |queue: &QueueInfo| {
+        let level = levels[usize::from(queue.consumer == ConsumerState::Consuming)].unwrap_or(u64::MAX);
+        let kept = level / (queue.bytes / queue.messages.max(1)).max(1);
+        queue.messages.saturating_sub(kept.min(quota.queue_messages))
+    };
+    let queues = largest_queues(reader, tenant, time, limit)?.into_iter();
+    Ok(queues
+        .map(|queue| (lost(&queue), queue))
+        .filter(|(lost, _)| *lost > 0)
+        .map(|(lost, queue)| (queue, lost))
+        .collect())
 }
 
 /// Calls `each` with the commands that bring a tenant back within its quota at log time `time`.
@@ -123,7 +153,8 @@ pub fn evictions(
     time: u64,
     mut each: impl FnMut(EvictCommand),
 ) -> Result<(), ReadError> {
-    let Some(levels) = levels(reader, tenant, time)? else { return Ok(()) };
+    let Some(quota) = quota(reader, tenant)? else { return Ok(()) };
+    let Some(levels) = levels(reader, tenant, quota, time)? else { return Ok(()) };
     let mut batches = levels.map(|level| {
         (
             EvictCommand {
@@ -157,10 +188,16 @@ pub fn evictions(
 }
 
 /// Returns two target sizes: for offline or stalled queues, and for queues that are being consumed.
-fn levels(reader: &dyn Reader, tenant: &str, time: u64) -> Result<Option<[Option<u64>; 2]>, ReadError> {
-    let (Some(quota), true) = (quota(reader, tenant)?, needs_eviction(reader, tenant)?) else {
+fn levels(
+    reader: &dyn Reader,
+    tenant: &str,
+    quota: TenantQuota,
+    time: u64,
+) -> Result<Option<[Option<u64>; 2]>, ReadError> {
+    let usage = tenant_usage(reader, tenant)?.queue_usage();
+    if !evicts(&quota, usage) {
         return Ok(None);
-    };
+    }
     let mut idle = Vec::new();
     let mut consumed = Vec::new();
     each_queue(reader, tenant, EmptyQueues::MaySkip, |queue| {
@@ -175,7 +212,6 @@ fn levels(reader: &dyn Reader, tenant: &str, time: u64) -> Result<Option<[Option
     let idle_bytes: u64 = idle.iter().sum();
     let consumed_bytes: u64 = consumed.iter().sum();
     // A message in several queues counts toward each of them, but only once toward the usage.
-    let usage = tenant_usage(reader, tenant)?.queue_usage();
     let budget =
         u128::from(quota.target()) * u128::from(usage.max(idle_bytes + consumed_bytes)) / u128::from(usage);
     let budget = u64::try_from(budget).unwrap_or(u64::MAX);

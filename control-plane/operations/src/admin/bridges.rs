@@ -1,7 +1,7 @@
 //! Bridges, which exchange messages with other MQTT brokers.
 
 use revoq_api::view::hex;
-use revoq_api::{AdminAction, AuthenticatedCaller, has_role};
+use revoq_api::{AdminAction, has_role};
 use revoq_credentials::bridge::BridgeRule;
 use revoq_credentials::names::BridgeName;
 use revoq_credentials::{DeviceName, Millis, Revision, Role, SessionStorageMode, TenantName, x509};
@@ -44,11 +44,10 @@ impl AdminOperations {
     /// Succeeds only once every broker node queues the outbound messages. The peer need not be reachable.
     pub(super) async fn create_bridge(
         &self,
-        caller: &AuthenticatedCaller,
         mut request: v1::ConfigureBridgeRequest,
     ) -> Result<v1::ChangeResponse, Error> {
         let options = request.options.take().unwrap_or_default();
-        let target = self.bridge_target(caller, AdminAction::CreateBridge, &request.tenant, &request.name)?;
+        let target = self.bridge_target(AdminAction::CreateBridge, &request.tenant, &request.name)?;
         let settings = query::settings(&self.read(target.permit).await?)?;
         if settings.sessions != SessionStorageMode::Replicated {
             return Err(Error::Precondition(NEEDS_LOG.to_owned()));
@@ -64,11 +63,10 @@ impl AdminOperations {
 
     pub(super) async fn update_bridge(
         &self,
-        caller: &AuthenticatedCaller,
         mut request: v1::ConfigureBridgeRequest,
     ) -> Result<v1::ChangeResponse, Error> {
         let options = request.options.take().unwrap_or_default();
-        let target = self.bridge_target(caller, AdminAction::UpdateBridge, &request.tenant, &request.name)?;
+        let target = self.bridge_target(AdminAction::UpdateBridge, &request.tenant, &request.name)?;
         let reader = self.read(target.permit).await?;
         let stored = target.read(&reader)?;
         let settings = query::settings(&reader)?;
@@ -88,11 +86,10 @@ impl AdminOperations {
     /// Finishes the retry of a request that has set the rules of a bridge at `revision`.
     pub(super) async fn finish_bridge(
         &self,
-        caller: &AuthenticatedCaller,
         request: v1::BridgeName,
         revision: Revision,
     ) -> Result<Revision, Error> {
-        let target = self.bridge_target(caller, AdminAction::UpdateBridge, &request.tenant, &request.name)?;
+        let target = self.bridge_target(AdminAction::UpdateBridge, &request.tenant, &request.name)?;
         let stored = query::bridge(&self.read(target.permit).await?, &target.tenant, &target.name)?;
         let check = || self.check_bridge_subscribed(&target, revision);
         self.finish_subscription("bridge", revision, stored.map(|bridge| bridge.id), check).await
@@ -101,10 +98,9 @@ impl AdminOperations {
     /// A forced deletion does not depend on the message log.
     pub(super) async fn delete_bridge(
         &self,
-        caller: &AuthenticatedCaller,
         request: v1::DeleteBridgeRequest,
     ) -> Result<v1::ChangeResponse, Error> {
-        let target = self.bridge_target(caller, AdminAction::DeleteBridge, &request.tenant, &request.name)?;
+        let target = self.bridge_target(AdminAction::DeleteBridge, &request.tenant, &request.name)?;
         if !request.force {
             self.check_deletable(&target).await?;
         }
@@ -138,22 +134,17 @@ impl AdminOperations {
         check_receiving(&bridge, "abandon them with --force")
     }
 
-    pub(super) async fn show_bridge(
-        &self,
-        caller: &AuthenticatedCaller,
-        request: v1::BridgeName,
-    ) -> Result<v1::Bridge, Error> {
-        let target = self.bridge_target(caller, AdminAction::ShowBridge, &request.tenant, &request.name)?;
+    pub(super) async fn show_bridge(&self, request: v1::BridgeName) -> Result<v1::Bridge, Error> {
+        let target = self.bridge_target(AdminAction::ShowBridge, &request.tenant, &request.name)?;
         self.describe_bridge(&target).await
     }
 
     pub(super) async fn list_bridges(
         &self,
-        caller: &AuthenticatedCaller,
         request: v1::ListBridgesRequest,
     ) -> Result<v1::ListBridgesResponse, Error> {
         let tenant = parse("tenant", &request.tenant)?;
-        let permit = self.access.permit_in(caller, AdminAction::ListBridges, &tenant)?;
+        let permit = self.permit_in(AdminAction::ListBridges, &tenant)?;
         let reader = self.read(permit).await?;
         ensure_tenant_exists(&reader, &tenant)?;
         let stored = query::bridges(&reader, Some(&tenant))?;
@@ -162,16 +153,15 @@ impl AdminOperations {
         Ok(v1::ListBridgesResponse { bridges, revision: reader.applied() })
     }
 
-    pub(super) fn bridge_target<'a>(
+    pub(super) fn bridge_target(
         &self,
-        caller: &'a AuthenticatedCaller,
         action: AdminAction,
         tenant: &str,
         name: &str,
-    ) -> Result<BridgeTarget<'a>, Error> {
+    ) -> Result<BridgeTarget<'_>, Error> {
         let tenant = parse("tenant", tenant)?;
         let name = parse("name", name)?;
-        Ok(BridgeTarget { permit: self.access.permit_in(caller, action, &tenant)?, tenant, name })
+        Ok(BridgeTarget { permit: self.permit_in(action, &tenant)?, tenant, name })
     }
 
     async fn store_bridge(

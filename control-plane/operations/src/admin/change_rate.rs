@@ -7,12 +7,12 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use revoq_credentials::{Millis, Outcome, Refusal, Revision};
+use revoq_credentials::{Outcome, Refusal, Revision};
 use revoq_replica::Error;
 use revoq_replica::blocking::run_blocking;
 use revoq_state::command::Growth;
 use revoq_state::low_disk::{Effect, effect};
-use revoq_state::{Command, IdempotentRequest, Operation};
+use revoq_state::{Command, Operation};
 
 use super::AdminOperations;
 use crate::access::AuthorizationProof;
@@ -22,9 +22,10 @@ use crate::access::change_rates::Turn;
 type Proposed = (Revision, Result<Outcome, Refusal>);
 
 /// How the quota applies to the next command.
-#[derive(Clone)]
+#[derive(Clone, Default)]
 pub(super) enum Metering {
     /// Outside a request, each command needs its own turn.
+    #[default]
     Command,
     /// Whether the request has had its turn.
     Request(Arc<AtomicBool>),
@@ -34,7 +35,7 @@ pub(super) enum Metering {
 impl AdminOperations {
     /// For changes that are counted already or limited in another way, and for deletions in the message log.
     pub(super) fn without_change_rate(&self) -> AdminOperations {
-        AdminOperations { metering: Metering::Exempt, ..self.clone() }
+        self.with(|request| request.metering = Metering::Exempt)
     }
 
     /// Counts changes against the caller's quota, and waits for the request's turn.
@@ -45,7 +46,7 @@ impl AdminOperations {
     ) -> Result<(), Error> {
         let Some(quota) = self.access.change_quota(permit.caller())? else { return Ok(()) };
         let rates = &self.access.change_rates;
-        match &self.metering {
+        match &self.request.metering {
             Metering::Exempt => return Ok(()),
             Metering::Request(had_turn) if had_turn.load(Ordering::Relaxed) => {
                 rates.charge(quota, changes);
@@ -62,7 +63,7 @@ impl AdminOperations {
                 return Err(Error::ChangeRate { per_minute: quota.per_minute, retry_after_s });
             }
         }
-        if let Metering::Request(had_turn) = &self.metering {
+        if let Metering::Request(had_turn) = &self.request.metering {
             had_turn.store(true, Ordering::Relaxed);
         }
         Ok(())
@@ -72,57 +73,46 @@ impl AdminOperations {
     pub(super) async fn propose_metered(
         &self,
         permit: AuthorizationProof<'_>,
-        operation: Operation,
-        once: Option<IdempotentRequest>,
-        original_time: Option<Millis>,
+        command: Command,
     ) -> Result<Proposed, Error> {
-        let actor = permit.caller().to_string();
-        // These accompany a change, and configure nothing.
-        let is_incidental =
-            matches!(operation, Operation::RotateTicketKeys { .. } | Operation::RecordRefusal { .. });
-        let run = self.run.filter(|_| !is_incidental);
+        let operation = &command.operation;
         let quota = self.access.change_quota(permit.caller())?;
         let Some(quota) = quota.filter(|_| operation.growth() != Growth::Upkeep) else {
-            return self.cluster.propose_once(&actor, operation, once, original_time, run).await;
+            return self.cluster.propose_command(command).await;
         };
         if !operation.is_withdrawal() {
-            let changes = match &operation {
-                Operation::Batch { operations, .. } => counted_changes(operations),
-                _ => 1,
-            };
-            self.count_changes(permit, changes).await?;
-            return self.cluster.propose_once(&actor, operation, once, original_time, run).await;
+            self.count_changes(permit, counted_changes(operation)).await?;
+            return self.cluster.propose_command(command).await;
         }
         if self.access.change_rates.is_exhausted(quota)
-            && let Some(repeated) = self.result_without_effect(permit, &operation, once).await?
+            && let Some(repeated) = self.result_without_effect(permit, command.clone()).await?
         {
             self.state.counts.state_limit("quota_change_rate");
             return Ok(repeated);
         }
         let is_only_audited = matches!(operation, Operation::RecordRefusal { .. });
-        let (revision, done) = self.cluster.propose_once(&actor, operation, once, original_time, run).await?;
+        let (revision, done) = self.cluster.propose_command(command).await?;
         if is_only_audited || !done.as_ref().is_ok_and(|done| done.changed > 0 || done.unchanged == 0) {
             self.access.change_rates.charge(quota, 1);
         }
         Ok((revision, done))
     }
 
-    /// Returns the result of an operation that would write nothing but audit entries.
+    /// Returns the result of a command that would write nothing but audit entries.
     async fn result_without_effect(
         &self,
         permit: AuthorizationProof<'_>,
-        operation: &Operation,
-        once: Option<IdempotentRequest>,
+        command: Command,
     ) -> Result<Option<Proposed>, Error> {
         let reader = self.read(permit).await?;
         let applied = Revision(reader.applied());
-        let command = Command::new(permit.caller().to_string(), self.state.clock.stamp(), operation.clone());
         // A concurrent attempt may have made the change, and the commit then returns its outcome without a write.
-        if let Some(once) = once
-            && revoq_state::query::stored_outcome(&reader, &once, command.time)?.is_some()
+        if let Some(once) = &command.idempotency
+            && revoq_state::query::stored_outcome(&reader, once, command.time)?.is_some()
         {
             return Ok(None);
         }
+        let command = Command::new(command.actor, command.time, command.operation);
         Ok(match run_blocking(move || Ok(effect(&reader, applied, &command)?)).await? {
             Effect::None(result) => Some((applied, result)),
             Effect::Some(_) => None,
@@ -130,7 +120,10 @@ impl AdminOperations {
     }
 }
 
-/// Returns how many of a batch's operations count as a change.
-pub(super) fn counted_changes(operations: &[Operation]) -> u64 {
-    operations.iter().filter(|operation| !operation.is_withdrawal()).count() as u64
+/// Returns how many changes an operation counts as.
+pub(super) fn counted_changes(operation: &Operation) -> u64 {
+    match operation {
+        Operation::Batch { operations, .. } => operations.iter().map(counted_changes).sum(),
+        operation => u64::from(!operation.is_withdrawal()),
+    }
 }

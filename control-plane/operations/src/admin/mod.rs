@@ -20,9 +20,10 @@ mod logins;
 mod messages;
 mod outbound_queues;
 mod pages;
+mod pipeline;
 mod policies;
-mod proposed_state;
 mod recovery;
+mod request;
 mod revocation;
 mod sessions;
 mod tenants;
@@ -59,7 +60,7 @@ use revoq_replica::request_threads::RequestThreads;
 use revoq_replica::signer::AuthoritySigner;
 use revoq_replica::state::CredentialState;
 use revoq_rows::Reader;
-use revoq_state::{AppliedCommand, Command, IdempotentRequest, Operation};
+use revoq_state::{Command, Operation};
 use tokio_util::sync::CancellationToken;
 
 use crate::access::{AccessControl, AuthorizationProof};
@@ -67,7 +68,9 @@ use crate::publication::StatusPublisher;
 pub(crate) use certificates::serials::RequestedSelector;
 pub(crate) use logins::tokens::fingerprint as token_fingerprint;
 pub(crate) use pages::PageRequest;
+pub(crate) use pipeline::Rehearsal;
 pub(crate) use policies::client_request::PolicyTestRequest;
+use request::RequestContext;
 pub(crate) use revocation::effective_state::WithInheritedDenial;
 
 const DAY_MS: u64 = 24 * 60 * 60 * 1_000;
@@ -75,9 +78,15 @@ const YEAR_MS: u64 = 365 * DAY_MS;
 /// The maximum lifetime that can be requested.
 const TTL_MAX_MS: u64 = 100 * YEAR_MS;
 
-/// The entry point for all operations. Clones share their state.
+/// The entry point for all operations: the replica's services, in the context of one request.
 #[derive(Clone)]
 pub struct AdminOperations {
+    services: Arc<Services>,
+    request: RequestContext,
+}
+
+/// What all requests share.
+pub struct Services {
     pub(crate) state: Arc<CredentialState>,
     pub(crate) fencing: Arc<Fencing>,
     pub(crate) cluster: Arc<Cluster>,
@@ -90,7 +99,7 @@ pub struct AdminOperations {
     publish_audit: Arc<messages::PublishAudit>,
     token_patterns: Arc<token_mask::KnownPatterns>,
     archiver: Arc<Archiver>,
-    crls: CrlLoader,
+    pub(crate) crls: CrlLoader,
     pub(crate) jwks: JwksFetcher,
     pub(crate) messages: Arc<MessageLogHost>,
     expiry: Arc<ExpiryMonitor>,
@@ -108,19 +117,14 @@ pub struct AdminOperations {
     /// Limits the sign-ins that wait for the identity provider.
     sso_exchanges: Arc<logins::sso::SsoExchanges>,
     responses: Arc<KeptResponses>,
-    /// The idempotency key of the request, until it is dispatched.
-    request_key: Option<idempotency::RequestKey>,
-    /// The key under which the running operation makes its change.
-    once: Option<IdempotentRequest>,
-    /// Set once the current request has changed more than the audit log.
-    committed: commit_marker::CommitMarker,
-    metering: change_rate::Metering,
-    /// The number of credentials that the current request expects to revoke or delete.
-    expected_count: Option<u64>,
-    /// When the transition that is being replayed first took effect.
-    original_time: Option<Millis>,
-    /// The run of `revoqctl apply` that the current request belongs to.
-    run: Option<revoq_state::ConfigurationRun>,
+}
+
+impl std::ops::Deref for AdminOperations {
+    type Target = Services;
+
+    fn deref(&self) -> &Services {
+        &self.services
+    }
 }
 
 impl AdminOperations {
@@ -131,7 +135,7 @@ impl AdminOperations {
         secret: Option<Secret>,
         console: Arc<OnceLock<String>>,
     ) -> AdminOperations {
-        AdminOperations {
+        let services = Services {
             state: plane.state.clone(),
             fencing: plane.fencing.clone(),
             cluster: plane.cluster.clone(),
@@ -157,14 +161,8 @@ impl AdminOperations {
             console,
             sso_exchanges: Arc::default(),
             responses: plane.responses.clone(),
-            request_key: None,
-            once: None,
-            committed: Default::default(),
-            metering: change_rate::Metering::Command,
-            expected_count: None,
-            original_time: None,
-            run: None,
-        }
+        };
+        AdminOperations { services: Arc::new(services), request: RequestContext::default() }
     }
 
     pub(crate) fn now(&self) -> Millis {
@@ -178,7 +176,16 @@ impl AdminOperations {
         permit: AuthorizationProof<'_>,
         operation: Operation,
     ) -> Result<Outcome, Error> {
-        self.propose(permit, operation, None).await.map(|(_, outcome)| outcome)
+        self.propose(permit, self.command(permit, operation)).await.map(|(_, outcome)| outcome)
+    }
+
+    /// Builds the caller's command for an operation.
+    fn command(&self, permit: AuthorizationProof<'_>, operation: Operation) -> Command {
+        // These accompany a change, and configure nothing.
+        let is_incidental =
+            matches!(operation, Operation::RotateTicketKeys { .. } | Operation::RecordRefusal { .. });
+        let run = self.request.run.filter(|_| !is_incidental);
+        Command { run, ..Command::new(permit.caller().to_string(), self.state.clock.stamp(), operation) }
     }
 
     /// Proposes a command, and returns the revision at which it was applied with its outcome.
@@ -186,8 +193,7 @@ impl AdminOperations {
     async fn propose<'a>(
         &'a self,
         permit: AuthorizationProof<'a>,
-        operation: Operation,
-        once: Option<IdempotentRequest>,
+        command: Command,
     ) -> Result<(Revision, Outcome), Error> {
         if permit.caller().bound_to().is_some()
             || matches!(permit.caller(), AuthenticatedCaller::Person { .. })
@@ -196,11 +202,10 @@ impl AdminOperations {
             // suspension or the end of its session yet.
             self.read(permit).await?;
         }
-        let original_time = self.original_time.filter(|_| matches!(operation, Operation::Transition { .. }));
-        let is_change = !matches!(operation, Operation::RecordRefusal { .. });
-        let (revision, done) = self.propose_metered(permit, operation, once, original_time).await?;
+        let is_change = !matches!(command.operation, Operation::RecordRefusal { .. });
+        let (revision, done) = self.propose_metered(permit, command).await?;
         if is_change && done.is_ok() {
-            self.committed.set();
+            self.request.committed.set();
         }
         if let Err(Refusal::Limit { name, .. }) = &done {
             self.state.counts.state_limit(name);
@@ -231,15 +236,15 @@ impl AdminOperations {
             .map(|_| ())
     }
 
-    /// Performs a dry run of a change: runs the same code, but discards the writes.
-    pub(crate) fn dry_run_operation(
+    /// Returns the result that an operation would have in the state of `reader`.
+    pub(crate) fn outcome_in(
         &self,
         reader: &StateReader,
         permit: AuthorizationProof<'_>,
         operation: Operation,
-    ) -> Result<AppliedCommand, Error> {
+    ) -> Result<Result<Outcome, Refusal>, Error> {
         let command = Command::new(permit.caller().to_string(), self.state.clock.stamp(), operation);
-        Ok(revoq_state::apply(reader, Revision(reader.applied() + 1), &command)?)
+        Ok(revoq_state::apply(reader, Revision(reader.applied() + 1), &command)?.result)
     }
 
     /// Performs a linearizable read for an authorized caller.
@@ -255,23 +260,17 @@ impl AdminOperations {
     }
 
     /// Authorizes an action on the contents of a tenant, and performs a linearizable read.
-    async fn read_in(
-        &self,
-        caller: &AuthenticatedCaller,
-        action: AdminAction,
-        tenant: &TenantName,
-    ) -> Result<StateReader, Error> {
-        self.read(self.access.permit_in(caller, action, tenant)?).await
+    async fn read_in(&self, action: AdminAction, tenant: &TenantName) -> Result<StateReader, Error> {
+        self.read(self.permit_in(action, tenant)?).await
     }
 
     /// Like [`read_in`](AdminOperations::read_in), but fails if the tenant does not exist.
     async fn read_existing_tenant(
         &self,
-        caller: &AuthenticatedCaller,
         action: AdminAction,
         tenant: &TenantName,
     ) -> Result<StateReader, Error> {
-        let reader = self.read_in(caller, action, tenant).await?;
+        let reader = self.read_in(action, tenant).await?;
         ensure_tenant_exists(&reader, tenant)?;
         Ok(reader)
     }

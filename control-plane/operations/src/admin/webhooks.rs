@@ -1,6 +1,6 @@
 //! Webhooks, which send messages and events to HTTP endpoints.
 
-use revoq_api::{AdminAction, AuthenticatedCaller, has_role};
+use revoq_api::{AdminAction, has_role};
 use revoq_credentials::names::WebhookName;
 use revoq_credentials::{Revision, Role, SessionStorageMode, TenantName};
 use revoq_integrations::outbound::{Authorization, HttpError, parse_url};
@@ -43,12 +43,11 @@ impl AdminOperations {
     /// Succeeds only once every broker node queues the matching messages.
     pub(super) async fn create_webhook(
         &self,
-        caller: &AuthenticatedCaller,
         request: v1::CreateWebhookRequest,
     ) -> Result<v1::WebhookChange, Error> {
         let v1::CreateWebhookRequest { tenant, name, filter, url, secret, batch_size, authorization } =
             request;
-        let target = self.webhook_target(caller, AdminAction::CreateWebhook, &tenant, &name)?;
+        let target = self.webhook_target(AdminAction::CreateWebhook, &tenant, &name)?;
         check_filter(&filter)?;
         let reader = self.read(target.permit).await?;
         let exists = target.read(&reader).is_ok();
@@ -82,12 +81,10 @@ impl AdminOperations {
     /// Finishes the retry of a request that has created a webhook at `revision`.
     pub(super) async fn finish_webhook(
         &self,
-        caller: &AuthenticatedCaller,
         request: v1::WebhookName,
         revision: Revision,
     ) -> Result<Revision, Error> {
-        let target =
-            self.webhook_target(caller, AdminAction::CreateWebhook, &request.tenant, &request.name)?;
+        let target = self.webhook_target(AdminAction::CreateWebhook, &request.tenant, &request.name)?;
         let stored = query::webhook(&self.read(target.permit).await?, &target.tenant, &target.name)?;
         let check = || self.check_subscribed(&target, revision.0);
         self.finish_subscription("webhook", revision, stored.map(|webhook| webhook.id), check).await
@@ -95,41 +92,29 @@ impl AdminOperations {
 
     pub(super) async fn update_webhook(
         &self,
-        caller: &AuthenticatedCaller,
         request: v1::UpdateWebhookRequest,
     ) -> Result<v1::WebhookChange, Error> {
-        let target =
-            self.webhook_target(caller, AdminAction::UpdateWebhook, &request.tenant, &request.name)?;
+        let target = self.webhook_target(AdminAction::UpdateWebhook, &request.tenant, &request.name)?;
         self.store_webhook(&target, request, WebhookStep::Update).await
     }
 
-    pub(super) async fn delete_webhook(
-        &self,
-        caller: &AuthenticatedCaller,
-        request: v1::WebhookName,
-    ) -> Result<v1::ChangeResponse, Error> {
-        let target =
-            self.webhook_target(caller, AdminAction::DeleteWebhook, &request.tenant, &request.name)?;
+    pub(super) async fn delete_webhook(&self, request: v1::WebhookName) -> Result<v1::ChangeResponse, Error> {
+        let target = self.webhook_target(AdminAction::DeleteWebhook, &request.tenant, &request.name)?;
         self.change(target.permit, target.operation(WebhookStep::Delete)).await.map(changed)
     }
 
-    pub(super) async fn show_webhook(
-        &self,
-        caller: &AuthenticatedCaller,
-        request: v1::WebhookName,
-    ) -> Result<v1::Webhook, Error> {
-        let target = self.webhook_target(caller, AdminAction::ShowWebhook, &request.tenant, &request.name)?;
+    pub(super) async fn show_webhook(&self, request: v1::WebhookName) -> Result<v1::Webhook, Error> {
+        let target = self.webhook_target(AdminAction::ShowWebhook, &request.tenant, &request.name)?;
         let webhook = target.read(&self.read(target.permit).await?)?;
         Ok(self.describe_webhooks(target.permit, vec![webhook]).await?.remove(0))
     }
 
     pub(super) async fn list_webhooks(
         &self,
-        caller: &AuthenticatedCaller,
         request: v1::ListWebhooksRequest,
     ) -> Result<v1::ListWebhooksResponse, Error> {
         let tenant = parse("tenant", &request.tenant)?;
-        let permit = self.access.permit_in(caller, AdminAction::ListWebhooks, &tenant)?;
+        let permit = self.permit_in(AdminAction::ListWebhooks, &tenant)?;
         let reader = self.read(permit).await?;
         ensure_tenant_exists(&reader, &tenant)?;
         let stored = query::webhooks(&reader, Some(&tenant))?;
@@ -138,16 +123,15 @@ impl AdminOperations {
         Ok(v1::ListWebhooksResponse { webhooks, revision: reader.applied() })
     }
 
-    fn webhook_target<'a>(
+    fn webhook_target(
         &self,
-        caller: &'a AuthenticatedCaller,
         action: AdminAction,
         tenant: &str,
         name: &str,
-    ) -> Result<WebhookTarget<'a>, Error> {
+    ) -> Result<WebhookTarget<'_>, Error> {
         let tenant = parse("tenant", tenant)?;
         let name = parse("name", name)?;
-        Ok(WebhookTarget { permit: self.access.permit_in(caller, action, &tenant)?, tenant, name })
+        Ok(WebhookTarget { permit: self.permit_in(action, &tenant)?, tenant, name })
     }
 
     async fn store_webhook(

@@ -78,7 +78,7 @@ impl NodeOperations {
         let prepared = operations.prepare_certificate(reader, request)?;
         let certificate = Box::new(prepared.certificate.draft()?);
         let issue = Operation::from(RenewalCommand::Issue { certificate, proof });
-        let result = operations.dry_run_operation(reader, AuthorizationProof::node(caller), issue)?.result;
+        let result = operations.outcome_in(reader, AuthorizationProof::node(caller), issue)?;
         if let Err(Refusal::Limit { name, .. }) = &result {
             operations.state.counts.state_limit(name);
         }

@@ -8,10 +8,12 @@ use revoq_pki::signer::device;
 use revoq_proto::v1;
 use revoq_replica::Error;
 use revoq_replica::cluster::ACTOR;
+use revoq_replica::crl_sources::named_sources;
 use revoq_replica::diagnostics::unrecorded;
 use revoq_state::apply::BatchDryRun;
 use revoq_state::authorities::UnrecordedCertificate;
 use revoq_state::plan::{self, FirstUsePlanner};
+use revoq_state::revocation::crl::CrlSourceConfig;
 use revoq_state::{Command, NewCertificate, Operation, query};
 use tracing::info;
 
@@ -31,6 +33,8 @@ struct FirstUseBatch {
     failed: FailedRegistrations,
     /// The issued certificates that no recovery can have lost.
     unrecorded: Vec<UnrecordedCertificate>,
+    /// The CRLs that the certificates name and that their tenants do not follow, each with the positions of its leaves.
+    named: Vec<(TenantName, CrlSourceConfig, Vec<usize>)>,
 }
 
 struct SubmittedLeaf {
@@ -52,10 +56,23 @@ impl NodeOperations {
     ) -> Result<Vec<Result<v1::LookUpResponse, Error>>, Error> {
         check_count(requests.len())?;
         let state = &self.operations.state;
-        let reader = state.read().await?;
-        let stamp = state.clock.stamp();
-        let mut batch =
-            self.on_worker(reader, move |snapshot| FirstUseBatch::plan(snapshot, requests, stamp)).await?;
+        let mut batch = self.plan_first_use(requests.clone()).await?;
+        let mut refused = FailedRegistrations::new();
+        let mut is_followed = false;
+        for (tenant, config, leaves) in std::mem::take(&mut batch.named) {
+            match self.operations.crls.follow_named(&tenant, &config).await {
+                Ok(follows) => is_followed |= follows,
+                Err(Error::Refused(refusal)) => {
+                    refused.extend(leaves.into_iter().map(|index| (index, refusal.clone().into())));
+                }
+                Err(error) => return Err(error),
+            }
+        }
+        if is_followed {
+            batch = self.plan_first_use(requests).await?;
+        }
+        batch.planned.retain(|planned| !refused.contains_key(&planned.index));
+        batch.failed.extend(refused);
         // The evidence comes first, because a certificate that has a row looks like any other.
         for found in std::mem::take(&mut batch.unrecorded) {
             unrecorded::raise(&self.operations.cluster, &self.operations.messages, found).await?;
@@ -74,6 +91,12 @@ impl NodeOperations {
         self.operations.cluster.write_links(&caller.to_string(), links).await?;
         Ok(responses)
     }
+
+    async fn plan_first_use(&self, requests: Vec<v1::FirstUseRequest>) -> Result<FirstUseBatch, Error> {
+        let reader = self.operations.state.read().await?;
+        let stamp = self.operations.state.clock.stamp();
+        self.on_worker(reader, move |snapshot| FirstUseBatch::plan(snapshot, requests, stamp)).await
+    }
 }
 
 impl FirstUseBatch {
@@ -91,6 +114,7 @@ impl FirstUseBatch {
             planned: Vec::new(),
             failed,
             unrecorded: Vec::new(),
+            named: Vec::new(),
         };
         // Rejected devices retry indefinitely, so a dry run keeps them from filling the log.
         let mut dry_run = BatchDryRun::new(snapshot.reader, Revision(snapshot.revision + 1), stamp);
@@ -138,7 +162,22 @@ impl FirstUseBatch {
         };
         leaf.set_device(&matched.tenant, &matched.device);
         let tenant = matched.tenant.clone();
-        let operation = plan_registration(snapshot.reader, &mut self.planner, matched, parsed?, chain.leaf)?;
+        let mut uncovered = Vec::new();
+        let planned = plan_registration(
+            snapshot.reader,
+            &mut self.planner,
+            matched,
+            parsed?,
+            chain.leaf,
+            &mut uncovered,
+        );
+        for config in named_sources(snapshot.reader, &tenant, &uncovered)? {
+            match self.named.iter_mut().find(|(of, known, _)| *of == tenant && *known == config) {
+                Some((.., leaves)) => leaves.push(index),
+                None => self.named.push((tenant.clone(), config, vec![index])),
+            }
+        }
+        let operation = planned?;
         dry_run.add(std::slice::from_ref(&operation))?;
         self.planned.push(PlannedRegistration { index, tenant, operation });
         Ok(())

@@ -101,9 +101,7 @@ impl NodeOperations {
         parsed: &ParsedJoinRequest,
     ) -> Result<Vec<Bytes>, Error> {
         let operation = parsed.operation(Fingerprint([0; 32]));
-        self.operations
-            .dry_run_operation(reader, AuthorizationProof::node(&parsed.caller), operation)?
-            .result?;
+        self.operations.outcome_in(reader, AuthorizationProof::node(&parsed.caller), operation)??;
         let chain = self.operations.cluster.authority(reader)?.issue(ClusterCertificateRequest {
             role: parsed.kind.into(),
             name: parsed.name.as_str(),
@@ -120,7 +118,7 @@ impl NodeOperations {
         let operation = parsed.operation(fingerprint);
         // A dry run comes first, so that requests with a spent token cannot fill the audit log.
         let reader = self.operations.state.read().await?;
-        let dry_run_result = self.operations.dry_run_operation(&reader, permit, operation.clone())?.result;
+        let dry_run_result = self.operations.outcome_in(&reader, permit, operation.clone())?;
         drop(reader);
         let outcome = match dry_run_result {
             Ok(_) => self.operations.change(permit, operation).await,

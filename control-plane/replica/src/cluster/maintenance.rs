@@ -65,7 +65,7 @@ async fn step(cluster: &Cluster) -> Result<bool, Error> {
         cluster.propose(ACTOR, Operation::Repair {}).await??;
         return Ok(true);
     }
-    if cluster.adopt_defaults().await? {
+    if cluster.complete_upgrade().await? {
         return Ok(true);
     }
     let Some(authority) = query::next_to_link(&cluster.state.stale_read()?, None)? else {

@@ -30,7 +30,7 @@ use revoq_consensus::Status;
 use revoq_credentials::{Feature, Millis, Outcome, Refusal, Revision};
 use revoq_pki::Keyring;
 use revoq_proto::v1;
-use revoq_state::{Command, ConfigurationRun, IdempotentRequest, Operation, query};
+use revoq_state::{Command, Operation, query};
 
 use crate::error::Error;
 use crate::fence::Fencing;
@@ -40,9 +40,6 @@ use crate::state::CredentialState;
 use crate::state::machine::decode_response;
 
 pub use revoq_credentials::audit::CONTROL_PLANE_ACTOR as ACTOR;
-
-/// The version of the commands that this binary writes.
-const COMMAND_VERSION: u16 = 1;
 
 /// The message log's Raft group, which a replica may not have opened yet.
 #[tonic::async_trait]
@@ -78,31 +75,18 @@ impl Cluster {
         actor: &str,
         operation: Operation,
     ) -> Result<Result<Outcome, Refusal>, Error> {
-        self.propose_once(actor, operation, None, None, None).await.map(|(_, done)| done)
+        self.propose_command(Command::new(actor, Millis(0), operation)).await.map(|(_, done)| done)
     }
 
-    /// Proposes the command of a request that may be retried, and returns the revision at which it was
-    /// applied. The outcome has a different revision if the request was already executed.
+    /// Gives a command the current time, proposes it, and returns the revision at which it was applied. The outcome has a
+    /// different revision if the request was already executed.
     #[boxed]
-    pub async fn propose_once(
+    pub async fn propose_command(
         &self,
-        actor: &str,
-        operation: Operation,
-        once: Option<IdempotentRequest>,
-        original_time: Option<Millis>,
-        run: Option<ConfigurationRun>,
+        command: Command,
     ) -> Result<(Revision, Result<Outcome, Refusal>), Error> {
         self.state.verify_time().await;
-        let time = self.state.clock.stamp();
-        let command = Command {
-            version: COMMAND_VERSION,
-            actor: actor.to_owned(),
-            time,
-            operation,
-            idempotency: once,
-            original_time,
-            run,
-        };
+        let command = Command { time: self.state.clock.stamp(), ..command };
         if !self.is_final() && query::needs_migration(&self.state.stale_read()?)? {
             // This fails unless the local state was merely behind.
             self.state.read().await?;

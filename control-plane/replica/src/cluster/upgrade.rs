@@ -110,22 +110,25 @@ impl Cluster {
         }
         self.require_support(Feature::LATEST, &self.node_features().await).await?;
         self.change_format(Operation::UseFeature { name: Feature::LATEST.name().to_owned() }).await?;
-        while self.adopt_defaults().await? {}
+        while self.complete_upgrade().await? {}
         Ok(true)
     }
 
-    /// Takes the next step towards the defaults of release 0.8.0. Returns `false` if none is due.
+    /// Takes the next step towards the defaults and the indexes of release 0.8.0. Returns `false` if none is due.
     ///
     /// A restored cluster waits until it is open, because a replay can change what it relies on.
-    pub(super) async fn adopt_defaults(&self) -> Result<bool, Error> {
-        if !self.is_final() || !self.state.is_open() || query::has_safe_defaults(&self.state.stale_read()?)? {
+    pub(super) async fn complete_upgrade(&self) -> Result<bool, Error> {
+        if !self.is_final() || !self.state.is_open() {
             return Ok(false);
         }
-        self.change_format(Operation::AdoptDefaults {
-            initial: built_in::initial(),
-            open: built_in::allow_all(),
-        })
-        .await?;
+        let step = if !query::has_safe_defaults(&self.state.stale_read()?)? {
+            Operation::AdoptDefaults { initial: built_in::initial(), open: built_in::allow_all() }
+        } else if !query::has_key_index(&self.state.stale_read()?)? {
+            Operation::IndexKeys {}
+        } else {
+            return Ok(false);
+        };
+        self.change_format(step).await?;
         Ok(true)
     }
 }

@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 
 use revoq_credentials::ids::PageToken;
 use revoq_credentials::x509::{CertificateSummary, is_signed_by, key_id, may_be_signed_by};
-use revoq_credentials::{Fingerprint, Millis, Refusal, Revision, TenantName};
+use revoq_credentials::{CrlSourceName, Fingerprint, Millis, Refusal, Revision, TenantName};
 use revoq_pki::crl::{DistributionPoints, is_http};
 use revoq_rows::Reader;
 use revoq_state::query::{self, CertificateFilter};
@@ -82,7 +82,10 @@ async fn step(cluster: &Cluster, scans: &mut HashMap<TenantName, Scan>) -> Resul
         })
         .await?;
         for config in std::mem::take(&mut scan.found) {
-            add_source(cluster, &tenant, config).await?;
+            match add_source(cluster, &tenant, config, true).await {
+                Ok(_) | Err(Error::Refused(_)) => {}
+                Err(error) => return Err(error),
+            }
         }
         scans.insert(tenant, scan);
     }
@@ -136,13 +139,7 @@ impl Scan {
         let named = self.issuers.iter().zip(&self.subjects).filter(|(_, name)| **name == Some(points.issuer));
         let possible = named.map(|(issuer, _)| issuer).filter(|issuer| may_be_signed_by(der, issuer));
         let Some(issuer) = possible.min_by_key(|issuer| !is_signed_by(der, issuer)) else { return };
-        self.found.extend(points.urls.iter().map(|url| CrlSourceConfig {
-            issuer: issuer.clone(),
-            url: Some(url.clone()),
-            delta_url: points.delta_url.clone().filter(|url| is_http(url)),
-            is_discovered: true,
-            ..default_config()
-        }));
+        self.found.extend(sources_for(&points, issuer));
         if self.seen.len() == SEEN_MAX {
             self.seen.clear();
         }
@@ -150,12 +147,29 @@ impl Scan {
     }
 }
 
-/// Adds a source unless one exists. For an unsupported URL, any source of the issuer is enough. Without one,
-/// the new source reports that URL as its failure.
-async fn add_source(cluster: &Cluster, tenant: &TenantName, config: CrlSourceConfig) -> Result<(), Error> {
-    let (Some(key), Some(url)) = (key_id(&config.issuer), config.url.clone()) else { return Ok(()) };
+/// The configuration of a source for each distribution point of a certificate, whose issuer has this DER certificate.
+pub(super) fn sources_for(points: &DistributionPoints, issuer: &[u8]) -> Vec<CrlSourceConfig> {
+    let source = |url: &String| CrlSourceConfig {
+        issuer: issuer.to_vec(),
+        url: Some(url.clone()),
+        delta_url: points.delta_url.clone().filter(|url| is_http(url)),
+        is_discovered: true,
+        ..default_config()
+    };
+    points.urls.iter().map(source).collect()
+}
+
+/// Adds a source and returns its name, unless one exists. For an unsupported URL, any source of the issuer is enough.
+/// Without one, the new source reports that URL as its failure.
+pub(super) async fn add_source(
+    cluster: &Cluster,
+    tenant: &TenantName,
+    config: CrlSourceConfig,
+    needs_discovery: bool,
+) -> Result<Option<CrlSourceName>, Error> {
+    let (Some(key), Some(url)) = (key_id(&config.issuer), config.url.clone()) else { return Ok(None) };
     let hash = Fingerprint::of(format!("{key} {url}").as_bytes()).to_string();
-    let name = format!("discovered-{}", &hash[..12]).parse()?;
+    let name: CrlSourceName = format!("discovered-{}", &hash[..12]).parse()?;
     let reader = cluster.state.read().await?;
     let exists = query::crls::sources(&reader, Some(tenant))?.iter().any(|source| {
         let has_url = source.config.url == config.url || !is_http(&url);
@@ -163,9 +177,12 @@ async fn add_source(cluster: &Cluster, tenant: &TenantName, config: CrlSourceCon
     });
     let authority = query::authority_by_fingerprint(&reader, &Fingerprint::of(&config.issuer))?;
     if exists || authority.is_some_and(|authority| authority.sealed_key.is_some()) {
-        return Ok(());
+        return Ok(None);
     }
-    let step = plan::if_unchanged(&reader, tenant, &name, None, CrlStep::Configure { config });
+    let step = CrlStep::Configure { config };
+    // The condition also fails once discovery is off.
+    let step =
+        if needs_discovery { plan::if_unchanged(&reader, tenant, &name, None, step) } else { Ok(step) };
     let rehearsed = step.and_then(|step| {
         let command = Command::new(ACTOR, cluster.state.clock.stamp(), step.on(tenant, &name));
         // A dry run keeps refusals from filling the audit log.
@@ -178,10 +195,9 @@ async fn add_source(cluster: &Cluster, tenant: &TenantName, config: CrlSourceCon
         }
         cluster.state.counts.crls.failures.inc();
         warn!(%tenant, url, %refusal, "cannot follow a CRL distribution point");
-        return Ok(());
     }
     let operation = rehearsed?;
     cluster.propose(ACTOR, operation).await??;
     info!(%tenant, source = %name, url, "following a CRL distribution point");
-    Ok(())
+    Ok(Some(name))
 }

@@ -47,6 +47,7 @@ pub struct CrlLoader {
     tasks: Tasks,
     large: SharedSlots,
     requests: SharedSlots,
+    pub(super) forbidden: super::first_use::ForbiddenHosts,
 }
 
 /// The source into which CRLs are loaded.
@@ -71,6 +72,8 @@ pub struct CrlOutcome {
     /// In a dry run, the denials that would be committed.
     pub changes: Vec<Change>,
     pub warnings: Vec<String>,
+    /// The certificate of the CA that has signed the CRLs, in DER.
+    pub issuer: Vec<u8>,
     /// The delta URL that the last CRL named.
     delta_url: Option<String>,
     /// Whether a command may have been proposed.
@@ -86,7 +89,7 @@ struct CrlFile {
 impl CrlLoader {
     pub(crate) fn new(cluster: Arc<Cluster>, tasks: Tasks) -> CrlLoader {
         let [large, requests] = [LARGE_CRLS_MAX, REQUESTS_MAX].map(SharedSlots::beside_cluster);
-        CrlLoader { cluster, tasks, large, requests }
+        CrlLoader { cluster, tasks, large, requests, forbidden: Arc::default() }
     }
 
     /// Imports a file, or else downloads the source's URLs. Once the job has started, it completes even if the
@@ -126,7 +129,7 @@ impl CrlLoader {
             Err(error) if outcome.has_begun && is_leader_change(&error) => {
                 Err(ConsensusError::Unknown("the import was interrupted".to_owned()).into())
             }
-            result => result.map(|()| outcome),
+            result => result.map(|()| CrlOutcome { issuer: job.config.issuer, ..outcome }),
         }
     }
 

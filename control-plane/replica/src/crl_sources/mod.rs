@@ -4,6 +4,7 @@
 //! for the distribution points in certificates.
 
 pub(crate) mod discovery;
+mod first_use;
 mod load;
 pub(crate) mod poller;
 mod problems;
@@ -11,6 +12,7 @@ mod schedule;
 
 use revoq_state::revocation::crl::CrlSourceConfig;
 
+pub use first_use::named_sources;
 pub use load::{CrlJob, CrlLoader, CrlOutcome};
 pub use problems::problems;
 

@@ -7,7 +7,8 @@ use revoq_credentials::{
 use revoq_rows::{ReadError, Reader, decode_row};
 
 use super::renewals::deleted_predecessors;
-use crate::authorities::query::authority;
+use crate::authorities::query::{authority, registers_on_first_use};
+use crate::certificates::query::renewals::is_registered;
 use crate::certificates::query::{
     SELECTOR_MATCH_MAX, row_by_fingerprint, rows_by_serial, rows_of_device, rows_of_index,
 };
@@ -99,7 +100,9 @@ pub fn select_range(
 
 /// Divides a selection into parts of about a tenth of [`SELECTOR_MATCH_MAX`], which leaves room for it to grow.
 pub fn selector_ranges(reader: &dyn Reader, selector: &Selector) -> Result<Vec<SelectorRange>, ReadError> {
-    let Some(KeyRange { mut from, to }) = index_range(selector) else { return Ok(vec![SelectorRange::ALL]) };
+    let Some(KeyRange { mut from, to }) = index_range(reader, selector)? else {
+        return Ok(vec![SelectorRange::ALL]);
+    };
     let mut ranges = Vec::new();
     let mut start = Vec::new();
     let mut count = 0;
@@ -124,17 +127,35 @@ pub fn selector_ranges(reader: &dyn Reader, selector: &Selector) -> Result<Vec<S
 }
 
 /// The index keys of a selector by label or time.
-fn index_range(selector: &Selector) -> Option<KeyRange> {
-    match selector {
+fn index_range(reader: &dyn Reader, selector: &Selector) -> Result<Option<KeyRange>, ReadError> {
+    Ok(match selector {
         Selector::Label { tenant, key, value } => {
             Some(KeyRange::prefix(tenants::keys::labelled(tenant, key, value)))
         }
         Selector::IssuedBefore { tenant, authority, time } => {
             let prefix = time_index(tenant, authority.as_ref());
-            Some(KeyRange { from: prefix.clone(), to: certificates::keys::issued(prefix, *time) })
+            // The index has the time of registration, which on first use says nothing about the time of issue.
+            Some(match registers_on_first_use(reader, tenant)? {
+                true => KeyRange::prefix(prefix),
+                false => KeyRange { from: prefix.clone(), to: certificates::keys::issued(prefix, *time) },
+            })
         }
         _ => None,
-    }
+    })
+}
+
+/// The external certificates of a device that a rule has created count as issued at their notBefore.
+fn is_issued_before(reader: &dyn Reader, certificate: &Certificate, time: Millis) -> Result<bool, ReadError> {
+    Ok(certificate.issued < time
+        || (certificate.not_before < time
+            && is_registered(reader, certificate)?
+            && device(reader, &certificate.tenant, &certificate.device)?
+                .is_some_and(|of| of.made_by.is_some())))
+}
+
+/// Identifies the matches of a selector, whatever their states.
+pub fn selection_digest(credentials: &[DeviceCredential]) -> Fingerprint {
+    Fingerprint::of(&credentials.iter().flat_map(|one| one.fingerprint().0).collect::<Vec<_>>())
 }
 
 fn find(
@@ -142,13 +163,21 @@ fn find(
     selector: &Selector,
     range: &SelectorRange,
 ) -> Result<Vec<DeviceCredential>, ReadError> {
-    let keys = range.narrow(index_range(selector).unwrap_or_default());
+    let keys = range.narrow(index_range(reader, selector)?.unwrap_or_default());
     let certificates = match selector {
         Selector::Id(id) => row(reader, &certificates::keys::certificate(id))?.into_iter().collect(),
         Selector::Fingerprint(fingerprint) => row_by_fingerprint(reader, fingerprint)?.into_iter().collect(),
         Selector::Serial { issuer, serial } => rows_by_serial(reader, issuer, serial)?,
         Selector::IssuedBefore { tenant, authority, time } => {
-            let mut found = rows_of_index(reader, &keys, SELECTOR_MATCH_MAX + 1)?;
+            let candidates = rows_of_index(reader, &keys, SELECTOR_MATCH_MAX + 1)?;
+            // A truncated list must be refused, so it is not filtered.
+            let is_truncated = candidates.len() > SELECTOR_MATCH_MAX;
+            let mut found = Vec::new();
+            for certificate in candidates {
+                if is_truncated || is_issued_before(reader, &certificate, *time)? {
+                    found.push(certificate);
+                }
+            }
             if range.is_first() {
                 let period = Millis(0)..*time;
                 found.extend(deleted_predecessors(

@@ -3,7 +3,7 @@
 //! Each operation writes the rows and the audit entry that it would write alone, so a restored cluster
 //! replays it like any other. The batch has one revision and one event.
 
-use revoq_credentials::{Millis, Refusal, Revision};
+use revoq_credentials::{Millis, Refusal, Revision, Transition};
 use revoq_rows::{ReadError, Reader, Rows, WriteBuffer};
 
 use super::{note_repeat, run};
@@ -51,10 +51,14 @@ fn step(transaction: &mut CommandTransaction<'_>, operation: &Operation) -> Resu
             Ok(OperationResult::one_if(false))
         }
         // A change of devices counts devices, and skips those that were deleted since it listed them.
-        (Operation::Transition { .. }, done) if transaction.part_of.is_some() => match done {
-            Err(Error::Refused(Refusal::NotFound { .. })) => Ok(OperationResult::one_if(false)),
-            done => done.map(|_| OperationResult::one()),
-        },
+        (Operation::Transition { transition: Transition::Suspend | Transition::Reactivate, .. }, done)
+            if transaction.part_of.is_some() =>
+        {
+            match done {
+                Err(Error::Refused(Refusal::NotFound { .. })) => Ok(OperationResult::one_if(false)),
+                done => done.map(|_| OperationResult::one()),
+            }
+        }
         (_, done) => done,
     }
 }

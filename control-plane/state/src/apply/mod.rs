@@ -33,7 +33,7 @@ use crate::lifecycle::authorities::{first_use, links, subordinates};
 use crate::lifecycle::certificates::{expiry, renewals, usage};
 use crate::lifecycle::logins::{jwt, passwords, tokens};
 use crate::lifecycle::revocation::{
-    crl_discovery, crls, denials, publication, serials, suspensions, transitions, undo,
+    compromised, crl_discovery, crls, denials, publication, serials, suspensions, transitions, undo,
 };
 use crate::limits::{ACTOR_BYTES_MAX, PRUNE_MAX};
 use crate::recovery::apply::{lost_certificates, restore};
@@ -77,6 +77,7 @@ fn attempt(reader: &dyn Reader, revision: Revision, command: &Command) -> Result
     transaction.effective_time = command.original_time.unwrap_or(command.time);
     let run = command.run.map(|run| (run, command.operation.target().tenant.unwrap_or_default()));
     transaction.is_declared = run.is_some();
+    transaction.condition = command.condition;
     if let Some((run, tenant)) = &run {
         run.refusal(&transaction, tenant)?.map_or(Ok(()), Err)?;
     }
@@ -119,7 +120,10 @@ fn perform(transaction: &mut CommandTransaction<'_>, command: &Command) -> Resul
 
 /// Applies one operation, alone or in a batch.
 fn run(transaction: &mut CommandTransaction<'_>, operation: &Operation) -> Result<OperationResult, Error> {
-    let done = dispatch(transaction, operation)?;
+    let mut done = dispatch(transaction, operation)?;
+    let with_same_key = compromised::revoke_certificates(transaction)?;
+    done.changed += with_same_key;
+    done.announce |= with_same_key > 0;
     if let Some(tenant) = transaction.grown_tenant.take()
         && let Some(refusal) = device_quota::refusal(transaction, &tenant, 0)?
     {
@@ -136,6 +140,7 @@ fn dispatch(txn: &mut CommandTransaction<'_>, operation: &Operation) -> Result<O
             lifecycle::defaults::create_tenant(txn, name, policies)
         }
         AdoptDefaults { initial, open } => lifecycle::defaults::adopt(txn, initial, open),
+        IndexKeys {} => compromised::build_index(txn),
         CreateAuthority { authority } => lifecycle::authorities::create_authority(txn, authority),
         CreateDevice { tenant, name, labels } => tenants::apply::create_device(txn, tenant, name, labels),
         SetLabels { tenant, name, set, remove } => labels::set(txn, tenant, name, set, remove),
@@ -257,6 +262,10 @@ fn dispatch_policy(
         SetAttachment { tenant, policy, attached: true, .. } => Some((tenant, policy)),
         _ => None,
     };
+    if let (ApplyPolicy { tenant, policy, .. }, Some(_)) = (operation, txn.condition) {
+        let stored = policies::query::policy(txn, tenant, &policy.name)?;
+        txn.check_condition(|| policies::query::policy_digest(stored.as_ref()))?;
+    }
     let yielding =
         attached.map(|(tenant, name)| policies::allow_all::yielding_to(txn, tenant, name)).transpose()?;
     let mut done = match operation {

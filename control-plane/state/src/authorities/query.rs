@@ -150,3 +150,9 @@ pub fn unrecorded_certificates(
     }
     Ok(current)
 }
+
+/// Whether a tenant has a first-use rule that denials by time apply to, as they do from format 8 on.
+pub fn registers_on_first_use(reader: &dyn Reader, tenant: &TenantName) -> Result<bool, ReadError> {
+    Ok(crate::format::is_in_use(reader, revoq_credentials::Feature::Format8)?
+        && list_authorities(reader, tenant)?.iter().any(|authority| authority.first_use.is_some()))
+}

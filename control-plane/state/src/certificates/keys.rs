@@ -15,6 +15,8 @@
 //! | `cn` | tenant, time of issue, id | – |
 //! | `ex` | tenant, notAfter, id | –; omits deleted certificates |
 //! | `ei` | | the key in `ce` up to which `ex` is complete |
+//! | `cy` | tenant, [key id](revoq_credentials::x509::key_id), id | –; omits deleted certificates |
+//! | `cz` | | the key in `ce` up to which `cy` is complete |
 //! | `yp` | tenant | [`RenewalPolicy`](crate::certificates::renewal::RenewalPolicy) |
 //! | `yd` | tenant, device | [`EnrolmentToken`](crate::certificates::renewal::EnrolmentToken) |
 //! | `yt` | fingerprint | tenant and device of an enrolment token |
@@ -122,6 +124,15 @@ pub(crate) fn expiring(tenant: &TenantName, not_after: Millis) -> Vec<u8> {
 
 pub(crate) fn expiry_index_progress() -> Vec<u8> {
     table(*b"ei")
+}
+
+/// Certificates of a tenant for one private key; the id follows.
+pub(crate) fn of_key(tenant: &TenantName, key: &Fingerprint) -> Vec<u8> {
+    RowKeyBuilder::of(b"cy").text(tenant).bytes(&key.0).end()
+}
+
+pub(crate) fn key_index_progress() -> Vec<u8> {
+    table(*b"cz")
 }
 
 /// Appends the time of issue to an index prefix.

@@ -169,6 +169,8 @@ declare! {
         "reactivate", selector, [Format7], As(transition_of(Transition::Reactivate, selector.clone()));
     Self::UndoSuspension { tenant, target: SuspensionTarget::Jwt(device), .. } =>
         "reactivate", format!("JWT identity of device {tenant}/{device}"), [Format7], Never;
+    Self::UndoSuspension { tenant, target: SuspensionTarget::Cutoff(_), .. } =>
+        "reactivate", format!("unregistered certificates of tenant {tenant}"), [Format8], Never;
     Self::RevokeSerial { serial, .. } => "revoke", serial, [DurableRevocation], Itself;
     Self::RevokeUnseenSerial { serial, .. } => "revoke", serial, [Batches], Itself;
     Self::Crl { tenant, source, step } =>
@@ -322,6 +324,7 @@ declare! {
 
     // Older formats
     Self::AdoptDefaults { .. } => "cluster.defaults", "cluster", [Format8], Never;
+    Self::IndexKeys {} => "repair", "cluster", [Format8], Never;
     Self::Repair {} => "repair", "cluster", [DurableRevocation], Never;
     Self::MigrateToFormat4 { .. } => "repair", "cluster", [DerivedDenials], Never;
 }
@@ -360,8 +363,8 @@ fn for_rule_labels(rule: &Option<FirstUse>) -> Option<Feature> {
 
 fn for_rule_fields(rule: &Option<FirstUse>) -> Option<Feature> {
     let rule = rule.as_ref()?;
-    rule.options()
-        .several_keys
+    let options = rule.options();
+    (options.several_keys || options.accepted_defects.iter().next().is_some())
         .then_some(Feature::Format8)
         .or(rule.needs_format_6().then_some(Feature::Format6))
 }

@@ -92,7 +92,7 @@ impl Operation {
             SetSwitch(change) => in_tenant(change.tenant.as_ref(), Addition),
             SetTenantMessageAccess(_) => Addition,
             SetControlSetting(_) | UseFeature { .. } | RotateTicketKeys { .. } | RotateKey { .. } => Upkeep,
-            AdoptDefaults { .. } => Upkeep,
+            AdoptDefaults { .. } | IndexKeys {} => Upkeep,
             ClusterAuthority(_) | PruneAudit { .. } | Repair {} | MigrateToFormat4 { .. } => Upkeep,
             Restore { .. } | NoteReplay { .. } | Recall { .. } | RestoreCertificate { .. } => Upkeep,
             Recovery(_) => Upkeep,

@@ -45,6 +45,9 @@ pub use growth::Growth;
 /// The version of commands that this build proposes, and the highest that it applies.
 pub const COMMAND_VERSION: u16 = 1;
 
+/// The subject of the refusal of a command whose [condition](Command::condition) fails.
+pub const OVERTAKEN_PLAN: &str = "the target of this change";
+
 /// A requested change.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub struct Command {
@@ -69,6 +72,10 @@ pub struct Command {
     /// Refuses the command if someone else has configured its tenant since this run was planned.
     #[n(6)]
     pub run: Option<ConfigurationRun>,
+    /// Refuses the command unless the [credentials that it selects](crate::query::selection_digest), or the
+    /// [policy that it replaces](crate::query::policy_digest), still have this digest.
+    #[n(7)]
+    pub condition: Option<Fingerprint>,
 }
 
 impl Command {
@@ -82,6 +89,7 @@ impl Command {
             idempotency: None,
             original_time: None,
             run: None,
+            condition: None,
         }
     }
 
@@ -101,6 +109,7 @@ impl Command {
             .chain(self.idempotency.map(|_| Feature::Access))
             .chain(of_replay)
             .chain(self.run.map(|_| Feature::Format7))
+            .chain(self.condition.map(|_| Feature::Format8))
             // Data that has skipped a release lacks its format.
             .flat_map(|feature| {
                 let formats = Feature::ALL
@@ -835,6 +844,9 @@ pub enum Operation {
         #[n(1)]
         open: Policy,
     },
+    /// Runs the next step towards [`query::has_key_index`](crate::query::has_key_index).
+    #[n(802)]
+    IndexKeys {},
 }
 
 #[expect(clippy::trivially_copy_pass_by_ref, reason = "minicbor passes a reference")]

@@ -192,3 +192,8 @@ pub fn add_policies_of_client(
     }
     add_awaited(part, reader, tenant)
 }
+
+/// The [condition](crate::Command::condition) for replacing this policy, or for creating one.
+pub fn policy_digest(stored: Option<&Policy>) -> revoq_credentials::Fingerprint {
+    revoq_credentials::Fingerprint::of(&revoq_rows::encode(&stored))
+}

@@ -20,7 +20,8 @@ use crate::command::Operation;
 use crate::keys::table;
 use crate::logins::JwtStep;
 use crate::logins::query::jwt;
-use crate::revocation::query::crls;
+use crate::revocation::query::{crls, suspensions};
+use crate::revocation::suspension::{Suspension, SuspensionTarget};
 use crate::{authorities, format, read, revocation, tenants};
 
 /// The comment of repeated denials in the audit log.
@@ -211,7 +212,9 @@ pub struct ChangesSinceRecovery {
 impl ChangesSinceRecovery {
     /// Whether a reported denial can need an operation, whatever the changes are.
     pub fn may_repeat(reader: &dyn Reader, change: &Change) -> Result<bool, ReadError> {
-        Ok(hidden_suspension(reader, change)?.is_some() || repeat_denial(reader, change)?.is_some())
+        Ok(hidden_suspension(reader, change)?.is_some()
+            || undoable_suspension(reader, change)?.is_some()
+            || repeat_denial(reader, change)?.is_some())
     }
 
     /// Records an event of the new epoch.
@@ -243,6 +246,13 @@ impl ChangesSinceRecovery {
         {
             return of_fingerprint(reader, &lost, None);
         }
+        if self.newly_denied.contains(&object)
+            && let Some(selector) = undoable_suspension(reader, change)?
+        {
+            // This is refused as a repeat, after which no undo lifts the suspension.
+            let comment = COMMENT.to_owned();
+            return Ok(Some(Operation::Transition { selector, transition: Transition::Suspend, comment }));
+        }
         repeat_denial(reader, change)
     }
 }
@@ -257,6 +267,27 @@ fn hidden_suspension(reader: &dyn Reader, change: &Change) -> Result<Option<Deni
         && revocation::query::credential_by_fingerprint(reader, fingerprint)?
             .is_some_and(|own| !own.status().state.is_denied());
     Ok(is_hidden.then_some(*lost))
+}
+
+/// The object of a reported suspension, if it is suspended by a change that can be undone.
+fn undoable_suspension(reader: &dyn Reader, change: &Change) -> Result<Option<Selector>, ReadError> {
+    let Some((selector, State::Suspended)) = state_of(change) else { return Ok(None) };
+    let found = match selector {
+        Selector::Fingerprint(of) => revocation::query::credential_by_fingerprint(reader, &of)?
+            .filter(|credential| credential.status().state == State::Suspended)
+            .map(|credential| (credential.tenant().clone(), SuspensionTarget::from(&credential))),
+        Selector::Device { ref tenant, .. } | Selector::Tenant(ref tenant) => {
+            Some((tenant.clone(), SuspensionTarget::Selected(selector)))
+        }
+        _ => None,
+    };
+    let Some((tenant, target)) = found else { return Ok(None) };
+    Ok(match suspensions::suspension(reader, &tenant, &target)? {
+        Some(Suspension { target: SuspensionTarget::Selected(selector), is_repeated: false, .. }) => {
+            Some(selector)
+        }
+        _ => None,
+    })
 }
 
 fn state_of(change: &Change) -> Option<(Selector, State)> {

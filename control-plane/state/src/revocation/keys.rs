@@ -17,6 +17,7 @@
 //! | `lu` | tenant, issuer name, serial, SHA-256 of its key | a [`RevokedSerial`] that broker nodes do not receive |
 //! | `ln` | tenant | the number of rows in `lu` |
 //! | `kc` | tenant, [key id](revoq_credentials::x509::key_id) | –; compromised keys |
+//! | `kb` | tenant, key id of the authority if there is one | [`Cutoff`](super::rows::Cutoff) |
 //! | `dd` | tenant, device | [`DeviceDenial`](revoq_credentials::DeviceDenial) |
 //! | `dn` | fingerprint | [`Denial`](revoq_credentials::Denial): the denied set |
 //! | `dx` | notAfter, fingerprint | – |
@@ -161,6 +162,10 @@ pub(crate) fn unseen_serial_count(tenant: &TenantName) -> Vec<u8> {
 
 pub(crate) fn compromised_key(tenant: &TenantName, key: &Fingerprint) -> Vec<u8> {
     RowKeyBuilder::of(b"kc").text(tenant).bytes(&key.0).end()
+}
+
+pub(crate) fn cutoff(tenant: &TenantName, authority: Option<&Fingerprint>) -> Vec<u8> {
+    RowKeyBuilder::of(b"kb").text(tenant).bytes(authority.map_or(&[][..], |key| &key.0)).end()
 }
 
 pub(crate) const DENIED: [u8; 2] = *b"dn";

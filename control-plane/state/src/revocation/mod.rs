@@ -3,7 +3,7 @@
 pub mod crl;
 pub(crate) mod keys;
 pub(crate) mod query;
-mod rows;
+pub(crate) mod rows;
 pub mod suspension;
 
 pub use rows::{CRL_VALIDITY_MS, CrlAge, CrlEdition, NewCrlEdition, Revocation};

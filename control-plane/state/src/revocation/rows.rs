@@ -95,3 +95,15 @@ pub struct NewCrlEdition {
     #[n(3)]
     pub edition: CrlEdition,
 }
+
+/// The times before which an external certificate must not have been issued, to be registered on first use.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Encode, Decode)]
+pub(crate) struct Cutoff {
+    /// The [key id](revoq_credentials::x509::key_id) of a CA on the certificate's path, or `None` for any.
+    #[n(0)]
+    pub(crate) authority: Option<Fingerprint>,
+    #[n(1)]
+    pub(crate) revoked: Option<Millis>,
+    #[n(2)]
+    pub(crate) suspended: Option<Millis>,
+}

@@ -1,7 +1,7 @@
 //! Records which changes hold a suspension in place, so that each can be undone without lifting the others.
 
 use minicbor::{Decode, Encode};
-use revoq_credentials::{DeviceCredential, DeviceName, Revision, Selector};
+use revoq_credentials::{DeviceCredential, DeviceName, Fingerprint, Revision, Selector};
 
 use crate::read::KeyRange;
 
@@ -18,6 +18,9 @@ pub enum SuspensionTarget {
     /// The JWT identity of a device, which has no selector.
     #[n(1)]
     Jwt(#[n(0)] DeviceName),
+    /// The unregistered certificates that a suspension by time describes, below the CA with this key id or below any.
+    #[n(2)]
+    Cutoff(#[n(0)] Option<Fingerprint>),
 }
 
 impl From<&DeviceCredential> for SuspensionTarget {
@@ -108,6 +111,11 @@ pub struct SelectorRange {
 impl SelectorRange {
     /// The whole selection.
     pub const ALL: SelectorRange = SelectorRange { from: Vec::new(), to: None };
+
+    /// Whether the range also covers the keys that are added after the others, or that the index does not have.
+    pub fn is_outermost(&self) -> bool {
+        self.is_first() || self.to.is_none()
+    }
 
     pub(crate) fn is_first(&self) -> bool {
         self.from.is_empty()

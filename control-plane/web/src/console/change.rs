@@ -36,6 +36,8 @@ pub(super) struct ConfirmationForm {
     reason: RevocationReasonParameter,
     comment: String,
     expected_count: String,
+    selection: String,
+    accept_unknown_issuers: bool,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Deserialize)]
@@ -181,7 +183,8 @@ impl ChangeQuery {
         decision: Option<ConfirmationForm>,
     ) -> Result<v1::TransitionResponse, Problem> {
         let dry_run = decision.is_none();
-        let ConfirmationForm { reason, comment, expected_count } = decision.unwrap_or_default();
+        let ConfirmationForm { reason, comment, expected_count, selection, accept_unknown_issuers } =
+            decision.unwrap_or_default();
         let expected_count =
             Some(expected_count.trim()).filter(|count| !count.is_empty()).map(str::parse::<u64>);
         let invalid =
@@ -193,6 +196,8 @@ impl ChangeQuery {
             reason: reason as i32,
             comment: comment.trim().to_owned(),
             dry_run,
+            selection,
+            accept_unknown_issuers: dry_run || accept_unknown_issuers,
         };
         Ok(api.ensure_state(browser.caller_in(&self.tenant)?, message).await?)
     }
@@ -223,6 +228,13 @@ pub(super) async fn page(
     };
     let cuts = change.transition != CredentialTransitionKind::Reactivate;
     let suspension = change.kind.preview_url(CredentialTransitionKind::Suspend, &change.tenant, &change.name);
+    // The warnings of the preview name the unknown issuers.
+    let previewed = html! {
+        @if let Ok(preview) = &preview {
+            input type="hidden" name="selection" value=(preview.selection);
+            input type="hidden" name="accept_unknown_issuers" value="true";
+        }
+    };
     let content = html! {
         @match preview {
             Ok(preview) => (effect(&browser, &change, preview)),
@@ -234,7 +246,7 @@ pub(super) async fn page(
                 p { "For a temporary hold, " a href=(suspension) { "suspend it" } " instead." }
             }
             @if cuts { (render_delay_notice(&browser).await?) }
-            (form(change.transition, needs_count, &link::back(&headers).unwrap_or_else(|| change.home())))
+            (form(change.transition, needs_count, &previewed, &link::back(&headers).unwrap_or_else(|| change.home())))
         } @else if needs_count {
             p { "Ask an administrator, or " a href=(suspension) { "suspend it" } " instead." }
         }
@@ -285,11 +297,12 @@ async fn render_delay_notice(browser: &ConsoleSession) -> Result<Html, Problem> 
 }
 
 /// Renders the confirmation form, which posts to the page's own URL.
-fn form(transition: CredentialTransitionKind, needs_count: bool, back: &str) -> Html {
+fn form(transition: CredentialTransitionKind, needs_count: bool, previewed: &Html, back: &str) -> Html {
     let is_permanent =
         matches!(transition, CredentialTransitionKind::Revoke | CredentialTransitionKind::Delete);
     html! {
         form .decide method="post" {
+            (previewed)
             @if transition == CredentialTransitionKind::Revoke {
                 label {
                     "Reason"

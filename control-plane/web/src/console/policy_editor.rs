@@ -14,6 +14,7 @@ use super::policy_test_form::{PolicyTestForm, render_verdict};
 use super::response::{ConsoleFormExtractor, ConsoleQueryExtractor, HtmlResult};
 use super::signed_in::ConsoleSession;
 use super::{Problem, link, parts, policy_preview};
+use crate::policy_change::change_policies;
 
 /// The initial text of a new policy.
 const TEMPLATE: &str = "allow connect\nallow publish,subscribe devices/${device}/#\n";
@@ -27,6 +28,8 @@ pub(super) struct PolicyForm {
     /// `detach` or `delete`, or empty to save `text`.
     removal: String,
     text: String,
+    /// The stored text that the draft is based on.
+    before: Option<String>,
     /// The kind of attachment: `all`, `label` or `device`, or empty for none.
     clients: String,
     /// The label or device of the attachment.
@@ -46,7 +49,12 @@ impl PolicyForm {
         Ok(match self.removal.as_str() {
             "" => {
                 let policy = Some(v1::Policy { tenant, name, text: self.text.clone() });
-                PolicyChange::Apply(v1::ApplyPolicyRequest { policy, clients, beside: None })
+                PolicyChange::Apply(v1::ApplyPolicyRequest {
+                    policy,
+                    clients,
+                    beside: None,
+                    before: self.before.clone(),
+                })
             }
             "detach" => {
                 PolicyChange::Attach(v1::AttachPolicyRequest { tenant, policy: name, clients, detach: true })
@@ -111,6 +119,7 @@ pub(super) async fn page(
     };
     if let Some(policy) = &stored {
         form.text.clone_from(&policy.text);
+        form.before = Some(policy.text.clone());
     } else if form.text.is_empty() {
         TEMPLATE.clone_into(&mut form.text);
     }
@@ -120,12 +129,18 @@ pub(super) async fn page(
 /// Shows the editor with the effect of a draft. An error keeps the draft on the page.
 pub(super) async fn preview(
     browser: ConsoleSession,
-    ConsoleFormExtractor(form): ConsoleFormExtractor<PolicyForm>,
+    ConsoleFormExtractor(mut form): ConsoleFormExtractor<PolicyForm>,
 ) -> HtmlResult {
     browser.require(AdminAction::ApplyPolicy)?;
     let browser = browser.selecting(&form.tenant);
     // The preview reports an invalid name.
     let stored = form.stored_policy(&browser).await.ok();
+    let current = stored.as_ref().map_or("", |stored| &stored.text);
+    // An unedited draft follows another administrator's edit. An edited one is shown beside it.
+    if stored.is_some() && form.before.as_ref().is_some_and(|before| before.lines().eq(form.text.lines())) {
+        current.clone_into(&mut form.text);
+    }
+    form.before = Some(current.to_owned());
     let preview = html! {
         @if let Some(stored) = stored.as_ref().filter(|stored| !stored.text.lines().eq(form.text.lines())) {
             p { "This replaces the current statements of " strong { (stored.name) } ":" }
@@ -141,14 +156,8 @@ pub(super) async fn apply(
     ConsoleFormExtractor(form): ConsoleFormExtractor<PolicyForm>,
 ) -> Result<Redirect, Problem> {
     let browser = browser.selecting(&form.tenant);
-    let api = browser.api();
-    let caller = browser.caller();
-    let done = match form.change()? {
-        PolicyChange::Apply(request) => api.apply_policy(caller, request),
-        PolicyChange::Attach(request) => api.attach_policy(caller, request),
-        PolicyChange::Delete(request) => api.delete_policy(caller, request),
-    };
-    Ok(Redirect::to(&super::fence::url(&browser, done.await?.revision)))
+    let done = change_policies(browser.api(), browser.caller(), form.change()?).await?;
+    Ok(Redirect::to(&super::fence::url(&browser, done.revision)))
 }
 
 /// Renders the effect of a change, and a form that applies exactly that change.
@@ -156,7 +165,7 @@ async fn render_preview(browser: &ConsoleSession, form: &PolicyForm) -> Result<H
     let caller = browser.caller();
     let change = form.change()?;
     let preview = browser.api().preview_policies(&caller, change.clone()).await?;
-    let PolicyForm { tenant, name, removal, text, clients, target, test } = form;
+    let PolicyForm { tenant, name, removal, text, before, clients, target, test } = form;
     let fields = [
         ("tenant", tenant),
         ("name", name),
@@ -172,7 +181,8 @@ async fn render_preview(browser: &ConsoleSession, form: &PolicyForm) -> Result<H
         (policy_preview::render(tenant, &preview))
         form .actions method="post" action="/policy" {
             @for (name, value) in fields { input type="hidden" name=(name) value=(value); }
-            button .primary .danger[preview.locked_out > 0 || !removal.is_empty()] { "Apply" }
+            @if let Some(before) = before { input type="hidden" name="before" value=(before); }
+            button .primary .danger[preview.locked_out + preview.cut.total > 0 || !removal.is_empty()] { "Apply" }
             a .button href=(link::with("/policies", &[("tenant", tenant)])) { "Cancel" }
         }
     })
@@ -191,6 +201,7 @@ fn editor(
     let content = html! {
         form method="post" action="/policy/preview#preview" data-invalidates="preview" {
             input type="hidden" name="tenant" value=(form.tenant);
+            @if let Some(before) = &form.before { input type="hidden" name="before" value=(before); }
             div .filter {
                 label { "Name" input name="name" value=(form.name) required; }
                 label { "Attach to" select name="clients" { (parts::options(kinds, &form.clients)) } }

@@ -8,6 +8,11 @@ use super::{badge, parts};
 
 pub(super) fn render(tenant: &str, preview: &PolicyPreview) -> Html {
     let rows = preview.devices.iter().map(|(of, name)| [parts::device(tenant, name.as_str()), effect(*of)]);
+    let cut = preview
+        .cut
+        .sessions
+        .iter()
+        .map(|session| [parts::cell(&session.client_id), parts::cell(&session.device)]);
     html! {
         h2 { "Who is affected" }
         p #effect .lead {
@@ -16,9 +21,13 @@ pub(super) fn render(tenant: &str, preview: &PolicyPreview) -> Html {
         }
         @if preview.is_partial { p .warning { "The tenant has more devices, which were not examined." } }
         @if let Some(of) = preview.anonymous { p #anonymous .warning { "Anonymous clients: " (effect(of)) "." } }
-        (parts::warnings(&preview.warnings))
+        @if preview.cut.total > 0 {
+            p #cut .warning { (parts::counted(preview.cut.total, "connected client")) " will be disconnected." }
+        }
+        (parts::warnings(&preview.cut.warnings))
         @if preview.affected > 0 { (parts::table("Affected devices", ["Device", "Effect"], rows)) }
         @if preview.affected > preview.devices.len() as u64 { p .hint { "Showing the first " (preview.devices.len()) "." } }
+        @if preview.cut.total > 0 { (parts::table("Clients that will be disconnected", ["Client ID", "Device"], cut)) }
     }
 }
 

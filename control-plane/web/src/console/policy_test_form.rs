@@ -76,12 +76,13 @@ pub(super) fn render_verdict(result: Result<v1::TestPolicyResponse, ApiError>) -
     };
     html! {
         p #verdict .why .on[result.allowed] role="status" {
-            strong { @if !result.allowed { "Denied" } @else if result.is_filtered { "Allowed, but filtered" } @else { "Allowed" } }
+            strong { @if !result.allowed { "Denied" } @else if result.address_limit.is_some() { "Allowed from some addresses" } @else if result.is_filtered { "Allowed, but filtered" } @else { "Allowed" } }
             @match &result.by {
                 Some(by) => { " by " code { (by.text) } " in policy " (by.policy) ", attached to " (by.clients) "." },
                 None if result.is_filtered => ": no statement allows all of these topics.",
                 None => ": no statement matches.",
             }
+            @if let Some(limit) = result.address_limit.as_ref().filter(|_| result.allowed) { " Other addresses are refused by " code { (limit) } "." }
         }
     }
 }

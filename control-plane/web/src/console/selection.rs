@@ -57,6 +57,8 @@ struct Selection {
     certificates: BTreeSet<String>,
     label: String,
     comment: String,
+    /// Identifies the devices that the dry run matched.
+    previewed: String,
 }
 
 /// The effect of a change on one device.
@@ -92,7 +94,9 @@ impl Selection {
         let certificates = all("certificate");
         let comment = one("comment");
         let matching = all("matching").pop_first();
-        let selection = Selection { tenant, action, devices, matching, certificates, label, comment };
+        let previewed = one("previewed");
+        let selection =
+            Selection { tenant, action, devices, matching, certificates, label, comment, previewed };
         selection.check_count().map(|()| selection)
     }
 
@@ -113,7 +117,12 @@ impl Selection {
             Action::Reactivate => SuspensionsAction::Reactivate(filter),
             Action::Approve | Action::Label => return Ok(None),
         };
-        Ok(Some(SuspensionsChange { tenant: &self.tenant, action, comment: &self.comment }))
+        Ok(Some(SuspensionsChange {
+            tenant: &self.tenant,
+            action,
+            comment: &self.comment,
+            previewed: &self.previewed,
+        }))
     }
 
     /// Replaces the filter with its devices, for an action that changes them one by one.
@@ -192,12 +201,13 @@ impl Selection {
     }
 
     /// Renders the form that makes exactly the change of the dry run.
-    fn confirmation(&self) -> Html {
+    fn confirmation(&self, previewed: &str) -> Html {
         html! {
             form .decide method="post" action="/selection/apply" {
                 input type="hidden" name="tenant" value=(self.tenant);
                 input type="hidden" name="verb" value=(self.action.verb());
                 input type="hidden" name="label" value=(self.label);
+                input type="hidden" name="previewed" value=(previewed);
                 @if let Some(link) = &self.matching { input type="hidden" name="matching" value=(link); }
                 @for name in &self.devices { input type="hidden" name="device" value=(name); }
                 @for id in &self.certificates { input type="hidden" name="certificate" value=(id); }
@@ -310,7 +320,9 @@ pub(super) async fn preview(
         let names = selection.devices.iter().map(|name| [parts::device(&selection.tenant, name)]);
         let selected =
             html! { @if selection.matching.is_none() { (parts::table("Selection", ["Device"], names)) } };
-        return change.preview(&browser, html! { (selected) (selection.confirmation()) }).await;
+        return change
+            .preview(&browser, |previewed| html! { (selected) (selection.confirmation(previewed)) })
+            .await;
     }
     selection.list_matching(&browser).await?;
     let started = Instant::now();
@@ -340,7 +352,7 @@ pub(super) async fn preview(
         p #effect .lead { (summary) }
         (remedy::warnings(&browser, &selection.tenant, &distinct(total.warnings)))
         (parts::table("Dry run", ["Device", "Effect"], rows))
-        (selection.confirmation())
+        (selection.confirmation(""))
     };
     let devices = parts::counted(selection.devices.len() as u64, "device");
     browser.page(

@@ -16,6 +16,8 @@ pub(super) struct SuspensionsChange<'a> {
     pub(super) tenant: &'a str,
     pub(super) action: Action,
     pub(super) comment: &'a str,
+    /// The selection of the dry run that the form confirms.
+    pub(super) previewed: &'a str,
 }
 
 impl SuspensionsChange<'_> {
@@ -42,6 +44,7 @@ impl SuspensionsChange<'_> {
             comment: self.comment.to_owned(),
             dry_run,
             change_id: 0,
+            selection: self.previewed.to_owned(),
         };
         Ok(browser.api().change_suspensions(browser.caller_in(self.tenant)?, request).await?)
     }
@@ -56,8 +59,12 @@ impl SuspensionsChange<'_> {
         html! { @if count > 0 { p #unchanged { (parts::counted(count, self.noun())) ": " (reason) "." } } }
     }
 
-    /// Shows the dry run, followed by the form that confirms it.
-    pub(super) async fn preview(&self, browser: &ConsoleSession, confirmation: Html) -> HtmlResult {
+    /// Shows the dry run, followed by the form that confirms its selection.
+    pub(super) async fn preview(
+        &self,
+        browser: &ConsoleSession,
+        confirmation: impl FnOnce(&str) -> Html,
+    ) -> HtmlResult {
         let done = self.request(browser, true).await?;
         let effect = match self.action {
             Action::Suspend(_) => format!("{} will be cut.", parts::counted(done.sessions, "session")),
@@ -67,7 +74,7 @@ impl SuspensionsChange<'_> {
             p #effect .lead { (effect) }
             (self.unchanged(done.unchanged))
             (remedy::warnings(browser, self.tenant, &done.warnings))
-            (confirmation)
+            (confirmation(&done.selection))
         };
         let total = parts::counted(done.changed + done.unchanged, self.noun());
         browser.page(
@@ -121,8 +128,12 @@ pub(super) async fn undo(
 ) -> HtmlResult {
     let browser = browser.selecting(&tenant);
     let action = Action::Undo(revision);
-    let change =
-        SuspensionsChange { tenant: &tenant, action, comment: comment.as_deref().unwrap_or_default() };
+    let change = SuspensionsChange {
+        tenant: &tenant,
+        action,
+        comment: comment.as_deref().unwrap_or_default(),
+        previewed: "",
+    };
     if comment.is_some() {
         return change.apply(&browser).await;
     }
@@ -133,5 +144,5 @@ pub(super) async fn undo(
             (parts::submit("Undo", false, &fence::url(&browser, revision)))
         }
     };
-    change.preview(&browser, confirmation).await
+    change.preview(&browser, |_| confirmation).await
 }

@@ -63,6 +63,10 @@ pub(super) struct TrustedAuthority {
     #[serde(default)]
     #[schema(value_type = BTreeMap<String, String>)]
     device_labels: MapEntries,
+    /// The defects that CA certificates may have: `no-key-cert-sign`, `policy-constraints`.
+    #[serde(default)]
+    #[schema(max_items = 2)]
+    accepted_defects: Vec<String>,
 }
 
 /// Trust an external authority.
@@ -71,8 +75,14 @@ pub(super) async fn trust_authority(
     ApiClient { api, caller, tenant }: ApiClient,
     JsonBodyExtractor(new): JsonBodyExtractor<TrustedAuthority>,
 ) -> Result<Created<AuthorityCreated>, Problem> {
-    let TrustedAuthority { name: NameText(name), certificate, registration, device_name, device_labels } =
-        new;
+    let TrustedAuthority {
+        name: NameText(name),
+        certificate,
+        registration,
+        device_name,
+        device_labels,
+        accepted_defects,
+    } = new;
     let first_use = UnregisteredCertificateRule {
         registration,
         device_name,
@@ -80,6 +90,7 @@ pub(super) async fn trust_authority(
         existing_devices: false,
         direct_only: false,
         several_keys: None,
+        accepted_defects,
     }
     .wire()?;
     let message = v1::TrustAuthorityRequest { tenant, name, certificate: certificate.0.into(), first_use };
@@ -122,6 +133,10 @@ pub(super) struct UnregisteredCertificateRule {
     direct_only: bool,
     /// Lets certificates with different keys join one device if they yield its name. If it is omitted, the rule keeps its value.
     several_keys: Option<bool>,
+    /// The defects that CA certificates may have: `no-key-cert-sign`, `policy-constraints`.
+    #[serde(default)]
+    #[schema(max_items = 2)]
+    accepted_defects: Vec<String>,
 }
 
 impl UnregisteredCertificateRule {
@@ -133,9 +148,11 @@ impl UnregisteredCertificateRule {
             existing_devices,
             direct_only,
             several_keys,
+            accepted_defects,
         } = self;
         if registration == CertificateRegistrationSettings::Required {
-            let has_option = existing_devices || direct_only || several_keys == Some(true);
+            let has_option =
+                existing_devices || direct_only || several_keys == Some(true) || !accepted_defects.is_empty();
             if device.is_empty() && device_labels.0.is_empty() && !has_option {
                 return Ok(None);
             }
@@ -150,6 +167,7 @@ impl UnregisteredCertificateRule {
             existing_devices,
             direct_only,
             several_keys,
+            accepted_defects,
         }))
     }
 }

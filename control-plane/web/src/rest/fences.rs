@@ -1,7 +1,10 @@
 //! Reports whether a change is effective on every broker node.
 
+use std::time::Duration;
+
 use axum::Json;
-use axum::http::{HeaderMap, header};
+use axum::http::header::GetAll;
+use axum::http::{HeaderMap, HeaderValue, header};
 use axum::response::sse::KeepAlive;
 use axum::response::{IntoResponse, Response};
 use futures_util::StreamExt as _;
@@ -15,6 +18,9 @@ use utoipa::IntoParams;
 use super::Problem;
 use super::api_client::ApiClient;
 use super::response::{RestPathExtractor, RestQueryExtractor, Wait, event_stream, json_event};
+
+/// How long the response to a denial waits for its fence. Proxies and clients commonly give up after 30 seconds.
+const DENIAL_WAIT: Duration = Duration::from_secs(10);
 
 #[derive(Deserialize, IntoParams)]
 #[into_params(parameter_in = Query)]
@@ -43,6 +49,25 @@ pub(super) async fn fence(
     }
     let end = Instant::now() + wait.0;
     Ok(Json(last(updates, end).await?).into_response())
+}
+
+/// Returns how long to wait for the fence of a denial, given the `Prefer` headers (RFC 7240).
+pub(super) fn patience(preferences: GetAll<'_, HeaderValue>) -> Duration {
+    let mut all =
+        preferences.into_iter().filter_map(|value| value.to_str().ok()).flat_map(|list| list.split(','));
+    if all.any(|one| one.trim().eq_ignore_ascii_case("respond-async")) { Duration::ZERO } else { DENIAL_WAIT }
+}
+
+/// Waits for the fence of the request's denial, if it has made one. A fence that is unavailable is not effective.
+pub(super) async fn of_denial(client: &ApiClient, patience: Duration) -> Option<Fence> {
+    let revision = client.api.denial()?;
+    let end = Instant::now() + patience;
+    let followed = async {
+        last(client.api.fence(client.caller.clone(), v1::FenceRequest { revision }).await?, end).await
+    };
+    // The first update can be late too. The second allows `last` to return the latest one.
+    let fence = timeout_at(end + Duration::from_secs(1), followed).await.ok().and_then(Result::ok);
+    Some(fence.unwrap_or_else(|| v1::FenceUpdate { revision, ..Default::default() }.into()))
 }
 
 /// Returns the last update before `end` or the end of the stream.

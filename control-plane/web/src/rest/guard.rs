@@ -12,17 +12,18 @@ use axum::http::request::Parts;
 use axum::http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode, header};
 use axum::middleware::Next;
 use axum::response::Response;
+use revoq_api::view::Fence;
 use revoq_api::{AdminAction, IDEMPOTENCY_KEY, has_role, shortened};
 use revoq_proto::TENANT_SCOPE;
 use serde::de::IgnoredAny;
-use serde_json::{Map, Value};
+use serde_json::{Map, Value, json};
 use utoipa::IntoParams;
 
 use super::api_client::ApiClient;
 use super::crls::is_upload;
 use super::inputs::{RouteInputs, Routes, TENANT};
 use super::spelling::{letters, resembles_dry_run, resembles_tenant};
-use super::{Problem, RestState};
+use super::{Problem, RestState, fences};
 use crate::blocking::run_blocking;
 
 /// The response header that repeats each warning about the request, for responses that are not JSON.
@@ -56,7 +57,7 @@ impl<S: Sync> FromRequestParts<S> for DryRun {
     }
 }
 
-/// Checks a request against the inputs of its route, applies its idempotency key, and adds warnings to the response.
+/// Checks a request against the inputs of its route, applies its idempotency key, and completes the response.
 pub(super) async fn check(
     State((rest, routes)): State<(RestState, Arc<Routes>)>,
     request: Request,
@@ -78,6 +79,11 @@ pub(super) async fn check(
     };
     let is_dry_run = !parts.method.is_safe() && check_change(route, &parts)?;
     let mut warnings = check_query(route, &parts)?;
+    let patience = fences::patience(parts.headers.get_all(PREFER));
+    if !parts.method.is_safe() {
+        client.api = client.api.tracking_denial();
+        parts.extensions.insert(client.clone());
+    }
     let key = parts.headers.get(IDEMPOTENCY_KEY).filter(|_| !parts.method.is_safe()).cloned();
     if key.is_some() && parts.method != Method::POST {
         warnings.push(format!("{IDEMPOTENCY_KEY} was ignored, because a {} is safe to repeat", parts.method));
@@ -104,7 +110,8 @@ pub(super) async fn check(
         let omitted = warnings.drain(WARNINGS_MAX - 1..).count();
         warnings.push(format!("{omitted} more warnings are omitted; correct these to see them"));
     }
-    annotate(response, warnings, client.api.is_repeated()).await
+    let fence = fences::of_denial(&client, patience).await;
+    annotate(response, warnings, client.api.is_repeated(), fence).await
 }
 
 /// Rejects a mutating request with an unsupported dry run or precondition. Returns whether it is a dry run.
@@ -238,15 +245,20 @@ fn normalize_flags(route: &RouteInputs, parts: &mut Parts) {
     }
 }
 
-/// Adds the warnings to a response, and marks the response to a repeated request.
-async fn annotate(response: Response, warnings: Vec<String>, is_repeated: bool) -> Result<Response, Problem> {
+/// Adds the warnings and the fence of a denial to a response, and marks the response to a repeated request.
+async fn annotate(
+    response: Response,
+    warnings: Vec<String>,
+    is_repeated: bool,
+    fence: Option<Fence>,
+) -> Result<Response, Problem> {
     let (mut parts, body) = response.into_parts();
     for warning in &warnings {
         let value = HeaderValue::from_str(&warning.escape_default().to_string()).expect("printable ASCII");
         parts.headers.append(WARNING, value);
     }
     let is_json = parts.headers.get(header::CONTENT_TYPE).is_some_and(|kind| kind == "application/json");
-    if !is_json || (warnings.is_empty() && !is_repeated) {
+    if !is_json || (warnings.is_empty() && !is_repeated && fence.is_none()) {
         return Ok(Response::from_parts(parts, body));
     }
     // The body is already in memory.
@@ -259,6 +271,14 @@ async fn annotate(response: Response, warnings: Vec<String>, is_repeated: bool) 
         if parts.status == StatusCode::CREATED {
             parts.status = StatusCode::OK;
         }
+    }
+    if let Some(fence) = fence {
+        if !fence.effective {
+            let location = AdminAction::Fence.path().replace("{revision}", &fence.revision.to_string());
+            parts.headers.insert(header::LOCATION, location.parse().expect("a path is ASCII"));
+            parts.status = StatusCode::ACCEPTED;
+        }
+        fields.insert("fence".to_owned(), json!(fence));
     }
     if !warnings.is_empty()
         && let Some(all) = fields.entry("warnings").or_insert(Value::Array(Vec::new())).as_array_mut()

@@ -17,6 +17,7 @@ mod cluster_authority;
 mod create;
 mod credentials;
 mod crls;
+mod cuts;
 mod diagnostics;
 mod etags;
 mod events;

@@ -1,8 +1,10 @@
 //! The `OpenAPI` document, generated from the handlers.
 
+use std::borrow::Cow;
+
+use revoq_api::view::{BulkRevocationResult, CrlImport, JwtChange, SuspensionsChanged, TransitionResult};
 use revoq_api::{AdminAction, IDEMPOTENCY_KEY, IDEMPOTENCY_KEY_MAX, Scope};
 use serde_json::{Value, json};
-use utoipa::PartialSchema;
 use utoipa::openapi::path::{Operation, Parameter, ParameterBuilder, ParameterIn, PathItem};
 use utoipa::openapi::schema::{ObjectBuilder, SchemaType, Type};
 use utoipa::openapi::security::{Http, HttpAuthScheme, SecurityScheme};
@@ -10,6 +12,7 @@ use utoipa::openapi::{
     Components, ContentBuilder, InfoBuilder, OpenApi, OpenApiBuilder, Ref, RefOr, Required, ResponseBuilder,
     SecurityRequirement,
 };
+use utoipa::{PartialSchema, ToSchema as _};
 
 use super::guard::WARNING;
 use super::{Problem, schemas};
@@ -27,6 +30,15 @@ const CLUSTER_WIDE: [&str; 2] = ["/api/v1/status", "/api/v1/tenants"];
 /// These responses have no entity tag.
 const STREAMS: [AdminAction; 4] =
     [AdminAction::Follow, AdminAction::TakeBackup, AdminAction::Trace, AdminAction::WatchEvents];
+
+/// The schemas of the responses to denials.
+const DENIALS: [fn() -> Cow<'static, str>; 5] = [
+    TransitionResult::name,
+    SuspensionsChanged::name,
+    BulkRevocationResult::name,
+    JwtChange::name,
+    CrlImport::name,
+];
 
 /// Returns the document without any paths.
 pub(super) fn base_document() -> OpenApi {
@@ -56,6 +68,7 @@ pub(super) fn complete(document: OpenApi) -> Value {
                     describe_success(&mut document["components"]["schemas"], method, response);
                 }
             }
+            add_accepted(&mut operation["responses"]);
         }
     }
     let fence = &mut paths[AdminAction::Fence.path()]["get"]["responses"]["200"]["content"];
@@ -94,6 +107,22 @@ fn describe_success(components: &mut Value, method: &str, response: &mut Value) 
     }
     let text = "A part of the request that had no effect";
     response["headers"][WARNING] = json!({"description": text, "schema": {"type": "string"}});
+}
+
+/// Documents the response to a denial whose fence is still open.
+fn add_accepted(responses: &mut Value) {
+    let is_denial = |response: &&Value| {
+        schemas::referenced(&response["content"][JSON]["schema"])
+            .is_some_and(|name| DENIALS.iter().any(|of| of() == name))
+    };
+    if let Some(mut accepted) =
+        ["200", "201"].iter().filter_map(|status| responses.get(status)).find(is_denial).cloned()
+    {
+        accepted["description"] =
+            json!("The denial is committed, but not every broker node has confirmed it yet");
+        accepted["headers"]["Location"] = json!({"description": "The fence", "schema": {"type": "string"}});
+        responses["202"] = accepted;
+    }
 }
 
 /// `OpenAPI` 3.1 cannot describe single events, so an extension names the schema of their data.
@@ -167,7 +196,8 @@ fn add_idempotency_key(operation: &mut Operation) {
     let parameter = header(IDEMPOTENCY_KEY, key, Some(IDEMPOTENCY_KEY_MAX));
     operation.parameters.get_or_insert_default().push(parameter.into());
     let responses = &mut operation.responses.responses;
-    if let Some(RefOr::T(mut made)) = responses.get("201").cloned() {
+    if let Some(RefOr::T(mut made)) = responses.get("201").filter(|_| !responses.contains_key("200")).cloned()
+    {
         made.description = "An earlier request with this idempotency key made the change".to_owned();
         responses.insert("200".to_owned(), made.into());
     }

@@ -123,16 +123,26 @@ pub(super) async fn retained_by_publisher(
     Ok(Json(RetainedList::new(&tenant, api.list_retained(caller, message).await?)))
 }
 
+#[derive(Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
+pub(super) struct SkipQuery {
+    /// Leave the messages that have no recorded publisher. Otherwise the request fails if it finds one.
+    #[serde(default)]
+    skip_unrecorded: bool,
+}
+
 /// Delete at most 10,000 retained messages of one device or credential. Repeat the request until `next` is null.
-#[utoipa::path(delete, path = "/api/v1/retained/by-publisher", params(TenantParameter, PublisherQuery, DryRun), responses((status = 200, body = RetainedBatchDeleted)))]
+#[utoipa::path(delete, path = "/api/v1/retained/by-publisher", params(TenantParameter, PublisherQuery, SkipQuery, DryRun), responses((status = 200, body = RetainedBatchDeleted)))]
 pub(super) async fn delete_retained_by_publisher(
     ApiClient { api, caller, tenant }: ApiClient,
     DryRun { dry_run }: DryRun,
     RestQueryExtractor(query): RestQueryExtractor<PublisherQuery>,
+    RestQueryExtractor(SkipQuery { skip_unrecorded }): RestQueryExtractor<SkipQuery>,
 ) -> JsonResult<RetainedBatchDeleted> {
     let PublisherQuery { device, fingerprint, jwt_issuer, jti, unrecorded, filter, cursor } = query;
     let publisher = Some(v1::PublisherSelector { device, fingerprint, jwt_issuer, jti, unrecorded });
-    let message = v1::DeleteRetainedRequest { tenant, filter, after: cursor, dry_run, publisher };
+    let message =
+        v1::DeleteRetainedRequest { tenant, filter, after: cursor, dry_run, publisher, skip_unrecorded };
     let deleted = api.delete_retained(caller, message).await?;
     Ok(Json(RetainedBatchDeleted::new(dry_run, deleted)))
 }

@@ -2,13 +2,14 @@
 
 use axum::Json;
 use axum::http::{HeaderMap, StatusCode, header};
-use revoq_api::view::{CommittedChange, List, SessionList, Setting};
+use revoq_api::view::{List, Setting};
 use revoq_api::{AdminAction, ErrorCode};
 use revoq_proto::v1;
-use serde::{Deserialize, Serialize};
+use serde::Deserialize;
 use utoipa::ToSchema;
 
 use super::api_client::ApiClient;
+use super::cuts::ChangeOrCuts;
 use super::guard::DryRun;
 use super::response::{JsonBodyExtractor, RestPathExtractor};
 use super::{JsonResult, Problem, etags};
@@ -45,34 +46,15 @@ pub(super) struct SettingValueBody {
     value: String,
 }
 
-/// The change, or for a dry run the sessions that it would cut.
-#[derive(Serialize, ToSchema)]
-#[serde(untagged)]
-pub(super) enum SettingResult {
-    Changed(CommittedChange),
-    DryRun(SettingDryRun),
-}
-
-/// The live sessions that a value would cut.
-#[derive(Serialize, ToSchema)]
-pub(super) struct SettingDryRun {
-    /// Always true.
-    dry_run: bool,
-    #[serde(flatten)]
-    cut: SessionList,
-    /// For `outbound_allow`, the integrations that the value would cut off.
-    warnings: Vec<String>,
-}
-
 /// Change a setting.
-#[utoipa::path(put, path = AdminAction::SetSetting.path(), params(("key" = String, Path), DryRun, ("If-Match" = Option<String>, Header, description = "The `ETag` from an earlier read. If the setting has changed since, the response is 412")), request_body = SettingValueBody, responses((status = 200, body = SettingResult)))]
+#[utoipa::path(put, path = AdminAction::SetSetting.path(), params(("key" = String, Path), DryRun, ("If-Match" = Option<String>, Header, description = "The `ETag` from an earlier read. If the setting has changed since, the response is 412")), request_body = SettingValueBody, responses((status = 200, body = ChangeOrCuts)))]
 pub(super) async fn put_setting(
     client: ApiClient,
     RestPathExtractor(key): RestPathExtractor<String>,
     DryRun { dry_run }: DryRun,
     headers: HeaderMap,
     JsonBodyExtractor(SettingValueBody { value }): JsonBodyExtractor<SettingValueBody>,
-) -> JsonResult<SettingResult> {
+) -> JsonResult<ChangeOrCuts> {
     if value.is_empty() {
         return Err(Problem::invalid_field("value", "it is empty; to restore the default, use DELETE"));
     }
@@ -80,13 +62,13 @@ pub(super) async fn put_setting(
 }
 
 /// Reset a setting to its default.
-#[utoipa::path(delete, path = "/api/v1/settings/{key}", params(("key" = String, Path), DryRun, ("If-Match" = Option<String>, Header, description = "The `ETag` from an earlier read. If the setting has changed since, the response is 412")), responses((status = 200, body = SettingResult)))]
+#[utoipa::path(delete, path = "/api/v1/settings/{key}", params(("key" = String, Path), DryRun, ("If-Match" = Option<String>, Header, description = "The `ETag` from an earlier read. If the setting has changed since, the response is 412")), responses((status = 200, body = ChangeOrCuts)))]
 pub(super) async fn delete_setting(
     client: ApiClient,
     RestPathExtractor(key): RestPathExtractor<String>,
     DryRun { dry_run }: DryRun,
     headers: HeaderMap,
-) -> JsonResult<SettingResult> {
+) -> JsonResult<ChangeOrCuts> {
     set(client, &headers, key, String::new(), dry_run).await
 }
 
@@ -96,7 +78,7 @@ async fn set(
     key: String,
     value: String,
     dry_run: bool,
-) -> JsonResult<SettingResult> {
+) -> JsonResult<ChangeOrCuts> {
     let changed = || {
         let text = "the setting no longer matches `If-Match`; read it again";
         Problem::new(StatusCode::PRECONDITION_FAILED, text)
@@ -112,15 +94,13 @@ async fn set(
     }
     if dry_run {
         let message = v1::RehearseSettingRequest { key, value, limit: 0 };
-        let mut cut = client.api.rehearse_setting(client.caller, message).await?;
-        let warnings = std::mem::take(&mut cut.warnings);
-        return Ok(Json(SettingResult::DryRun(SettingDryRun { dry_run, cut: cut.into(), warnings })));
+        return Ok(Json(client.api.rehearse_setting(client.caller, message).await?.into()));
     }
     let is_conditional = before.is_some();
     let message = v1::SetSettingRequest { key, value, before };
     match client.api.set_setting(client.caller, message).await {
         // A concurrent request changed the setting.
         Err(status) if is_conditional && status.code() == ErrorCode::FailedPrecondition => Err(changed()),
-        answer => Ok(Json(SettingResult::Changed(answer?.into()))),
+        answer => Ok(Json(ChangeOrCuts::Changed(answer?.into()))),
     }
 }

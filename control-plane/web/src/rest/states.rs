@@ -62,6 +62,7 @@ pub(crate) enum RevocationReasonParameter {
     Superseded = v1::RevocationReason::Superseded as isize,
     #[serde(alias = "cessation-of-operation", alias = "cessation_of_operation")]
     CessationOfOperation = v1::RevocationReason::CessationOfOperation as isize,
+    /// Always refused, because a revocation is permanent. Use the state `suspended`.
     #[serde(alias = "certificate-hold", alias = "certificate_hold")]
     CertificateHold = v1::RevocationReason::CertificateHold as isize,
     #[serde(alias = "privilege-withdrawn", alias = "privilege_withdrawn")]
@@ -149,6 +150,7 @@ pub(super) fn wire(
         reason: reason as i32,
         comment,
         dry_run,
+        ..Default::default()
     };
     (transition, message)
 }

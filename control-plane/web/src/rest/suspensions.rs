@@ -30,6 +30,9 @@ pub(super) struct SuspensionsChange {
     #[serde(default)]
     #[schema(max_length = 256)]
     comment: String,
+    /// The `selection` of a dry run. The request changes nothing if it would select something else by now.
+    #[serde(default)]
+    selection: String,
 }
 
 /// Give `names`, `all`, or at least one condition. A device must meet every condition.
@@ -99,8 +102,8 @@ pub(super) async fn change_suspensions(
         }
     };
     let action = Some(action);
-    let comment = body.comment;
-    let request = v1::ChangeSuspensionsRequest { tenant, action, comment, dry_run, change_id: 0 };
+    let SuspensionsChange { comment, selection, .. } = body;
+    let request = v1::ChangeSuspensionsRequest { tenant, action, comment, dry_run, change_id: 0, selection };
     let response = api.change_suspensions(caller, request.clone()).await?;
     Ok(Json(SuspensionsChanged::new(&request, response)))
 }

@@ -4,6 +4,7 @@ use axum::Json;
 use revoq_api::view::{CommandTarget, IssuerName, Timestamp, TransitionResult};
 use revoq_api::{AdminAction, ApiError};
 use revoq_credentials::{Issuer, Selector, TenantName, pem, x509};
+use revoq_proto::v1;
 use serde::Deserialize;
 use utoipa::ToSchema;
 
@@ -30,6 +31,12 @@ pub(super) struct NewTransition {
     /// The number of credentials that an administrator expects to revoke or delete. The request fails if it
     /// differs. The setting `revocation_threshold` can require it.
     expected_count: Option<u64>,
+    /// The `selection` of a dry run. The request changes nothing if it would select something else by now.
+    #[serde(default)]
+    selection: String,
+    /// Succeed although the denial of a CA may miss certificates, because their issuers are unknown.
+    #[serde(default)]
+    accept_unknown_issuers: bool,
 }
 
 /// The credentials to change. Specify exactly one selector.
@@ -134,10 +141,12 @@ pub(super) async fn transition(
     ApiClient { api, caller, tenant }: ApiClient,
     JsonBodyExtractor(new): JsonBodyExtractor<NewTransition>,
 ) -> JsonResult<TransitionResult> {
-    let NewTransition { selector, state, reason, comment, expected_count } = new;
+    let NewTransition { selector, state, reason, comment, expected_count, selection, accept_unknown_issuers } =
+        new;
     let api = api.with_expected_count(expected_count);
     let target = selector.target(&tenant)?;
     let (transition, message) =
         wire(target.wire.clone(), DesiredStateBody { state, reason, comment, expected_count }, dry_run);
+    let message = v1::TransitionRequest { selection, accept_unknown_issuers, ..message };
     Ok(Json(result(transition, &target, dry_run, api.ensure_state(caller, message).await?)))
 }

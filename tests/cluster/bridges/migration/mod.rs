@@ -3,7 +3,7 @@
 mod client;
 mod site;
 
-use anyhow::{Result, bail, ensure};
+use anyhow::{Context, Result, bail, ensure};
 use revoq_tests::until;
 
 use super::peer::Login;
@@ -57,6 +57,12 @@ async fn migrate(login: Login) -> Result<()> {
     let held = migration.move_backend_and_drain(drain).await?;
     let status = wait_for_status(&migration.site.fleet, "old", |_| true).await?;
     ensure!(status["skipped"] == 0 && status["dropped"] == 0, "{status}");
+    // The deletion of the bridge's device would wait for the killed node.
+    let nodes = crate::revoqctl::json(&migration.site.fleet, "cluster nodes").await?;
+    let killed = nodes["items"].as_array().into_iter().flatten().find(|node| node["name"] == "node-0");
+    let declare = format!("node declare-dead {} --yes", killed.context("no killed node")?["node"]);
+    let is_declared = async || Ok(succeed(&migration.site.fleet, &declare).await.ok());
+    until("the node is declared dead", TIMEOUT, &is_declared).await?;
     migration.site.run(delete).await?;
     migration.site.mosquitto.stop().await?;
     migration.pumps[0].wait_for(&held).await?;

@@ -107,6 +107,27 @@ impl Party {
         })
     }
 
+    /// An auditor of the same tenant, whose connections replace no others.
+    async fn auditor(&self, lab: &InProcessTestCluster) -> Result<Party> {
+        let within = message!(RoleWithin, tenant: self.tenant, role: v1::Role::Auditor);
+        let request = message!(IssueAdministratorRequest, name: "audrey", within: within);
+        let issued: v1::IssueAdministratorResponse = call(lab, "Administrators.Issue", request).await?;
+        let key = pem::encode(pem::PRIVATE_KEY, &issued.private_key);
+        let identity = Some(PemIdentity { certificate: pem::encode_certificates(&issued.certificates), key });
+        let channel = connect(lab, 0, identity.as_ref())?;
+        let request =
+            message!(CreateAccessRequest, name: "dashboard", tenant: self.tenant, role: v1::Role::Auditor);
+        let created: v1::CreateAccessResponse = call(lab, "Administrators.CreateAccess", request).await?;
+        Ok(Party {
+            tenant: self.tenant,
+            console: browser(lab, channel.clone()).await?,
+            rest: HttpClient::with_token(lab.rest(0)?, &created.token),
+            streams: Vec::new(),
+            channels: vec![channel],
+            identity,
+        })
+    }
+
     /// Takes one unit of a pool, and returns what keeps it, or `None` if it is refused. A pool of the whole cluster
     /// is used through every replica.
     async fn take(
@@ -178,9 +199,12 @@ fn held<T: Any + Send>(result: Result<T, Status>) -> Result<Option<Box<dyn Any +
 async fn a_tenant_leaves_room_in_each_pool_of_the_replicas() -> Result<()> {
     let lab = start_limited(3, 400).await?;
     lab.set("message_access", "allow").await?;
-    let greedy = Party::new(&lab, RIVAL).await?;
+    let administrator = Party::new(&lab, RIVAL).await?;
+    let auditor = administrator.auditor(&lab).await?;
     let others = [Party::new(&lab, ACME).await?, Party::new(&lab, "").await?];
     for (pool, share) in POOLS {
+        let is_connection = matches!(pool, Pool::GrpcConnections | Pool::WebConnections);
+        let greedy = if is_connection { &auditor } else { &administrator };
         let mut kept = Vec::new();
         let mut sent = 0;
         while kept.len() == sent && sent <= *share.end() {
@@ -190,7 +214,10 @@ async fn a_tenant_leaves_room_in_each_pool_of_the_replicas() -> Result<()> {
             sent += ROUND;
         }
         ensure!(share.contains(&kept.len()), "{pool:?}: one tenant took {}", kept.len());
-        for party in &others {
+        if matches!(pool, Pool::Calls) {
+            call_on::<()>(administrator.streams[0].clone(), "Administrators.List", ()).await?;
+        }
+        for party in others.iter().chain(is_connection.then_some(&administrator)) {
             kept.push(
                 party
                     .take(&lab, pool, 0)
@@ -199,6 +226,27 @@ async fn a_tenant_leaves_room_in_each_pool_of_the_replicas() -> Result<()> {
             );
         }
     }
+    lab.cluster.shutdown().await;
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn leaked_event_streams_do_not_block_a_denial() -> Result<()> {
+    let lab = start_limited(1, 40).await?;
+    lab.create_open_tenant(ACME).await?;
+    call::<()>(&lab, "Devices.Create", message!(CreateDeviceRequest, tenant: ACME, name: "pump")).await?;
+    let client = api_client(&lab, ACME, "dashboard").await?;
+    let mut streams = Vec::new();
+    for _ in 0..60 {
+        streams.push(client.keep_alive(lab.rest(0)?, "/api/v1/events").await?.context("refused")?);
+    }
+    let reply = client.send("PUT", "/api/v1/devices/pump/state", r#"{"state": "suspended"}"#).await?;
+    ensure!(reply.is_ok, "{reply}");
+    let oldest = tokio::time::timeout(TIMEOUT, tokio::io::copy(&mut streams[0], &mut tokio::io::sink()))
+        .await
+        .map(drop);
+    oldest.context("the oldest stream stays open")?;
+    drop(streams);
     lab.cluster.shutdown().await;
     Ok(())
 }

@@ -4,7 +4,7 @@ mod failover;
 mod files;
 mod issuers;
 pub(crate) mod restore;
-mod server;
+pub(crate) mod server;
 mod tools;
 mod urls;
 

@@ -60,9 +60,9 @@ async fn revocations_after_the_backup_stay_and_the_list_must_be_reloaded() -> Re
     ctl(&fleet, "crl import plant 2.crl").await?;
 
     lose_and_restore(&fleet).await?;
-    ctl(&fleet, "crl import plant 1.crl").await?;
+    ctl(&fleet, "crl import plant 1.crl --no-wait").await?;
     check_rejected(&fleet, &valid, "not reloaded since the restore").await?;
-    ctl(&fleet, "crl import plant 3.crl").await?;
+    ctl(&fleet, "crl import plant 3.crl --no-wait").await?;
     session(&fleet, &valid).await?;
     check_rejected(&fleet, &revoked, "keyCompromise").await?;
     check_rejected(&fleet, &below, "the CA certificate with serial 0x07").await

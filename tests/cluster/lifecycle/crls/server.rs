@@ -7,14 +7,14 @@ use parking_lot::Mutex;
 use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader};
 use tokio::net::{TcpListener, TcpStream};
 
-pub(super) struct FileServer {
-    pub(super) url: String,
+pub(crate) struct FileServer {
+    pub(crate) url: String,
     response: Arc<Mutex<Vec<u8>>>,
 }
 
 impl FileServer {
     /// Serves until the test's runtime ends.
-    pub(super) async fn start(file: &[u8]) -> Result<FileServer> {
+    pub(crate) async fn start(file: &[u8]) -> Result<FileServer> {
         let listener = TcpListener::bind("127.0.0.1:0").await?;
         let server =
             FileServer { url: format!("http://{}/ca.crl", listener.local_addr()?), response: Arc::default() };
@@ -28,11 +28,11 @@ impl FileServer {
         Ok(server)
     }
 
-    pub(super) fn publish(&self, file: &[u8]) {
+    pub(crate) fn publish(&self, file: &[u8]) {
         self.publish_with_length(file, file.len());
     }
 
-    pub(super) fn publish_with_length(&self, file: &[u8], length: usize) {
+    pub(crate) fn publish_with_length(&self, file: &[u8], length: usize) {
         let head = format!("HTTP/1.1 200 OK\r\nContent-Length: {length}\r\n\r\n");
         *self.response.lock() = [head.as_bytes(), file].concat();
     }

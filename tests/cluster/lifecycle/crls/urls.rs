@@ -82,7 +82,6 @@ async fn distribution_points_of_verified_certificates_are_followed_on_request() 
     let legacy = ExternalAuthority::root("Legacy")?;
     trust(&lab, "plant", &root.pem()).await?;
     trust(&lab, "legacy", &legacy.pem()).await?;
-    ctl(&lab, "setting set outbound_allow 127.0.0.1").await?;
     let server = FileServer::start(&root.crl(1, [(1, KeyCompromise)])?).await?;
     let leaf = |issuer: &ExternalAuthority, serial: u64, urls: &[&str]| {
         issuer.leaf_with(&format!("pump-{serial}"), |params| {
@@ -94,10 +93,11 @@ async fn distribution_points_of_verified_certificates_are_followed_on_request() 
     let unverified = leaf(&ExternalAuthority::root("Plant")?, 3, &[&format!("{}?unverified", server.url)])?;
     lab.register("unverified", &unverified.chain[0]).await?;
     let client = session(&lab, &leaf(&root, 1, &[LDAP, &server.url])?).await?;
+    ctl(&lab, "setting set outbound_allow 127.0.0.1").await?;
+    session(&lab, &leaf(&legacy, 2, &[LDAP])?).await?;
     ctl(&lab, "crl discovery on").await?;
     client.ended().await?;
 
-    session(&lab, &leaf(&legacy, 2, &[LDAP])?).await?;
     wait_for_source(&lab, has_error("ldap: URLs are not supported")).await?;
     let status = ctl(&lab, "crl status").await?;
     ensure!(status["items"].as_array().map(Vec::len) == Some(2), "{status}");

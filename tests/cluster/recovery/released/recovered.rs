@@ -43,7 +43,11 @@ async fn recover(fleet: &ProcessFleet) -> Result<[ExternalAuthority; 2]> {
     ensure!(fleet.replica_metric(0, "revoq_control_registration_aliases").await? > 0.0, "there is no alias");
     succeed_all(
         fleet,
-        &["device create old-named", DENIAL, "certificate revoke --label unit=labelled --yes"],
+        &[
+            "device create old-named",
+            &format!("{DENIAL} --no-wait"),
+            "certificate revoke --label unit=labelled --yes --no-wait",
+        ],
     )
     .await?;
     // An unknown issuer, and a path that is extended later.

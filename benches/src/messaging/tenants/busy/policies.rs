@@ -91,7 +91,12 @@ async fn apply(busy: &BusyTenant, name: &str, text: String) -> Result<bool> {
     let channel = &busy.tenant.channel;
     let policy = v1::Policy { tenant: busy.tenant.name.clone(), name: name.into(), text };
     let clients = v1::PolicyClients::from(&Attachment::Tenant);
-    let request = v1::ApplyPolicyRequest { policy: Some(policy), clients: Some(clients), beside: None };
+    let request = v1::ApplyPolicyRequest {
+        policy: Some(policy),
+        clients: Some(clients),
+        beside: None,
+        ..Default::default()
+    };
     let refusals = [Code::InvalidArgument, Code::FailedPrecondition, Code::ResourceExhausted];
     match PoliciesClient::new(channel.clone()).apply(request).await {
         Ok(applied) => {

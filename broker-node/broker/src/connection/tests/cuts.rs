@@ -162,8 +162,12 @@ async fn a_session_is_cut_when_its_certificate_expires() {
 }
 
 #[tokio::test]
-async fn the_will_of_a_cut_session_follows_will_on_cut() {
-    for (will_on_cut, expected) in [("true", true), ("false", false)] {
+async fn the_will_of_a_cut_session_follows_will_on_cut_unless_it_is_denied() {
+    for (will_on_cut, cause, code, expected) in [
+        ("true", DisconnectCause::Expired, 0x87, true),
+        ("false", DisconnectCause::Expired, 0x87, false),
+        ("true", DisconnectCause::Denied, 0x98, false),
+    ] {
         let broker = TestBroker::new(Limits::default(), [optional(), setting("will_on_cut", will_on_cut)]);
         let mut witness = broker.tcp("witness").await;
         witness.subscribe("will").await;
@@ -173,10 +177,10 @@ async fn the_will_of_a_cut_session_follows_will_on_cut() {
         assert_eq!(dying.receive().await.map(|(first, _)| first), Some(0x20));
         broker.node.access.registry.each(|entry| {
             if entry.client_id.as_bytes() == b"dying" {
-                entry.cut(DisconnectCause::Denied);
+                entry.cut(cause);
             }
         });
-        dying.expect_disconnect(0x98).await;
+        dying.expect_disconnect(code).await;
         broker.until("the client to be gone", |node| node.access.registry.len() == 1).await;
         witness.send(&[0xc0, 0]).await;
         let (first, _) = witness.receive().await.expect("a will or PINGRESP");

@@ -55,7 +55,7 @@ pub struct CrlTargetArgs {
     /// The name of the source; use one source for each CA key and partition
     name: CrlSourceName,
     /// Count the affected certificates and sessions, and change nothing
-    #[arg(long, conflicts_with = "wait")]
+    #[arg(long, conflicts_with_all = crate::fence::WAITING)]
     dry_run: bool,
     #[command(flatten)]
     wait: WaitArgs,
@@ -252,7 +252,7 @@ async fn show_import(
 ) -> Result<(), Error> {
     app.warn(&response.warnings);
     // The change is committed even if waiting fails.
-    let waited = target.wait.run(&app.api()?, response.revision).await;
+    let waited = target.wait.or_for_denial(!target.dry_run).run(&app.api()?, response.revision).await;
     let mut result = CrlImport::new(target.dry_run, response);
     let failed = waited.map(|fence| result.fence = fence).err();
     app.output.document_or_text(&result, || {

@@ -34,6 +34,10 @@ pub struct DeviceTemplateArgs {
     /// Let certificates with different keys join one device if they get the same name, as after a renewal with a new key
     #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     pub several_keys: Option<bool>,
+    /// Register certificates below a CA that has this defect: no-key-cert-sign, policy-constraints; repeatable. `none`
+    /// withdraws all
+    #[arg(long, value_name = "DEFECT", value_delimiter = ',')]
+    pub accept_defect: Vec<String>,
 }
 
 impl RegistrationMode {
@@ -46,10 +50,14 @@ impl RegistrationMode {
         naming: DeviceTemplateArgs,
         before: Option<v1::FirstUse>,
     ) -> Result<Option<v1::FirstUse>, Error> {
-        let DeviceTemplateArgs { device_name, label, several_keys } = naming;
+        let DeviceTemplateArgs { device_name, label, several_keys, accept_defect } = naming;
         if self == RegistrationMode::Required {
-            if device_name.is_some() || !label.is_empty() || several_keys.is_some() {
-                let text = "--device-name, --label and --several-keys require registration on-first-use or on-approval";
+            if device_name.is_some()
+                || !label.is_empty()
+                || several_keys.is_some()
+                || !accept_defect.is_empty()
+            {
+                let text = "--device-name, --label, --several-keys and --accept-defect require registration on-first-use or on-approval";
                 return Err(Error::Usage(text.to_owned()));
             }
             return Ok(None);
@@ -57,6 +65,9 @@ impl RegistrationMode {
         let mut rule = before.unwrap_or_default();
         rule.needs_approval = self == RegistrationMode::OnApproval;
         rule.several_keys = several_keys;
+        if !accept_defect.is_empty() {
+            rule.accepted_defects = if accept_defect == ["none"] { Vec::new() } else { accept_defect };
+        }
         if let Some(name) = device_name {
             rule.device = name.to_string();
         }

@@ -61,8 +61,8 @@ pub enum CertificateCommand {
     Reactivate(ReactivationArgs<SelectorArgs>),
     /// Permanently reject certificates, and cut their sessions
     ///
-    /// --device, --authority and --tenant-all revoke the device, authority or tenant itself. To replace a device's
-    /// certificates, revoke them with --device and --certificates-only, and then issue a new one.
+    /// With --device, the device stays, and can get a new certificate. To revoke a device, an authority or a tenant itself,
+    /// use `device revoke`, `authority revoke` or `tenant revoke`.
     #[command(mut_arg("expect", transition::show_expect))]
     Revoke(RevokeCertificatesArgs),
     /// Delete certificates; those that an authority issued are still rejected until they expire
@@ -149,7 +149,7 @@ pub async fn run(app: &mut CommandContext<'_>, command: CertificateCommand) -> R
         CertificateCommand::Revoke(of) => revoke(app, &of).await,
         CertificateCommand::Delete(of) => {
             let target = of.name.target(app).await?;
-            app.warn(owner_warning(&target.selector, "deletes").as_slice());
+            refuse_owner(&target.selector, "delete")?;
             transition::run(app, target, Transition::Delete, &of.how).await
         }
     }
@@ -160,32 +160,31 @@ async fn revoke(app: &mut CommandContext<'_>, arguments: &RevokeCertificatesArgs
         return bulk::revoke::from_file(app, path, arguments).await;
     }
     let target = arguments.name.target(app).await?;
-    match (&target.selector, arguments.certificates_only) {
-        (Selector::Device { name, .. }, true) => bulk::revoke::of_device(app, name, &arguments.how).await,
-        (_, true) => Err(Error::Usage("--certificates-only requires --device".to_owned())),
-        (selector, false) => {
-            app.warn(owner_warning(selector, "permanently revokes").as_slice());
-            transition::run(app, target, Transition::Revoke(arguments.how.reason), &arguments.how.how).await
-        }
+    if let Selector::Device { name, .. } = &target.selector {
+        return bulk::revoke::of_device(app, name, &arguments.how).await;
     }
+    refuse_owner(&target.selector, "revoke")?;
+    transition::run(app, target, Transition::Revoke(arguments.how.reason), &arguments.how.how).await
 }
 
-/// Warns that a selector names the owner of certificates, which a `certificate` command does not suggest.
-fn owner_warning(selector: &Selector, verb: &str) -> Option<String> {
-    let (consequence, alternative) = match selector {
+/// Refuses a selector that names the owner of certificates, because the change would destroy the owner too.
+fn refuse_owner(selector: &Selector, verb: &str) -> Result<(), Error> {
+    let (owner, certificates) = match selector {
         Selector::Device { name, .. } => {
-            (", with its passwords and tokens", format!("--device '{name}' --certificates-only"))
+            (format!("device {verb} '{name}'"), format!("revoke --device '{name}'"))
         }
-        Selector::Authority { name, .. } => ("", format!("--authority {name} --issued-before now")),
-        Selector::Tenant(_) => (", with everything in it", "--issued-before now".to_owned()),
-        _ => return None,
+        Selector::Authority { name, .. } => {
+            (format!("authority {verb} {name}"), format!("{verb} --authority {name} --issued-before now"))
+        }
+        Selector::Tenant(name) => (format!("tenant {verb} {name}"), format!("{verb} --issued-before now")),
+        _ => return Ok(()),
     };
     let flag = selector.tenant().filter(|tenant| **tenant != TenantName::default());
     let flag = flag.map_or_else(String::new, |tenant| format!(" --tenant {tenant}"));
-    Some(format!(
-        "this {verb} {selector} itself{consequence}. To revoke only its certificates, so that they can be replaced, \
-         use `revoqctl certificate revoke {alternative}{flag}` instead"
-    ))
+    Err(Error::Usage(format!(
+        "nothing changed: for the certificates of {selector}, use `revoqctl certificate {certificates}{flag}`; to {verb} it \
+         with everything in it, use `revoqctl {owner}{flag}`"
+    )))
 }
 
 async fn list(app: &mut CommandContext<'_>, arguments: &ListCertificatesArgs) -> Result<(), Error> {

@@ -242,7 +242,7 @@ pub async fn run(app: &mut CommandContext<'_>, command: ClusterCommand) -> Resul
             app.output.document_or_text(&root, || root.pem.clone())
         }
         ClusterCommand::Fence { revision, archived, wait_timeout } => {
-            let wait = fence::WaitArgs { wait: true, archived, wait_timeout };
+            let wait = fence::WaitArgs { wait: true, no_wait: false, archived, wait_timeout };
             let fence = wait.confirm(&app.api()?, revision, ArchiveTarget::Revision).await?;
             app.output.document_or_text(&fence, || rows(&fence.nodes))?;
             fence::require_effective(Some(&fence))

@@ -13,7 +13,7 @@ use crate::app::CommandContext;
 use crate::commands::{changed, sessions};
 use crate::error::Error;
 use crate::fence::WaitArgs;
-use crate::view::{CommittedChange, List, SessionList, Setting, plural};
+use crate::view::{CommittedChange, List, Setting};
 
 /// How often `add` and `remove` read the list again because someone else has changed it.
 const ATTEMPTS_MAX: usize = 20;
@@ -65,7 +65,7 @@ pub struct ListEntryArgs {
     #[arg(required = true, value_name = "VALUE")]
     pub values: Vec<String>,
     /// Name what the new list would cut off, and change nothing
-    #[arg(long, conflicts_with = "wait")]
+    #[arg(long, conflicts_with_all = crate::fence::WAITING)]
     pub dry_run: bool,
     /// Whether to wait for the fence.
     #[command(flatten)]
@@ -84,7 +84,7 @@ pub struct SetSettingArgs {
     #[arg(long, conflicts_with = "value")]
     pub default: bool,
     /// Show which sessions or integrations the new value would cut off, and change nothing
-    #[arg(long, conflicts_with = "wait")]
+    #[arg(long, conflicts_with_all = crate::fence::WAITING)]
     pub dry_run: bool,
     /// Whether to wait for the fence.
     #[command(flatten)]
@@ -139,15 +139,11 @@ async fn rehearse(app: &mut CommandContext<'_>, key: String, value: String) -> R
     }
     let request = v1::RehearseSettingRequest { key, value: value.clone(), limit: 0 };
     let response = api.read(request, rpc!(SettingsClient::rehearse)).await?;
-    app.warn(&response.warnings);
-    let cut = SessionList::from(response);
-    sessions::show(app, &cut)?;
     if is_allow_list {
         let list = if value.is_empty() { OUTBOUND_ALLOW.default } else { value.as_str() };
         app.note(&format!("{} would be set to {list}", OUTBOUND_ALLOW.key));
     }
-    app.note(&format!("{} would be cut; nothing was changed", plural(cut.total, "session")));
-    Ok(())
+    sessions::show_cuts(app, response)
 }
 
 /// Changes a list only if it still has the value that was read, so that no concurrent change is lost.

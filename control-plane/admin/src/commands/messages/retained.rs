@@ -55,6 +55,9 @@ pub struct DeleteRetainedArgs {
     /// The publisher to select.
     #[command(flatten)]
     pub publisher: PublisherArgs,
+    /// Leave the messages that have no recorded publisher, instead of failing
+    #[arg(long, requires = "publisher")]
+    pub skip_unrecorded: bool,
     /// Count the messages, and change nothing
     #[arg(long)]
     pub dry_run: bool,
@@ -217,6 +220,7 @@ async fn delete_pages(
         after: String::new(),
         dry_run,
         publisher: arguments.publisher.selector(),
+        skip_unrecorded: arguments.skip_unrecorded,
     };
     if request.publisher.is_some() {
         api.check_version().await?;

@@ -7,16 +7,16 @@ use revoq_credentials::{Policy, PolicyName, TenantName};
 use revoq_proto::v1;
 use revoq_proto::v1::apply_policy_request::Beside;
 use revoq_proto::v1::policies_client::PoliciesClient;
+use revoq_proto::v1::rehearse_policy_request::Change;
 use tonic::Code;
 
 use super::{ApplyPolicyArgs, PolicyNameArgs, confirm_first_attachment, show};
 use crate::api::{ControlPlaneClient, rpc};
 use crate::app::CommandContext;
-use crate::commands::changed;
 use crate::commands::revocation::transition::is_interactive;
 use crate::error::Error;
 use crate::files;
-use crate::view::{CommittedChange, PolicyClientSelector};
+use crate::view::PolicyClientSelector;
 
 /// Runs the command.
 ///
@@ -24,7 +24,6 @@ use crate::view::{CommittedChange, PolicyClientSelector};
 /// As [`run`](super::run).
 pub(super) async fn run(app: &mut CommandContext<'_>, arguments: &ApplyPolicyArgs) -> Result<(), Error> {
     let name = &arguments.name;
-    let wait = arguments.wait;
     let mut clients = arguments.clients.wire();
     let (source, restricts) = match (&arguments.file, built_in::find(name.name.as_str())) {
         (Some(file), _) => read(name.name.clone(), file)?,
@@ -46,7 +45,7 @@ pub(super) async fn run(app: &mut CommandContext<'_>, arguments: &ApplyPolicyArg
         }
     };
     let api = app.api()?;
-    if restricts {
+    if restricts && !arguments.how.dry_run {
         let affected = match clients.clone() {
             None if is_interactive() => widest_attachment(&api, name.wire(&app.tenant().await?)).await?,
             given => given,
@@ -56,9 +55,11 @@ pub(super) async fn run(app: &mut CommandContext<'_>, arguments: &ApplyPolicyArg
     let whom =
         clients.clone().map(|clients| format!(" and attached to {}", PolicyClientSelector::from(clients)));
     let whom = whom.unwrap_or_default();
-    let change = apply(&api, &app.tenant().await?, name.name.as_str(), &source, clients, None).await?;
-    let text = format!("policy {} is applied{whom}; revision {}\n", name.name, change.revision);
-    changed::show(app, &api, change, wait, text).await
+    let request = request(&app.tenant().await?, name.name.as_str(), source, clients, None);
+    arguments
+        .how
+        .make(app, Change::Apply(request), &format!("policy {} is applied{whom}", name.name), "")
+        .await
 }
 
 /// An existing attachment of a policy, preferably that to all clients. An attached policy with only limits
@@ -86,18 +87,15 @@ fn read(name: PolicyName, file: &Path) -> Result<(String, bool), Error> {
     Ok((source, policy.has_statements()))
 }
 
-async fn apply(
-    api: &ControlPlaneClient,
+fn request(
     tenant: &TenantName,
     name: &str,
-    source: &str,
+    text: String,
     clients: Option<v1::PolicyClients>,
     beside: Option<Beside>,
-) -> Result<CommittedChange, Error> {
-    let policy =
-        Some(v1::Policy { tenant: tenant.to_string(), name: name.to_owned(), text: source.to_owned() });
-    let request = v1::ApplyPolicyRequest { policy, clients, beside };
-    api.change(request, rpc!(PoliciesClient::apply)).await.map(CommittedChange::from)
+) -> v1::ApplyPolicyRequest {
+    let policy = Some(v1::Policy { tenant: tenant.to_string(), name: name.to_owned(), text });
+    v1::ApplyPolicyRequest { policy, clients, beside, before: None }
 }
 
 /// Attaches the device and service policies in one change, so that no client is locked out in between.
@@ -109,37 +107,40 @@ async fn own_topics(
     clients: v1::PolicyClients,
 ) -> Result<(), Error> {
     let api = app.api()?;
-    confirm_first_attachment(app, &api, Some(&clients)).await?;
+    let dry_run = arguments.how.dry_run;
+    if !dry_run {
+        confirm_first_attachment(app, &api, Some(&clients)).await?;
+    }
     let tenant = &app.tenant().await?;
-    create_services_policy(app, &api, tenant).await?;
-    let services =
-        Beside { policy: SERVICES.to_owned(), clients: Some((&built_in::services().clients).into()) };
-    let change =
-        apply(&api, tenant, OWN_TOPICS, &policy.to_string(), Some(clients.clone()), Some(services)).await?;
+    let services = services_policy(app, &api, tenant, dry_run).await?;
+    let request = request(tenant, OWN_TOPICS, policy.to_string(), Some(clients.clone()), services);
     let option = if *tenant == TenantName::default() { String::new() } else { format!(" --tenant {tenant}") };
-    let text = format!(
-        "policy {OWN_TOPICS} is attached to {}; revision {}\n\
-         A device may publish and subscribe under devices/ITS-NAME/. Anything not allowed is denied.\n\
+    let done = format!("policy {OWN_TOPICS} is attached to {}", PolicyClientSelector::from(clients));
+    let advice = format!(
+        "A device may publish and subscribe under devices/ITS-NAME/. Anything not allowed is denied.\n\
          Services may use every topic: `revoqctl device create NAME --label {SERVICE_LABEL}=yes{option}`, or, for \
-         an existing device, `revoqctl policy attach {SERVICES} --device NAME{option}`\n",
-        PolicyClientSelector::from(clients),
-        change.revision
+         an existing device, `revoqctl policy attach {SERVICES} --device NAME{option}`\n"
     );
-    changed::show(app, &api, change, arguments.wait, text).await
+    arguments.how.make(app, Change::Apply(request), &done, &advice).await
 }
 
-/// Creates the `services` policy. An existing one is left unchanged, because it may have been edited.
-async fn create_services_policy(
+/// Creates the `services` policy, and returns its attachment. An existing one is left unchanged, because it may have been edited.
+async fn services_policy(
     app: &mut CommandContext<'_>,
     api: &ControlPlaneClient,
     tenant: &TenantName,
-) -> Result<(), Error> {
+    dry_run: bool,
+) -> Result<Option<Beside>, Error> {
     let policy = built_in::services().policy;
     let text = policy.to_string();
     let name = PolicyNameArgs { name: policy.name };
     match show(api, name.wire(tenant)).await {
+        Err(Error::Status(status)) if status.code() == Code::NotFound && dry_run => {
+            app.note(&format!("Policy {SERVICES} would be created too, and devices with the label {SERVICE_LABEL}=yes would lose nothing."));
+            return Ok(None);
+        }
         Err(Error::Status(status)) if status.code() == Code::NotFound => {
-            apply(api, tenant, SERVICES, &text, None, None).await?;
+            api.change(request(tenant, SERVICES, text, None, None), rpc!(PoliciesClient::apply)).await?;
         }
         there => {
             if there?.text != text {
@@ -147,5 +148,5 @@ async fn create_services_policy(
             }
         }
     }
-    Ok(())
+    Ok(Some(Beside { policy: SERVICES.to_owned(), clients: Some((&built_in::services().clients).into()) }))
 }

@@ -1,5 +1,6 @@
 //! `revoqctl policy`: authorization policies.
 mod apply;
+mod change;
 pub mod topic_map;
 
 use std::path::PathBuf;
@@ -8,15 +9,15 @@ use clap::{ArgGroup, Args, Subcommand, ValueEnum};
 use revoq_credentials::{Attachment, DeviceName, LabelKey, LabelValue, PolicyName, TenantName};
 use revoq_proto::v1;
 use revoq_proto::v1::policies_client::PoliciesClient;
+use revoq_proto::v1::rehearse_policy_request::Change;
 
-use super::changed;
 use super::revocation::transition::{is_interactive, prompt_yes};
 use crate::api::{ControlPlaneClient, rpc};
 use crate::app::CommandContext;
 use crate::error::Error;
-use crate::fence::WaitArgs;
 use crate::parse;
-use crate::view::{CommittedChange, List, Policy, PolicyClientSelector, PolicyStatement, PolicyTestResult};
+use crate::view::{List, Policy, PolicyClientSelector, PolicyStatement, PolicyTestResult};
+use change::PolicyChangeArgs;
 
 /// Manage policies, which authorize clients to connect, publish and subscribe
 #[derive(Debug, Subcommand)]
@@ -87,9 +88,9 @@ pub struct ApplyPolicyArgs {
     /// Additional clients to attach the policy to.
     #[command(flatten)]
     pub clients: PolicyClientsArgs,
-    /// Whether to wait for the fence.
+    /// The options of the change.
     #[command(flatten)]
-    pub wait: WaitArgs,
+    pub how: PolicyChangeArgs,
 }
 
 /// The arguments of `policy attach` and `policy detach`.
@@ -102,9 +103,9 @@ pub struct AttachPolicyArgs {
     /// The clients to attach or detach.
     #[command(flatten)]
     pub clients: PolicyClientsArgs,
-    /// Whether to wait for the fence.
+    /// The options of the change.
     #[command(flatten)]
-    pub wait: WaitArgs,
+    pub how: PolicyChangeArgs,
 }
 
 /// The arguments of `policy delete`.
@@ -113,9 +114,9 @@ pub struct DeletePolicyArgs {
     /// The target of the command.
     #[command(flatten)]
     pub name: PolicyNameArgs,
-    /// Whether to wait for the fence.
+    /// The options of the change.
     #[command(flatten)]
-    pub wait: WaitArgs,
+    pub how: PolicyChangeArgs,
 }
 
 /// An action that policies authorize.
@@ -199,12 +200,9 @@ pub async fn run(app: &mut CommandContext<'_>, command: PolicyCommand) -> Result
         }
         PolicyCommand::Attach(arguments) => set(app, &arguments, true).await,
         PolicyCommand::Detach(arguments) => set(app, &arguments, false).await,
-        PolicyCommand::Delete(DeletePolicyArgs { name, wait }) => {
-            let api = app.api()?;
-            let call = rpc!(PoliciesClient::delete);
-            let change = CommittedChange::from(api.change(name.wire(&app.tenant().await?), call).await?);
-            let text = format!("policy {} is deleted; revision {}\n", name.name, change.revision);
-            changed::show(app, &api, change, wait, text).await
+        PolicyCommand::Delete(DeletePolicyArgs { name, how }) => {
+            let change = Change::Delete(name.wire(&app.tenant().await?));
+            how.make(app, change, &format!("policy {} is deleted", name.name), "").await
         }
         PolicyCommand::Test(arguments) => test(app, &arguments).await,
         PolicyCommand::Explain(arguments) => explain(app, &arguments).await,
@@ -253,25 +251,18 @@ async fn set(
     let clients =
         arguments.clients.wire().ok_or(Error::Usage("give --device, --label or --all".to_owned()))?;
     let policy = arguments.name.wire(&app.tenant().await?);
-    if attached && is_interactive() && show(&api, policy.clone()).await?.has_statements() {
+    if attached
+        && !arguments.how.dry_run
+        && is_interactive()
+        && show(&api, policy.clone()).await?.has_statements()
+    {
         confirm_first_attachment(app, &api, Some(&clients)).await?;
     }
-    let change = attach(&api, policy, clients.clone(), attached).await?;
-    let name = &arguments.name.name;
-    let clients = PolicyClientSelector::from(clients);
     let verb = if attached { "attached to" } else { "detached from" };
-    let text = format!("policy {name} is {verb} {clients}; revision {}\n", change.revision);
-    changed::show(app, &api, change, arguments.wait, text).await
-}
-
-async fn attach(
-    api: &ControlPlaneClient,
-    v1::PolicyName { tenant, name: policy }: v1::PolicyName,
-    clients: v1::PolicyClients,
-    attached: bool,
-) -> Result<CommittedChange, Error> {
+    let done = format!("policy {} is {verb} {}", policy.name, PolicyClientSelector::from(clients.clone()));
+    let v1::PolicyName { tenant, name: policy } = policy;
     let request = v1::AttachPolicyRequest { tenant, policy, clients: Some(clients), detach: !attached };
-    api.change(request, rpc!(PoliciesClient::attach)).await.map(CommittedChange::from)
+    arguments.how.make(app, Change::Attach(request), &done, "").await
 }
 
 async fn test(app: &mut CommandContext<'_>, arguments: &TestPolicyArgs) -> Result<(), Error> {

@@ -5,7 +5,7 @@ use revoq_proto::v1::topic_maps_client::TopicMapsClient;
 
 use crate::api::{ControlPlaneClient, rpc};
 use crate::app::CommandContext;
-use crate::commands::revocation::transition::{confirm_irreversible, is_interactive};
+use crate::commands::revocation::transition::{confirm_irreversible, is_interactive, require_interactive};
 use crate::error::Error;
 use crate::fence::{WaitArgs, require_effective};
 use crate::view::{List, TopicMap, TopicMapChange};
@@ -31,9 +31,9 @@ pub enum TopicMapCommand {
 #[derive(Debug, Args)]
 pub struct TopicMapChangeArgs {
     /// Show which sessions would end, and change nothing
-    #[arg(long)]
+    #[arg(long, conflicts_with_all = crate::fence::WAITING)]
     pub dry_run: bool,
-    /// Do not ask for confirmation before ending sessions
+    /// Do not ask for confirmation; a script needs this to discard queued messages
     #[arg(long)]
     pub yes: bool,
     /// Whether to wait for the fence.
@@ -112,10 +112,13 @@ async fn change(
 ) -> Result<(), Error> {
     let api = app.api()?;
     let map = v1::TopicMap { tenant: app.tenant().await?.to_string(), theirs, ours };
-    if !how.dry_run && !how.yes && is_interactive() {
+    if !how.dry_run && !how.yes {
         let preview = request_change(&api, &map, true).await?;
         app.warn(&preview.warnings);
-        if preview.sessions_away > Some(0) || !preview.warnings.is_empty() {
+        if preview.messages_waiting > Some(0) || !preview.warnings.is_empty() {
+            require_interactive(app, &preview.summary())?;
+        }
+        if is_interactive() && (preview.sessions_away > Some(0) || !preview.warnings.is_empty()) {
             confirm_irreversible(app, &preview.summary())?;
         }
     }

@@ -111,17 +111,21 @@ async fn run(app: &mut CommandContext<'_>, action: Action, options: &TransitionA
     }
     let api = app.api()?;
     let is_reactivation = matches!(action, Action::Reactivate(_));
-    let request = v1::ChangeSuspensionsRequest {
+    let is_suspension = matches!(action, Action::Suspend(_));
+    let mut request = v1::ChangeSuspensionsRequest {
         tenant: app.tenant().await?.to_string(),
         action: Some(action),
         comment: options.comment.clone(),
         dry_run: options.dry_run,
-        change_id: random_id()?,
+        change_id: if is_suspension { 0 } else { random_id()? },
+        selection: String::new(),
     };
     let mut warned = Vec::new();
     if is_reactivation && !options.dry_run {
         let preview = send(&api, &v1::ChangeSuspensionsRequest { dry_run: true, ..request.clone() }).await?;
-        transition::warn_before_reactivation(app, &preview.summary(), &preview.warnings, options)?;
+        if transition::warn_before_reactivation(app, &preview.summary(), &preview.warnings, options)? {
+            request.selection = preview.selection.unwrap_or_default();
+        }
         warned = preview.warnings;
     }
     let mut result = send(&api, &request).await?;
@@ -129,7 +133,7 @@ async fn run(app: &mut CommandContext<'_>, action: Action, options: &TransitionA
         app.warn(&result.warnings);
     }
     let waited = match result.revision {
-        Some(revision) => options.wait.run(&api, revision).await,
+        Some(revision) => options.wait.or_for_denial(is_suspension).run(&api, revision).await,
         None => Ok(None),
     };
     // The change is committed even if waiting fails, so print it before the error.

@@ -16,7 +16,7 @@ use crate::output::rows;
 use crate::parse::{self, CommandTarget};
 use crate::view::TransitionResult;
 
-/// The additional time for a reversible change, whose selection has no limit.
+/// The additional time for a change whose selection has no limit.
 const LARGE_SELECTION_TIME: Duration = Duration::from_mins(10);
 
 /// The options that all transitions share.
@@ -24,7 +24,7 @@ const LARGE_SELECTION_TIME: Duration = Duration::from_mins(10);
 #[command(next_help_heading = "Change options")]
 pub struct TransitionArgs {
     /// Count the affected credentials and live sessions, and change nothing
-    #[arg(long, conflicts_with = "wait")]
+    #[arg(long, conflicts_with_all = crate::fence::WAITING)]
     pub dry_run: bool,
     /// Whether to wait for the fence.
     #[command(flatten)]
@@ -38,6 +38,9 @@ pub struct TransitionArgs {
     /// Fail unless this many credentials are affected. The setting `revocation_threshold` can require this
     #[arg(long, hide = true, value_name = "COUNT", value_parser = parse::number(0_u64, None))]
     pub expect: Option<u64>,
+    /// Succeed although the denial of a CA may miss certificates, because their issuers are unknown
+    #[arg(long)]
+    pub accept_unknown_issuers: bool,
 }
 
 /// Shows `--expect` in the help of a command that can permanently affect many credentials.
@@ -68,7 +71,7 @@ pub struct RevocationArgs {
     pub how: TransitionArgs,
 }
 
-/// Requests the transition, waits for the fence if `--wait` is given, and prints the result.
+/// Requests the transition, waits for the fence of a denial, and prints the result.
 ///
 /// # Errors
 /// [`Error::Status`], [`Error::Declined`], [`Error::Unconfirmed`], [`Error::FenceUnavailable`].
@@ -80,37 +83,48 @@ pub async fn run(
 ) -> Result<(), Error> {
     let api = app.api()?;
     let target = target.into();
-    // A user who gives the reason `certificateHold` probably expects the revocation to be reversible.
-    let is_hold = transition == Transition::Revoke(RevocationReason::CertificateHold);
-    let asks = is_final(transition)
-        && (is_hold || !is_unique_identifier(&target.selector))
-        && !options.dry_run
-        && !options.yes;
+    let asks =
+        is_final(transition) && !is_unique_identifier(&target.selector) && !options.dry_run && !options.yes;
+    let (wire, reason) = to_transition(transition);
+    let mut message = v1::TransitionRequest {
+        transition: wire.into(),
+        selector: Some(target.wire.clone()),
+        reason: reason.into(),
+        comment: options.comment.clone(),
+        dry_run: options.dry_run,
+        selection: String::new(),
+        accept_unknown_issuers: options.accept_unknown_issuers,
+    };
+    let dry_run = v1::TransitionRequest { dry_run: true, accept_unknown_issuers: true, ..message.clone() };
     let mut warned = Vec::new();
     if asks && is_interactive() {
-        let (preview, _) = request(&api, &target, transition, options, true).await?;
+        let (preview, _) = request(&api, &target, transition, options.expect, dry_run).await?;
         app.warn(&preview.warnings);
         confirm_irreversible(app, preview.summary().trim_end())?;
+        message.selection = preview.selection.unwrap_or_default();
         warned = preview.warnings;
     } else if transition == Transition::Reactivate && selects_several(&target.selector) && !options.dry_run {
         // The change itself reports any error, and has it audited.
-        if let Ok((preview, _)) = request(&api, &target, transition, options, true).await {
-            warn_before_reactivation(app, &preview.summary(), &preview.warnings, options)?;
+        if let Ok((preview, _)) = request(&api, &target, transition, options.expect, dry_run).await {
+            if warn_before_reactivation(app, &preview.summary(), &preview.warnings, options)? {
+                message.selection = preview.selection.unwrap_or_default();
+            }
             warned = preview.warnings;
         }
     }
-    let (mut result, repeat) = request(&api, &target, transition, options, options.dry_run).await?;
+    let (mut result, repeat) = request(&api, &target, transition, options.expect, message).await?;
+    let wait = options.wait.or_for_denial(transition != Transition::Reactivate && !options.dry_run);
     if result.warnings != warned {
         app.warn(&result.warnings);
     }
-    // Repeating a transition is an error. With `--wait`, report that error after the fence, so that the error
+    // Repeating a transition is an error. When waiting, report that error after the fence, so that the error
     // also confirms that the earlier transition is effective everywhere.
     let repeat = match repeat {
-        Some(refusal) if !options.wait.wait => return Err(refusal),
+        Some(refusal) if !wait.waits() => return Err(refusal),
         repeat => repeat,
     };
     if let Some(revision) = result.revision {
-        match options.wait.run(&api, revision).await {
+        match wait.run(&api, revision).await {
             Ok(fence) => result.fence = fence,
             // The change is committed even if waiting fails, so print it before the error.
             Err(error) => {
@@ -129,23 +143,15 @@ async fn request(
     api: &ControlPlaneClient,
     target: &CommandTarget,
     transition: Transition,
-    options: &TransitionArgs,
-    dry_run: bool,
+    expect: Option<u64>,
+    request: v1::TransitionRequest,
 ) -> Result<(TransitionResult, Option<Error>), Error> {
-    let (wire, reason) = to_transition(transition);
-    let request = v1::TransitionRequest {
-        transition: wire.into(),
-        selector: Some(target.wire.clone()),
-        reason: reason.into(),
-        comment: options.comment.clone(),
-        dry_run,
-    };
-    let expect = options.expect;
+    let dry_run = request.dry_run;
     let call = move |channel, request| async move {
         CredentialsClient::new(channel).transition(expecting(expect, request)).await
     };
     let answer = match dry_run {
-        _ if selects_several(&target.selector) && !is_final(transition) => {
+        _ if selects_several(&target.selector) => {
             api.waiting_change(LARGE_SELECTION_TIME, request, call).await
         }
         true => api.read(request, call).await,
@@ -175,18 +181,18 @@ fn show(app: &mut CommandContext<'_>, result: &TransitionResult) -> Result<(), E
     })
 }
 
-/// Prints the warnings of a reactivation's dry run, and asks an interactive user to confirm them.
+/// Prints the warnings of a reactivation's dry run, and asks an interactive user to confirm them. Returns whether it asked.
 pub(super) fn warn_before_reactivation(
     app: &mut CommandContext<'_>,
     summary: &str,
     warnings: &[String],
     options: &TransitionArgs,
-) -> Result<(), Error> {
+) -> Result<bool, Error> {
     app.warn(warnings);
     if warnings.is_empty() || options.yes || !is_interactive() {
-        return Ok(());
+        return Ok(false);
     }
-    prompt_yes(app, summary.trim_end())
+    prompt_yes(app, summary.trim_end()).map(|()| true)
 }
 
 fn selects_several(selector: &Selector) -> bool {

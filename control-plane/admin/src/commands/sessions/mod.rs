@@ -182,3 +182,15 @@ fn note_missing(app: &mut CommandContext<'_>, missing: &[String]) {
         app.note(&format!("no response from {}; their sessions are not included", missing.join(", ")));
     }
 }
+
+/// Prints the dry run of a change of settings or policies.
+pub(super) fn show_cuts(
+    app: &mut CommandContext<'_>,
+    response: v1::ListSessionsResponse,
+) -> Result<(), Error> {
+    app.warn(&response.warnings);
+    let cut = SessionList::from(response);
+    show(app, &cut)?;
+    app.note(&format!("{} would be cut; nothing was changed", crate::view::plural(cut.total, "session")));
+    Ok(())
+}

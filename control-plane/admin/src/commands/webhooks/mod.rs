@@ -12,8 +12,8 @@ use revoq_proto::v1::webhooks_client::WebhooksClient;
 
 use super::authorization::AuthorizationArgs;
 use super::changed;
-use super::revocation::transition::{is_interactive, prompt_yes};
-use crate::api::rpc;
+use super::revocation::transition::{is_interactive, prompt_yes, require_interactive};
+use crate::api::{ControlPlaneClient, rpc};
 use crate::app::CommandContext;
 use crate::commands::configuration::RepeatArgs;
 use crate::error::Error;
@@ -45,7 +45,7 @@ pub enum WebhookCommand {
     Delete {
         /// The name of the webhook
         name: WebhookName,
-        /// Do not ask for confirmation
+        /// Do not ask for confirmation; a script needs this to discard messages
         #[arg(long)]
         yes: bool,
     },
@@ -160,15 +160,29 @@ pub async fn run(app: &mut CommandContext<'_>, command: WebhookCommand) -> Resul
         }
         WebhookCommand::Queue(command) => queue::run(app, QueueOwner::Webhook, command).await,
         WebhookCommand::Delete { name, yes } => {
-            if !yes && is_interactive() {
-                prompt_yes(app, "This discards the messages that the webhook has not delivered.")?;
-            }
             let request = v1::WebhookName { tenant, name: name.to_string() };
+            if !yes {
+                confirm_deletion(app, &api, &request).await?;
+            }
             let response = api.change(request, rpc!(WebhooksClient::delete)).await?;
             let text = format!("deleted webhook {name}; revision {}\n", response.revision);
             changed::show(app, &api, response.into(), WaitArgs::default(), text).await
         }
     }
+}
+
+/// Asks an interactive user. A script may delete only a webhook that holds no messages.
+async fn confirm_deletion(
+    app: &mut CommandContext<'_>,
+    api: &ControlPlaneClient,
+    name: &v1::WebhookName,
+) -> Result<(), Error> {
+    const EFFECT: &str = "This discards the messages that the webhook has not delivered.";
+    if is_interactive() {
+        return prompt_yes(app, EFFECT);
+    }
+    let webhook = api.read(name.clone(), rpc!(WebhooksClient::show)).await?;
+    if webhook.backlog + webhook.set_aside > 0 { require_interactive(app, EFFECT) } else { Ok(()) }
 }
 
 impl WebhookArgs {

@@ -228,7 +228,7 @@ async fn issue(replicas: &TestCluster) -> Result<(Fingerprint, String)> {
 async fn revoke(replicas: &TestCluster, what: Selector, reason: v1::RevocationReason) -> Result<()> {
     let request =
         v1::TransitionRequest { reason: reason.into(), ..transition_request(v1::Transition::Revoke, what) };
-    CredentialsClient::new(replicas.channel(0)?).transition(request).await?;
+    CredentialsClient::new(replicas.channel(0)?).transition(revoq_proto::without_wait(request)).await?;
     Ok(())
 }
 
@@ -276,7 +276,7 @@ async fn deleting_a_tenant_removes_all_its_rows() -> Result<()> {
         || anyhow::Ok(query::tenants(&replicas.get(0).messages().context("no message log")?.reader()?)?);
     ensure!(tenants()? == [TENANT, GONE], "{:?}", tenants()?);
     let request = transition_request(v1::Transition::Delete, Selector::Tenant(GONE.into()));
-    CredentialsClient::new(replicas.channel(0)?).transition(request).await?;
+    CredentialsClient::new(replicas.channel(0)?).transition(revoq_proto::without_wait(request)).await?;
     until("the tenant is purged", async || Ok((tenants()? == [TENANT]).then_some(()))).await?;
     replicas.stop().await;
     Ok(())

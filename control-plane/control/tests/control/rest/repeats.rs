@@ -55,22 +55,24 @@ async fn grpc_rejects_a_repeat_and_reports_the_revision() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn certificate_hold_produces_a_warning() -> Result<()> {
+async fn certificate_hold_is_refused() -> Result<()> {
     let mut replicas = TestCluster::start_with(1, on_loopback).await?;
     create_device(&replicas, TENANT, "pump").await?;
     let client = RestClient::create(&replicas, "ci", v1::Role::Operator, "").await?;
-    for (query, reason, is_warned) in [
+    for (query, reason, is_refused) in [
         ("?dry_run=true", "superseded", false),
         ("?dry_run=true", "certificateHold", true),
-        ("", "certificateHold", true),
         ("", "certificateHold", true),
     ] {
         let path = format!("/api/v1/devices/pump/state{query}");
         let body = json!({"state": "revoked", "reason": reason});
         let (code, done) = client.request(0, "PUT", &path, Some(body)).await?;
-        let warning = done["warnings"][0].as_str().unwrap_or_default();
         ensure!(
-            code == 200 && (warning.contains("permanent") && warning.contains("suspend")) == is_warned,
+            if is_refused {
+                code == 400 && done["remedy"].to_string().contains("suspend")
+            } else {
+                code == 200
+            },
             "{done}"
         );
     }

@@ -135,7 +135,14 @@ impl TestCluster {
             text: "allow everything-else".into(),
         };
         let clients = Some((&revoq_credentials::Attachment::Tenant).into());
-        client.apply(v1::ApplyPolicyRequest { policy: Some(policy), clients, beside: None }).await?;
+        client
+            .apply(v1::ApplyPolicyRequest {
+                policy: Some(policy),
+                clients,
+                beside: None,
+                ..Default::default()
+            })
+            .await?;
         Ok(())
     }
 

@@ -2,7 +2,7 @@
 
 mod retention;
 
-use revoq_api::{AdminAction, AuditVerification, AuthenticatedCaller};
+use revoq_api::{AdminAction, AuditVerification};
 use revoq_credentials::audit::{self, AuditChainVerifier, GENESIS};
 use revoq_credentials::{AuditEntry, Revision, TenantName};
 use revoq_proto::convert::parse_optional;
@@ -50,12 +50,8 @@ const ROUTINE_ACTIONS: &[&str] = &[
 
 impl AdminOperations {
     /// Returns the newest entries that are not routine, newest first.
-    pub(super) async fn notable_changes(
-        &self,
-        caller: &AuthenticatedCaller,
-        rows: usize,
-    ) -> Result<Vec<v1::AuditEntry>, Error> {
-        let permit = self.access.permit(caller, AdminAction::ListAudit)?;
+    pub(super) async fn notable_changes(&self, rows: usize) -> Result<Vec<v1::AuditEntry>, Error> {
+        let permit = self.permit(AdminAction::ListAudit)?;
         let reader = self.read(permit).await?;
         let scope = permit.tenant().cloned();
         run_blocking(move || {
@@ -71,12 +67,11 @@ impl AdminOperations {
     /// 0, only entries with a lower number are returned.
     pub(crate) async fn latest_audit(
         &self,
-        caller: &AuthenticatedCaller,
         before: u64,
         rows: usize,
         text: &str,
     ) -> Result<v1::ListAuditResponse, Error> {
-        let permit = self.access.permit(caller, AdminAction::ListAudit)?;
+        let permit = self.permit(AdminAction::ListAudit)?;
         let reader = self.read(permit).await?;
         let last = query::audit_head(&reader)?.map_or(0, |head| head.number);
         let before = if before == 0 { last + 1 } else { before.min(last + 1) };
@@ -91,8 +86,8 @@ impl AdminOperations {
     }
 
     /// Returns the number of entries, unless the caller is limited to a tenant.
-    pub(crate) async fn count_audit(&self, caller: &AuthenticatedCaller) -> Result<Option<u64>, Error> {
-        let permit = self.access.permit(caller, AdminAction::ListAudit)?;
+    pub(crate) async fn count_audit(&self) -> Result<Option<u64>, Error> {
+        let permit = self.permit(AdminAction::ListAudit)?;
         if permit.tenant().is_some() {
             return Ok(None);
         }
@@ -102,12 +97,8 @@ impl AdminOperations {
     }
 
     /// Verifies the hash chain of at most `limit` of the newest entries.
-    pub(crate) async fn verify_audit(
-        &self,
-        caller: &AuthenticatedCaller,
-        limit: u64,
-    ) -> Result<AuditVerification, Error> {
-        let permit = self.access.permit(caller, AdminAction::ListAudit)?;
+    pub(crate) async fn verify_audit(&self, limit: u64) -> Result<AuditVerification, Error> {
+        let permit = self.permit(AdminAction::ListAudit)?;
         if permit.tenant().is_some() {
             let text = "verification requires cluster-wide access, because the hash chain spans all tenants";
             return Err(Error::Forbidden(text.to_owned()));
@@ -138,12 +129,8 @@ impl AdminOperations {
     }
 
     /// Returns the entries of the command at `revision`.
-    pub(crate) async fn audit_at(
-        &self,
-        caller: &AuthenticatedCaller,
-        revision: Revision,
-    ) -> Result<Vec<AuditEntry>, Error> {
-        let permit = self.access.permit(caller, AdminAction::ListAudit)?;
+    pub(crate) async fn audit_at(&self, revision: Revision) -> Result<Vec<AuditEntry>, Error> {
+        let permit = self.permit(AdminAction::ListAudit)?;
         let entries = query::audit_at(&self.read(permit).await?, revision, ENTRIES_PER_COMMAND_MAX)?;
         Ok(entries.into_iter().filter_map(|entry| visible(entry, permit.tenant())).collect())
     }
@@ -151,13 +138,12 @@ impl AdminOperations {
     /// Lists the entries numbered above `after`, optionally for one tenant.
     pub(super) async fn list_audit(
         &self,
-        caller: &AuthenticatedCaller,
         request: v1::ListAuditRequest,
     ) -> Result<v1::ListAuditResponse, Error> {
         let v1::ListAuditRequest { after, page_size, tenant } = request;
         let tenant = parse_optional("tenant", &tenant)?;
         let reach = tenant.as_ref().map_or(AccessTarget::Visible, AccessTarget::Tenant);
-        let permit = self.access.permit_on(caller, AdminAction::ListAudit, reach)?;
+        let permit = self.permit_on(AdminAction::ListAudit, reach)?;
         let reader = self.read(permit).await?;
         let last = query::audit_head(&reader)?.map_or(0, |head| head.number);
         let tenant = tenant.as_ref().or(permit.tenant());

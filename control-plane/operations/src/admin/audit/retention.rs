@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use revoq_api::{AdminAction, AuthenticatedCaller};
+use revoq_api::AdminAction;
 use revoq_credentials::settings::format_duration;
 use revoq_proto::v1;
 use revoq_replica::Error;
@@ -18,11 +18,10 @@ const COMMANDS_MAX: usize = 20;
 impl AdminOperations {
     pub(crate) async fn prune_audit(
         &self,
-        caller: &AuthenticatedCaller,
         request: v1::PruneAuditRequest,
     ) -> Result<v1::PruneAuditResponse, Error> {
         let v1::PruneAuditRequest { older_than_ms, exported, exported_hash, dry_run } = request;
-        let permit = self.access.permit(caller, AdminAction::PruneAudit)?;
+        let permit = self.permit(AdminAction::PruneAudit)?;
         if older_than_ms < AGE_MIN_MS {
             let age = format_duration(Duration::from_millis(older_than_ms));
             return Err(Error::invalid("older_than", age, "use at least 2m"));

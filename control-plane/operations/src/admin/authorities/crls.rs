@@ -4,9 +4,9 @@ use std::ops::RangeInclusive;
 use std::time::Duration;
 
 use bytes::Bytes;
-use revoq_api::{AdminAction, AuthenticatedCaller};
+use revoq_api::AdminAction;
 use revoq_credentials::settings::format_duration;
-use revoq_credentials::{Event, Millis, Refusal, Revision, pem, x509};
+use revoq_credentials::{Millis, Refusal, Revision, pem, x509};
 use revoq_integrations::outbound::parse_url;
 use revoq_proto::convert::parse;
 use revoq_proto::{input, v1};
@@ -19,8 +19,8 @@ use revoq_state::revocation::crl::{CrlHeader, CrlSource, CrlSourceConfig, CrlSte
 use revoq_state::{Operation, plan, query};
 
 use crate::access::AuthorizationProof;
-use crate::admin::revocation::successors;
-use crate::admin::revocation::transitions::denied_session_filters;
+use crate::admin::cluster::warnings::format_truncated_list;
+use crate::admin::pipeline::{Cuts, Plan};
 use crate::admin::{AdminOperations, DAY_MS, YEAR_MS, changed, ensure_tenant_exists};
 
 const INTERVAL_MS: RangeInclusive<u64> = 1_000..=7 * DAY_MS;
@@ -29,11 +29,10 @@ const LOCKOUT_AFTER_MS: RangeInclusive<u64> = 1_000..=YEAR_MS;
 impl AdminOperations {
     pub(crate) async fn import_crl(
         &self,
-        caller: &AuthenticatedCaller,
         request: v1::ImportCrlRequest,
     ) -> Result<v1::CrlImportResponse, Error> {
         let v1::ImportCrlRequest { tenant, name, crl, issuer, dry_run } = request;
-        let (permit, mut job) = self.crl_job(caller, AdminAction::ImportCrl, &tenant, &name, dry_run).await?;
+        let (permit, mut job) = self.crl_job(AdminAction::ImportCrl, &tenant, &name, dry_run).await?;
         set_issuer(&mut job.config, &issuer)?;
         // It shares its buffer with the CRL, which is freed before the import.
         drop(issuer);
@@ -42,12 +41,10 @@ impl AdminOperations {
 
     pub(crate) async fn configure_crl_source(
         &self,
-        caller: &AuthenticatedCaller,
         request: v1::ConfigureCrlSourceRequest,
     ) -> Result<v1::CrlImportResponse, Error> {
         let v1::ConfigureCrlSourceRequest { tenant, name, dry_run, .. } = &request;
-        let (permit, mut job) =
-            self.crl_job(caller, AdminAction::ConfigureCrlSource, tenant, name, *dry_run).await?;
+        let (permit, mut job) = self.crl_job(AdminAction::ConfigureCrlSource, tenant, name, *dry_run).await?;
         update_config(&mut job.config, &request)?;
         if needs_download(&job) {
             if !job.dry_run {
@@ -64,22 +61,16 @@ impl AdminOperations {
         let step = CrlStep::Configure { config: job.config };
         let operation = plan::if_unchanged(&reader, &job.tenant, &job.name, job.configured, step)?
             .on(&job.tenant, &job.name);
-        let revision = if job.dry_run {
-            self.dry_run_operation(&reader, permit, operation)?.result.map(|_| 0)?
-        } else {
-            self.change(permit, operation).await?.revision.0
-        };
+        let revision = self.execute(permit, Plan::of([operation]), job.dry_run).await?.outcome.revision.0;
         Ok(v1::CrlImportResponse { revision, entries, ..Default::default() })
     }
 
     pub(crate) async fn refresh_crl_source(
         &self,
-        caller: &AuthenticatedCaller,
         request: v1::RefreshCrlSourceRequest,
     ) -> Result<v1::CrlImportResponse, Error> {
         let v1::RefreshCrlSourceRequest { tenant, name, dry_run } = request;
-        let (permit, job) =
-            self.crl_job(caller, AdminAction::RefreshCrlSource, &tenant, &name, dry_run).await?;
+        let (permit, job) = self.crl_job(AdminAction::RefreshCrlSource, &tenant, &name, dry_run).await?;
         match &job.stored {
             None => Err(not_found(&job)),
             Some(CrlSourceConfig { url: None, delta_url: None, .. }) => Err(Error::Precondition(format!(
@@ -91,11 +82,10 @@ impl AdminOperations {
 
     pub(crate) async fn list_crl_sources(
         &self,
-        caller: &AuthenticatedCaller,
         request: v1::ListCrlSourcesRequest,
     ) -> Result<v1::ListCrlSourcesResponse, Error> {
         let tenant = parse("tenant", &request.tenant)?;
-        let reader = self.read_in(caller, AdminAction::ListCrlSources, &tenant).await?;
+        let reader = self.read_in(AdminAction::ListCrlSources, &tenant).await?;
         let now = self.now();
         run_blocking(move || {
             ensure_tenant_exists(&reader, &tenant)?;
@@ -116,27 +106,24 @@ impl AdminOperations {
 
     pub(crate) async fn reset_crl_source(
         &self,
-        caller: &AuthenticatedCaller,
         request: v1::CrlSourceName,
     ) -> Result<v1::ChangeResponse, Error> {
-        self.change_crl_source(caller, AdminAction::ResetCrlSource, request, CrlStep::Reset {}).await
+        self.change_crl_source(AdminAction::ResetCrlSource, request, CrlStep::Reset {}).await
     }
 
     pub(crate) async fn remove_crl_source(
         &self,
-        caller: &AuthenticatedCaller,
         request: v1::CrlSourceName,
     ) -> Result<v1::ChangeResponse, Error> {
-        self.change_crl_source(caller, AdminAction::RemoveCrlSource, request, CrlStep::Remove {}).await
+        self.change_crl_source(AdminAction::RemoveCrlSource, request, CrlStep::Remove {}).await
     }
 
     pub(crate) async fn set_crl_discovery(
         &self,
-        caller: &AuthenticatedCaller,
         request: v1::SetCrlDiscoveryRequest,
     ) -> Result<v1::ChangeResponse, Error> {
         let tenant = parse("tenant", &request.tenant)?;
-        let permit = self.access.permit_in(caller, AdminAction::SetCrlDiscovery, &tenant)?;
+        let permit = self.permit_in(AdminAction::SetCrlDiscovery, &tenant)?;
         self.change(permit, Operation::SetCrlDiscovery { tenant, enabled: request.enabled })
             .await
             .map(changed)
@@ -144,35 +131,36 @@ impl AdminOperations {
 
     async fn change_crl_source(
         &self,
-        caller: &AuthenticatedCaller,
         action: AdminAction,
         source: v1::CrlSourceName,
         step: CrlStep,
     ) -> Result<v1::ChangeResponse, Error> {
         let tenant = parse("tenant", &source.tenant)?;
         let name = parse("name", &source.name)?;
-        let permit = self.access.permit_in(caller, action, &tenant)?;
+        let permit = self.permit_in(action, &tenant)?;
         self.change(permit, step.on(&tenant, &name)).await.map(changed)
     }
 
     /// Authorizes an action, and returns a job with the source's current configuration.
-    async fn crl_job<'a>(
+    async fn crl_job(
         &self,
-        caller: &'a AuthenticatedCaller,
         action: AdminAction,
         tenant: &str,
         name: &str,
         dry_run: bool,
-    ) -> Result<(AuthorizationProof<'a>, CrlJob), Error> {
+    ) -> Result<(AuthorizationProof<'_>, CrlJob), Error> {
         let tenant = parse("tenant", tenant)?;
         let name = parse("name", name)?;
-        let permit = self.access.permit_in(caller, action, &tenant)?;
+        let permit = self.permit_in(action, &tenant)?;
         let reader = self.read(permit).await?;
         ensure_tenant_exists(&reader, &tenant)?;
         let source = query::crls::source(&reader, &tenant, &name)?;
         let (configured, stored) = source.map(|source| (source.configured(), source.config)).unzip();
         let config = stored.clone().unwrap_or_else(default_config);
-        Ok((permit, CrlJob { actor: caller.to_string(), tenant, name, stored, configured, config, dry_run }))
+        Ok((
+            permit,
+            CrlJob { actor: self.caller().to_string(), tenant, name, stored, configured, config, dry_run },
+        ))
     }
 
     async fn load_crls(
@@ -182,20 +170,31 @@ impl AdminOperations {
         file: Option<Bytes>,
     ) -> Result<v1::CrlImportResponse, Error> {
         let dry_run = job.dry_run;
-        let CrlOutcome { reports, changes, warnings, .. } = self.crls.load_for_request(job, file).await?;
+        let tenant = job.tenant.clone();
+        let CrlOutcome { reports, changes, warnings, issuer, .. } =
+            self.crls.load_for_request(job, file).await?;
         let mut response = v1::CrlImportResponse { warnings, ..totals(&reports) };
+        if permit.caller().bound_to().is_none() {
+            let reader = self.state.stale_read()?;
+            let now = self.now();
+            let others =
+                run_blocking(move || Ok(plan::unreached_tenants(&reader, &tenant, &issuer, now)?)).await?;
+            response.warnings.extend((!others.is_empty()).then(|| {
+                format!(
+                    "a CRL applies only in its own tenant, and these have certificates of its issuer too: {}. Repeat the \
+                     command with --tenant and --issuer for each",
+                    format_truncated_list(others.iter())
+                )
+            }));
+        }
         if dry_run {
-            let (revision, actor, action) = Default::default();
-            let event = Event { revision, time: self.now(), actor, action, changes };
-            let mut filters = denied_session_filters(&event);
-            let mut cut = Vec::new();
-            let count = successors::count(&self.read(permit).await?, Some(&event), &mut cut)?;
-            response.warnings.extend(successors::warning(count).filter(|_| !cut.is_empty()));
-            filters.extend(cut);
+            let mut cuts = Cuts::default();
+            cuts.add(&self.read(permit).await?, &changes)?;
+            response.warnings.extend(cuts.warning());
             response.revision = 0;
-            response.sessions = self.count_for_dry_run(permit, filters, &mut response.warnings).await;
+            response.sessions = self.count_for_dry_run(permit, cuts, &mut response.warnings).await;
         } else {
-            self.committed.set();
+            self.request.committed.set();
             // A repeat has the revision of the first import.
             if format_4::needs_repeat(&self.state.stale_read()?, None, Revision(response.revision))? {
                 response.revision = self.covering_revision(permit).await?.0;

@@ -6,7 +6,7 @@ pub(super) mod overlaps;
 pub(super) mod published_crls;
 mod requests;
 
-use revoq_api::{AdminAction, AuthenticatedCaller, has_role};
+use revoq_api::{AdminAction, has_role};
 use revoq_credentials::{
     Authority, AuthorityName, Fingerprint, Millis, ObjectKind, Refusal, Revision, Role, Status, TenantName,
     pem, x509,
@@ -31,15 +31,14 @@ const INDEXING_WARNING: &str = "more certificates are being indexed in the backg
 
 impl AdminOperations {
     /// The signer has the keys of all tenants, so no tenant may choose among them.
-    fn permit_key<'a>(
+    fn permit_key(
         &self,
-        caller: &'a AuthenticatedCaller,
         action: AdminAction,
         tenant: &TenantName,
         external_key: Option<&str>,
-    ) -> Result<AuthorizationProof<'a>, Error> {
-        let permit = self.access.permit_in(caller, action, tenant)?;
-        if external_key.is_some() && caller.bound_to().is_some() {
+    ) -> Result<AuthorizationProof<'_>, Error> {
+        let permit = self.permit_in(action, tenant)?;
+        if external_key.is_some() && self.caller().bound_to().is_some() {
             return Err(Error::Forbidden(
                 "only a cluster administrator may give an authority a key in the signer".to_owned(),
             ));
@@ -50,12 +49,10 @@ impl AdminOperations {
     /// Creates a self-signed authority.
     pub(super) async fn create_authority(
         &self,
-        caller: &AuthenticatedCaller,
         request: v1::CreateAuthorityRequest,
     ) -> Result<v1::CreateAuthorityResponse, Error> {
         let tenant = parse("tenant", &request.tenant)?;
-        let permit =
-            self.permit_key(caller, AdminAction::CreateAuthority, &tenant, request.key.as_deref())?;
+        let permit = self.permit_key(AdminAction::CreateAuthority, &tenant, request.key.as_deref())?;
         let name: AuthorityName = parse("name", &request.name)?;
         let common_name = match common_name(&request.common_name)? {
             "" => name.to_string(),
@@ -87,10 +84,9 @@ impl AdminOperations {
     /// exists or the caller may not create authorities.
     pub(super) async fn create_first_authority(
         &self,
-        caller: &AuthenticatedCaller,
         request: &DeviceSigningRequest,
     ) -> Result<Option<AuthorityName>, Error> {
-        if !has_role(caller, Role::Administrator) {
+        if !has_role(self.caller(), Role::Administrator) {
             return Ok(None);
         }
         let name: AuthorityName = FIRST_AUTHORITY.parse()?;
@@ -105,7 +101,7 @@ impl AdminOperations {
             ttl_ms: request.ttl_ms.saturating_mul(2).clamp(AUTHORITY_TTL_MS, TTL_MAX_MS),
             ..Default::default()
         };
-        match self.without_idempotency_key().create_authority(caller, new).await {
+        match self.without_idempotency_key().create_authority(new).await {
             Ok(_) => Ok(Some(name)),
             Err(Error::Refused(Refusal::Exists { .. })) => Ok(None),
             Err(error) => Err(error),
@@ -115,13 +111,12 @@ impl AdminOperations {
     /// Trusts an external authority, given its certificate as DER or PEM. See [`Authority`] for `first_use`.
     pub(super) async fn trust_authority(
         &self,
-        caller: &AuthenticatedCaller,
         request: v1::TrustAuthorityRequest,
     ) -> Result<v1::CreateAuthorityResponse, Error> {
         let tenant = parse("tenant", &request.tenant)?;
         let name = parse("name", &request.name)?;
         let first_use = request.first_use.map(TryInto::try_into).transpose()?;
-        let permit = self.access.permit_in(caller, AdminAction::TrustAuthority, &tenant)?;
+        let permit = self.permit_in(AdminAction::TrustAuthority, &tenant)?;
         let authority = row(tenant, name, one_certificate(&request.certificate)?, None, self.now())?;
         let authority = Authority { first_use, ..authority };
         check_trustable(&authority, self.now())?;
@@ -146,13 +141,12 @@ impl AdminOperations {
     /// Finishes the retry of a request that has added an authority at `revision`.
     pub(super) async fn finish_authority(
         &self,
-        caller: &AuthenticatedCaller,
         request: v1::AuthorityName,
         revision: Revision,
     ) -> Result<Revision, Error> {
         let tenant = parse("tenant", &request.tenant)?;
         let name = parse("name", &request.name)?;
-        let permit = self.access.permit_in(caller, AdminAction::TrustAuthority, &tenant)?;
+        let permit = self.permit_in(AdminAction::TrustAuthority, &tenant)?;
         let Some(authority) = self.external_authority(permit, &tenant, &name).await? else {
             return Ok(revision);
         };
@@ -216,11 +210,10 @@ impl AdminOperations {
 
     pub(super) async fn list_authorities(
         &self,
-        caller: &AuthenticatedCaller,
         request: v1::ListAuthoritiesRequest,
     ) -> Result<v1::ListAuthoritiesResponse, Error> {
         let tenant = parse("tenant", &request.tenant)?;
-        let reader = self.read_existing_tenant(caller, AdminAction::ListAuthorities, &tenant).await?;
+        let reader = self.read_existing_tenant(AdminAction::ListAuthorities, &tenant).await?;
         let items = query::list_authorities(&reader, &tenant)?;
         Ok(v1::ListAuthoritiesResponse {
             authorities: items.iter().map(Into::into).collect(),
@@ -234,16 +227,15 @@ impl AdminOperations {
     /// so a local read suffices.
     pub(super) async fn authority_root(
         &self,
-        caller: &AuthenticatedCaller,
         request: v1::AuthorityName,
     ) -> Result<v1::AuthorityRootResponse, Error> {
         let tenant = parse("tenant", &request.tenant)?;
         let name = parse("name", &request.name)?;
         let authority = query::authority(&self.state.stale_read()?, &tenant, &name)?;
         let authority =
-            authority.filter(|_| caller.scope().is_none_or(|scope| *scope == tenant)).ok_or_else(|| {
-                Error::NotFound { what: ObjectKind::Authority, value: format!("{tenant}/{name}") }
-            })?;
+            authority.filter(|_| self.caller().scope().is_none_or(|scope| *scope == tenant)).ok_or_else(
+                || Error::NotFound { what: ObjectKind::Authority, value: format!("{tenant}/{name}") },
+            )?;
         Ok(v1::AuthorityRootResponse { certificate: authority.der.into() })
     }
 }

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use revoq_api::{AdminAction, AuthenticatedCaller};
+use revoq_api::AdminAction;
 use revoq_credentials::settings::table::REVOCATION_URL;
 use revoq_integrations::outbound::parse_url;
 use revoq_proto::convert::parse;
@@ -23,12 +23,11 @@ impl AdminOperations {
 
     pub(crate) async fn show_published_crl(
         &self,
-        caller: &AuthenticatedCaller,
         request: v1::AuthorityName,
     ) -> Result<v1::PublishedCrl, Error> {
         let tenant = parse("tenant", &request.tenant)?;
         let name = parse("name", &request.name)?;
-        self.read_in(caller, AdminAction::ShowPublishedCrl, &tenant).await?;
+        self.read_in(AdminAction::ShowPublishedCrl, &tenant).await?;
         let SignedCrl { der, edition, entries, .. } = self.publisher.crl((tenant, name)).await?;
         if der.len() > CRL_RESPONSE_BYTES_MAX {
             let name = "crl_response_bytes_max";

@@ -21,13 +21,11 @@ impl AdminOperations {
     /// Returns a signing request. Generates a key only if the name is new, so a retry is harmless.
     pub(crate) async fn request_authority(
         &self,
-        caller: &AuthenticatedCaller,
         request: v1::RequestAuthorityRequest,
     ) -> Result<v1::RequestAuthorityResponse, Error> {
         let tenant = parse("tenant", &request.tenant)?;
         let external_key = request.key;
-        let permit =
-            self.permit_key(caller, AdminAction::RequestAuthority, &tenant, external_key.as_deref())?;
+        let permit = self.permit_key(AdminAction::RequestAuthority, &tenant, external_key.as_deref())?;
         let name: AuthorityName = parse("name", &request.name)?;
         let subject =
             (!request.subject.is_empty()).then(|| AuthoritySubject::parse(&request.subject)).transpose()?;
@@ -87,11 +85,10 @@ impl AdminOperations {
 
     pub(crate) async fn list_authority_requests(
         &self,
-        caller: &AuthenticatedCaller,
         request: v1::ListAuthoritiesRequest,
     ) -> Result<v1::ListAuthorityRequestsResponse, Error> {
         let tenant = parse("tenant", &request.tenant)?;
-        let reader = self.read_existing_tenant(caller, AdminAction::ListAuthorityRequests, &tenant).await?;
+        let reader = self.read_existing_tenant(AdminAction::ListAuthorityRequests, &tenant).await?;
         let requests = query::authority_requests(&reader, &tenant)?
             .into_iter()
             .map(pending)
@@ -101,12 +98,11 @@ impl AdminOperations {
 
     pub(crate) async fn cancel_authority_request(
         &self,
-        caller: &AuthenticatedCaller,
         request: v1::AuthorityName,
     ) -> Result<v1::ChangeResponse, Error> {
         let tenant = parse("tenant", &request.tenant)?;
         let name = parse("name", &request.name)?;
-        let permit = self.access.permit_in(caller, AdminAction::CancelAuthorityRequest, &tenant)?;
+        let permit = self.permit_in(AdminAction::CancelAuthorityRequest, &tenant)?;
         self.change(permit, Operation::Subordinate(SubordinateOperation::Cancel(tenant, name)))
             .await
             .map(changed)
@@ -115,12 +111,11 @@ impl AdminOperations {
     /// Installs the chain of a pending request or an existing authority.
     pub(crate) async fn complete_authority(
         &self,
-        caller: &AuthenticatedCaller,
         request: v1::CompleteAuthorityRequest,
     ) -> Result<v1::CreateAuthorityResponse, Error> {
         let tenant = parse("tenant", &request.tenant)?;
         let name = parse("name", &request.name)?;
-        let permit = self.access.permit_in(caller, AdminAction::CompleteAuthority, &tenant)?;
+        let permit = self.permit_in(AdminAction::CompleteAuthority, &tenant)?;
         let given = parse_certificates(&request.chain)?;
         let missing = |what: &str| Error::NotFound { what: what.into(), value: format!("{tenant}/{name}") };
         let reader = self.read(permit).await?;

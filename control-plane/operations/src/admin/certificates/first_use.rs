@@ -1,6 +1,6 @@
 //! The rules by which external authorities register certificates on first use.
 
-use revoq_api::{AdminAction, AuthenticatedCaller};
+use revoq_api::AdminAction;
 use revoq_credentials::x509::ParsedCertificate;
 use revoq_credentials::{Authority, FirstUse, ObjectKind, Template};
 use revoq_pki::signer::device;
@@ -9,7 +9,7 @@ use revoq_proto::v1;
 use revoq_replica::Error;
 use revoq_rows::Reader;
 use revoq_state::formats::format_4;
-use revoq_state::plan::{FirstUseMatch, FirstUsePlanner};
+use revoq_state::plan::{self, FirstUseMatch, FirstUsePlanner, UncoveredCertificate};
 use revoq_state::query::KeptDefault;
 use revoq_state::recovery::epoch;
 use revoq_state::{NewCertificate, Operation, query};
@@ -21,13 +21,12 @@ impl AdminOperations {
     /// explicitly.
     pub(crate) async fn set_first_use(
         &self,
-        caller: &AuthenticatedCaller,
         request: v1::SetFirstUseRequest,
     ) -> Result<v1::ChangeResponse, Error> {
         let tenant = parse("tenant", &request.tenant)?;
         let authority = parse("name", &request.name)?;
         let is_chosen = request.first_use.iter().any(|rule| rule.several_keys.is_some());
-        let permit = self.access.permit_in(caller, AdminAction::SetFirstUse, &tenant)?;
+        let permit = self.permit_in(AdminAction::SetFirstUse, &tenant)?;
         let reader = self.read(permit).await?;
         let before = query::authority(&reader, &tenant, &authority)?;
         let before = before.ok_or_else(|| Error::NotFound {
@@ -63,12 +62,11 @@ impl AdminOperations {
     /// Changes nothing, unless the cluster was recovered before format 5.
     pub(crate) async fn confirm_issuers(
         &self,
-        caller: &AuthenticatedCaller,
         request: v1::AuthorityName,
     ) -> Result<v1::ChangeResponse, Error> {
         let tenant = parse("tenant", &request.tenant)?;
         let authority = parse("name", &request.name)?;
-        let permit = self.access.permit_in(caller, AdminAction::ConfirmIssuers, &tenant)?;
+        let permit = self.permit_in(AdminAction::ConfirmIssuers, &tenant)?;
         let reader = self.read(permit).await?;
         if !format_4::has_recovery(&reader)? && query::authority(&reader, &tenant, &authority)?.is_some() {
             let stored = self.store_unchanged_outcome(permit).await?;
@@ -81,25 +79,27 @@ impl AdminOperations {
     }
 }
 
-/// The command that registers a DER certificate which a rule has matched.
+/// The command that registers a DER certificate which a rule has matched. Even if it fails, `uncovered` gets the certificates
+/// on the path for which the tenant follows no CRL.
 pub(crate) fn plan_registration(
     reader: &dyn Reader,
     planner: &mut FirstUsePlanner,
     matched: FirstUseMatch,
     parsed: ParsedCertificate,
     der: Vec<u8>,
+    uncovered: &mut Vec<UncoveredCertificate>,
 ) -> Result<Operation, Error> {
     let registration = Some(planner.place(reader, &matched)?);
-    let FirstUseMatch { tenant, authority, device, taken, .. } = matched;
+    let FirstUseMatch { tenant, authority, device, taken, time: now, .. } = matched;
     let new = device::describe_parsed(tenant, device, Some(authority), parsed, der)?;
     if epoch::pauses_first_use(reader)? {
         return Err(Error::Unavailable(
             "after a forced recovery, first use waits for `revoqctl cluster open`".to_owned(),
         ));
     }
-    Ok(Operation::AddCertificate {
-        certificate: Box::new(NewCertificate { registration, taken: Some(taken), ..new }),
-    })
+    let certificate = Box::new(NewCertificate { registration, taken: Some(taken), ..new });
+    plan::check_lists(reader, &certificate, now, uncovered)?;
+    Ok(Operation::AddCertificate { certificate })
 }
 
 /// Parses the rule that replaces that of `stored`, and keeps `several_keys` if the request omits it.

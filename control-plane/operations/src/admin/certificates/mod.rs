@@ -8,7 +8,7 @@ pub(super) mod serials;
 pub(crate) mod shared_devices;
 
 use bytes::Bytes;
-use revoq_api::{AdminAction, AuthenticatedCaller};
+use revoq_api::AdminAction;
 use revoq_consensus::StateReader;
 use revoq_credentials::{
     Certificate, DeviceCredential, Fingerprint, Outcome, Revision, Selector, Status, TenantName,
@@ -48,13 +48,12 @@ impl AdminOperations {
     /// Issues a certificate for a generated key, which is returned once and never stored.
     pub(super) async fn issue_certificate(
         &self,
-        caller: &AuthenticatedCaller,
         request: v1::IssueCertificateRequest,
     ) -> Result<v1::IssueCertificateResponse, Error> {
         let tenant = parse("tenant", &request.tenant)?;
         let device = parse("device", &request.device)?;
         let authority = parse_optional("authority", &request.authority)?;
-        let permit = self.access.permit_in(caller, AdminAction::IssueCertificate, &tenant)?;
+        let permit = self.permit_in(AdminAction::IssueCertificate, &tenant)?;
         let key = GeneratedKey::new()?;
         let common_name = non_empty(common_name(&request.common_name)?);
         let names = names(&request.subject_alternative_names)?;
@@ -77,13 +76,12 @@ impl AdminOperations {
     /// Issues a certificate for a PKCS#10 signing request, given as DER or PEM.
     pub(super) async fn sign_certificate(
         &self,
-        caller: &AuthenticatedCaller,
         request: v1::SignCertificateRequest,
     ) -> Result<v1::IssueCertificateResponse, Error> {
         let tenant = parse("tenant", &request.tenant)?;
         let device = parse("device", &request.device)?;
         let authority = parse_optional("authority", &request.authority)?;
-        let permit = self.access.permit_in(caller, AdminAction::SignCertificate, &tenant)?;
+        let permit = self.permit_in(AdminAction::SignCertificate, &tenant)?;
         let csr = VerifiedCsr::parse(&request.csr)?;
         let names = match request.subject_alternative_names.as_slice() {
             [] => csr.names?,
@@ -117,7 +115,7 @@ impl AdminOperations {
         let mut created_authority = None;
         if request.authority.is_none() && device::has_no_authority(&reader, &request.tenant)? {
             drop(reader);
-            created_authority = self.create_first_authority(permit.caller(), &request).await?;
+            created_authority = self.create_first_authority(&request).await?;
             reader = self.read(permit).await?;
         }
         let prepared = self.prepare_certificate(&reader, request)?;
@@ -159,12 +157,11 @@ impl AdminOperations {
     /// intermediates.
     pub(super) async fn register_certificate(
         &self,
-        caller: &AuthenticatedCaller,
         request: v1::RegisterCertificateRequest,
     ) -> Result<v1::RegisterCertificateResponse, Error> {
         let tenant = parse("tenant", &request.tenant)?;
         let device = parse("device", &request.device)?;
-        let permit = self.access.permit_in(caller, AdminAction::RegisterCertificate, &tenant)?;
+        let permit = self.permit_in(AdminAction::RegisterCertificate, &tenant)?;
         let mut given = parse_certificates(&request.certificate)?;
         let der = given.remove(0);
         check_supplied(&given)?;
@@ -218,11 +215,10 @@ impl AdminOperations {
 
     pub(super) async fn list_certificates(
         &self,
-        caller: &AuthenticatedCaller,
         request: v1::ListCertificatesRequest,
     ) -> Result<v1::ListCertificatesResponse, Error> {
         let (tenant, filter, paging) = parse_list_request(&request)?;
-        let reader = self.read_existing_tenant(caller, AdminAction::ListCertificates, &tenant).await?;
+        let reader = self.read_existing_tenant(AdminAction::ListCertificates, &tenant).await?;
         let now = self.now();
         let v1::ListCertificatesRequest { expires_within_ms, needs_renewal, .. } = request;
         let expires = if needs_renewal {
@@ -247,13 +243,9 @@ impl AdminOperations {
         .await
     }
 
-    pub(super) async fn show_certificate(
-        &self,
-        caller: &AuthenticatedCaller,
-        selector: v1::Selector,
-    ) -> Result<v1::Certificate, Error> {
+    pub(super) async fn show_certificate(&self, selector: v1::Selector) -> Result<v1::Certificate, Error> {
         let requested = parse_selector(selector)?;
-        let permit = self.access.permit(caller, AdminAction::ShowCertificate)?;
+        let permit = self.permit(AdminAction::ShowCertificate)?;
         let selector = self.resolve_selector(permit, requested).await?.selector;
         let reader = self.read(permit).await?;
         let mut admissions = AdmissionEvaluator::new(&reader)?;

@@ -1,6 +1,6 @@
 //! A tenant's renewal settings and enrolment tokens.
 
-use revoq_api::{AdminAction, AuthenticatedCaller};
+use revoq_api::AdminAction;
 use revoq_credentials::{DeviceName, Fingerprint, Labels, Refusal};
 use revoq_pki::signer::device;
 use revoq_proto::convert::{parse, parse_optional};
@@ -18,7 +18,6 @@ const TOKEN_TTL_DEFAULT_MS: u64 = 7 * DAY_MS;
 impl AdminOperations {
     pub(crate) async fn enable_renewal(
         &self,
-        caller: &AuthenticatedCaller,
         request: v1::EnableRenewalRequest,
     ) -> Result<v1::ChangeResponse, Error> {
         let tenant = parse("tenant", &request.tenant)?;
@@ -27,7 +26,7 @@ impl AdminOperations {
             ttl_ms: ttl(request.ttl_ms, YEAR_MS, TTL_MAX_MS)?,
             accepts_external: request.accept_external,
         };
-        let permit = self.access.permit_in(caller, AdminAction::EnableRenewal, &tenant)?;
+        let permit = self.permit_in(AdminAction::EnableRenewal, &tenant)?;
         let problem = device::authority(&self.read(permit).await?, &tenant, policy.authority.as_ref()).err();
         let warning = problem.map(|problem| format!("new devices cannot enrol yet: {problem}"));
         let outcome =
@@ -37,21 +36,19 @@ impl AdminOperations {
 
     pub(crate) async fn disable_renewal(
         &self,
-        caller: &AuthenticatedCaller,
         request: v1::RenewalTenant,
     ) -> Result<v1::ChangeResponse, Error> {
         let tenant = parse("tenant", &request.tenant)?;
-        let permit = self.access.permit_in(caller, AdminAction::DisableRenewal, &tenant)?;
+        let permit = self.permit_in(AdminAction::DisableRenewal, &tenant)?;
         self.change(permit, RenewalCommand::SetPolicy { tenant, policy: None }.into()).await.map(changed)
     }
 
     pub(crate) async fn show_renewal(
         &self,
-        caller: &AuthenticatedCaller,
         request: v1::RenewalTenant,
     ) -> Result<v1::ShowRenewalResponse, Error> {
         let tenant = parse("tenant", &request.tenant)?;
-        let reader = self.read_existing_tenant(caller, AdminAction::ShowRenewal, &tenant).await?;
+        let reader = self.read_existing_tenant(AdminAction::ShowRenewal, &tenant).await?;
         Ok(match renewals::policy(&reader, &tenant)? {
             Some(RenewalPolicy { authority, ttl_ms, accepts_external }) => v1::ShowRenewalResponse {
                 tenant: request.tenant,
@@ -67,13 +64,12 @@ impl AdminOperations {
     /// Generates a token, which is returned once and never stored.
     pub(crate) async fn create_enrolment_token(
         &self,
-        caller: &AuthenticatedCaller,
         request: v1::CreateEnrolmentTokenRequest,
     ) -> Result<v1::CreateEnrolmentTokenResponse, Error> {
         let tenant = parse("tenant", &request.tenant)?;
         let device: DeviceName = parse("device", &request.device)?;
         let not_after = self.now().plus(ttl(request.ttl_ms, TOKEN_TTL_DEFAULT_MS, TTL_MAX_MS)?);
-        let permit = self.access.permit_in(caller, AdminAction::CreateEnrolmentToken, &tenant)?;
+        let permit = self.permit_in(AdminAction::CreateEnrolmentToken, &tenant)?;
         let reader = self.read(permit).await?;
         let needs_device = renewals::policy(&reader, &tenant)?.is_some()
             && query::device(&reader, &tenant, &device)?.is_none();
@@ -96,12 +92,11 @@ impl AdminOperations {
 
     pub(crate) async fn list_enrolment_tokens(
         &self,
-        caller: &AuthenticatedCaller,
         request: v1::ListEnrolmentTokensRequest,
     ) -> Result<v1::ListEnrolmentTokensResponse, Error> {
         let tenant = parse("tenant", &request.tenant)?;
         let paging = PageRequest::parse(request.page_size, &request.page_token)?;
-        let reader = self.read_existing_tenant(caller, AdminAction::ListEnrolmentTokens, &tenant).await?;
+        let reader = self.read_existing_tenant(AdminAction::ListEnrolmentTokens, &tenant).await?;
         let page = renewals::list_tokens(&reader, &tenant, pages::rows(paging.rows), paging.token.as_ref())?;
         let tokens = page.items.into_iter().map(|token| v1::EnrolmentToken {
             tenant: token.tenant.to_string(),
@@ -116,12 +111,11 @@ impl AdminOperations {
 
     pub(crate) async fn delete_enrolment_token(
         &self,
-        caller: &AuthenticatedCaller,
         request: v1::DeleteEnrolmentTokenRequest,
     ) -> Result<v1::ChangeResponse, Error> {
         let tenant = parse("tenant", &request.tenant)?;
         let device = parse("device", &request.device)?;
-        let permit = self.access.permit_in(caller, AdminAction::DeleteEnrolmentToken, &tenant)?;
+        let permit = self.permit_in(AdminAction::DeleteEnrolmentToken, &tenant)?;
         self.change(permit, RenewalCommand::DeleteToken { tenant, device }.into()).await.map(changed)
     }
 }

@@ -1,6 +1,6 @@
 //! The progress of the continuous archive.
 
-use revoq_api::{AdminAction, AuthenticatedCaller};
+use revoq_api::AdminAction;
 use revoq_credentials::Revision;
 use revoq_proto::v1;
 use revoq_replica::Error;
@@ -11,22 +11,17 @@ use crate::admin::AdminOperations;
 
 impl AdminOperations {
     /// Works without a quorum.
-    pub(crate) async fn show_archive(
-        &self,
-        caller: &AuthenticatedCaller,
-        _: v1::ShowArchiveRequest,
-    ) -> Result<v1::ArchiveStatus, Error> {
-        self.access.permit(caller, AdminAction::ShowArchive)?;
+    pub(crate) async fn show_archive(&self, _: v1::ShowArchiveRequest) -> Result<v1::ArchiveStatus, Error> {
+        self.permit(AdminAction::ShowArchive)?;
         Ok(self.archiver.status().await)
     }
 
     /// Waits a few seconds until a restore would reach a revision. A scoped call can wait for any revision.
     pub(crate) async fn wait_archived(
         &self,
-        caller: &AuthenticatedCaller,
         request: v1::WaitArchivedRequest,
     ) -> Result<v1::WaitArchivedResponse, Error> {
-        let reader = self.read(self.access.permit(caller, AdminAction::WaitArchived)?).await?;
+        let reader = self.read(self.permit(AdminAction::WaitArchived)?).await?;
         // A command that changed nothing may have no revision, and relies on all earlier changes.
         let revision = if request.revision == 0 { reader.applied() } else { request.revision };
         if revision > reader.applied() {

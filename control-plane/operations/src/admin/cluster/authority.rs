@@ -1,6 +1,6 @@
 //! Renewal of the cluster authority.
 
-use revoq_api::{AdminAction, AuthenticatedCaller};
+use revoq_api::AdminAction;
 use revoq_consensus::StateReader;
 use revoq_credentials::Administrator;
 use revoq_credentials::expiry::Validity;
@@ -16,20 +16,16 @@ use crate::admin::AdminOperations;
 impl AdminOperations {
     pub(crate) async fn show_cluster_authority(
         &self,
-        caller: &AuthenticatedCaller,
         _: v1::ShowClusterAuthorityRequest,
     ) -> Result<v1::ClusterAuthorityStatus, Error> {
-        self.authority_status(
-            &self.read(self.access.permit(caller, AdminAction::ShowClusterAuthority)?).await?,
-        )
+        self.authority_status(&self.read(self.permit(AdminAction::ShowClusterAuthority)?).await?)
     }
 
     pub(crate) async fn renew_cluster_authority(
         &self,
-        caller: &AuthenticatedCaller,
         _: v1::RenewClusterAuthorityRequest,
     ) -> Result<v1::ClusterAuthorityStatus, Error> {
-        let permit = self.access.permit(caller, AdminAction::RenewClusterAuthority)?;
+        let permit = self.permit(AdminAction::RenewClusterAuthority)?;
         let reader = self.read(permit).await?;
         let name = query::cluster(&reader)?.map_or_default(|cluster| cluster.name);
         let renewed = self.cluster.authority(&reader)?.renew(&name, self.now())?;
@@ -39,10 +35,9 @@ impl AdminOperations {
 
     pub(crate) async fn retire_cluster_authority(
         &self,
-        caller: &AuthenticatedCaller,
         request: v1::RetireClusterAuthorityRequest,
     ) -> Result<v1::ClusterAuthorityStatus, Error> {
-        let permit = self.access.permit(caller, AdminAction::RetireClusterAuthority)?;
+        let permit = self.permit(AdminAction::RetireClusterAuthority)?;
         let status = self.authority_status(&self.read(permit).await?)?;
         // Even a command without effect would enable the feature, and so prevent a rollback.
         if status.previous_root.is_empty() {

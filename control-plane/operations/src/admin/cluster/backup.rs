@@ -1,6 +1,6 @@
 //! Backups.
 
-use revoq_api::{AdminAction, AuthenticatedCaller, ResponseStream};
+use revoq_api::{AdminAction, ResponseStream};
 use revoq_proto::secret::Secret;
 use revoq_proto::v1;
 use revoq_replica::Error;
@@ -22,10 +22,9 @@ impl AdminOperations {
     /// Streams an encrypted backup of the credential state, and of the message log unless the request omits it.
     pub(crate) async fn take_backup(
         &self,
-        caller: &AuthenticatedCaller,
         request: v1::TakeBackupRequest,
     ) -> Result<ResponseStream<v1::BackupPart>, Error> {
-        let permit = self.access.permit(caller, AdminAction::TakeBackup)?;
+        let permit = self.permit(AdminAction::TakeBackup)?;
         let secret = self.backup_secret()?;
         let has_log = query::message_log_bootstrap_replica(&self.read(permit).await?)?.is_some();
         let (messages, detail) = match has_log && !request.omits_messages {
@@ -48,10 +47,9 @@ impl AdminOperations {
     /// Streams the encrypted row changes that follow a backup.
     pub(crate) async fn take_segments(
         &self,
-        caller: &AuthenticatedCaller,
         request: v1::TakeSegmentsRequest,
     ) -> Result<ResponseStream<v1::SegmentPart>, Error> {
-        let permit = self.access.permit(caller, AdminAction::TakeSegments)?;
+        let permit = self.permit(AdminAction::TakeSegments)?;
         let key = self.key_encryption_key.clone();
         let secret = self.backup_secret()?;
         // The segments must include every change that was acknowledged before this call.

@@ -1,6 +1,6 @@
 //! Confirming the time: of a single replica, and after a recovery.
 
-use revoq_api::{AdminAction, AuthenticatedCaller};
+use revoq_api::AdminAction;
 use revoq_proto::v1;
 use revoq_replica::Error;
 use revoq_rows::Reader;
@@ -13,10 +13,9 @@ impl AdminOperations {
     /// Sets cluster time to this replica's wall clock. Returns the time before and after.
     pub(crate) async fn accept_clock(
         &self,
-        caller: &AuthenticatedCaller,
         request: v1::AcceptClockRequest,
     ) -> Result<v1::AcceptClockResponse, Error> {
-        let permit = self.access.permit(caller, AdminAction::AcceptClock)?;
+        let permit = self.permit(AdminAction::AcceptClock)?;
         if !self.state.is_only_voter() {
             return Err(Error::Precondition(
                 "this cluster has several replicas, and the majority of their clocks decides the time; \

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use revoq_api::{AdminAction, AuthenticatedCaller};
+use revoq_api::AdminAction;
 use revoq_credentials::{NodeId, NodeKind};
 use revoq_proto::v1;
 use revoq_proto::v1::show_keys_response::Replica;
@@ -14,12 +14,8 @@ use crate::admin::AdminOperations;
 
 impl AdminOperations {
     /// Reports the current key, and which keys and secrets each replica has.
-    pub(crate) async fn show_keys(
-        &self,
-        caller: &AuthenticatedCaller,
-        _: v1::ShowKeysRequest,
-    ) -> Result<v1::ShowKeysResponse, Error> {
-        let reader = self.read(self.access.permit(caller, AdminAction::ShowKeys)?).await?;
+    pub(crate) async fn show_keys(&self, _: v1::ShowKeysRequest) -> Result<v1::ShowKeysResponse, Error> {
+        let reader = self.read(self.permit(AdminAction::ShowKeys)?).await?;
         let keys = query::sealing_keys(&reader)?;
         let nodes = query::nodes(&reader)?;
         let mut inventories = BTreeMap::from_iter(self.cluster.key_inventories().await);
@@ -64,12 +60,8 @@ impl AdminOperations {
     }
 
     /// Replaces the key-encryption key.
-    pub(crate) async fn rotate_key(
-        &self,
-        caller: &AuthenticatedCaller,
-        _: v1::RotateKeyRequest,
-    ) -> Result<v1::ChangeResponse, Error> {
-        self.access.permit(caller, AdminAction::RotateKey)?;
-        self.cluster.rotate_key(&caller.to_string()).await
+    pub(crate) async fn rotate_key(&self, _: v1::RotateKeyRequest) -> Result<v1::ChangeResponse, Error> {
+        self.permit(AdminAction::RotateKey)?;
+        self.cluster.rotate_key(&self.caller().to_string()).await
     }
 }

@@ -44,10 +44,10 @@ impl AdminOperations {
     /// Uses this replica's own state and the reports of the others, so it works without a quorum.
     pub(super) async fn show_cluster(
         &self,
-        caller: &AuthenticatedCaller,
         _: v1::ClusterStatusRequest,
     ) -> Result<v1::ClusterStatusResponse, Error> {
-        let permit = self.access.permit(caller, AdminAction::ShowCluster)?;
+        let caller = self.caller();
+        let permit = self.permit(AdminAction::ShowCluster)?;
         let (survey, brokers, known, shed, archive, signer, summaries) = tokio::join!(
             self.cluster.survey(),
             self.fencing.broker_status(),
@@ -114,13 +114,12 @@ impl AdminOperations {
 
     pub(super) async fn create_join_token(
         &self,
-        caller: &AuthenticatedCaller,
         request: v1::CreateJoinTokenRequest,
     ) -> Result<v1::CreateJoinTokenResponse, Error> {
         let v1::CreateJoinTokenRequest { kind, uses, ttl_ms } = request;
         let kind = values::node_kind("kind", kind)?;
         let uses = Some(uses).filter(|uses| *uses > 0);
-        let (token, expires) = self.new_join_token(caller, kind, uses, ttl_ms).await?;
+        let (token, expires) = self.new_join_token(kind, uses, ttl_ms).await?;
         Ok(v1::CreateJoinTokenResponse { token, expires_ms: expires.0 })
     }
 
@@ -129,12 +128,11 @@ impl AdminOperations {
     #[boxed]
     pub async fn new_join_token(
         &self,
-        caller: &AuthenticatedCaller,
         kind: NodeKind,
         uses: Option<u32>,
         ttl_ms: u64,
     ) -> Result<(String, Millis), Error> {
-        let permit = self.access.permit(caller, AdminAction::CreateJoinToken)?;
+        let permit = self.permit(AdminAction::CreateJoinToken)?;
         let ttl_ms = ttl(ttl_ms, TOKEN_TTL_MS, TOKEN_TTL_MAX_MS)?;
         if kind == NodeKind::Replica && uses.is_none() {
             return Err(Error::invalid(
@@ -154,20 +152,21 @@ impl AdminOperations {
     }
 
     /// Creates a single-use join token for immediate use. The requester must already be authenticated.
-    pub(crate) fn create_single_use_join_token(
+    pub(crate) async fn create_single_use_join_token(
         &self,
         kind: NodeKind,
-    ) -> impl Future<Output = Result<(String, Millis), Error>> {
-        self.new_join_token(&AuthenticatedCaller::Local, kind, Some(1), SINGLE_USE_TOKEN_TTL_MS)
+    ) -> Result<(String, Millis), Error> {
+        self.acting_for(&AuthenticatedCaller::Local)
+            .new_join_token(kind, Some(1), SINGLE_USE_TOKEN_TTL_MS)
+            .await
     }
 
     pub(super) async fn remove_node(
         &self,
-        caller: &AuthenticatedCaller,
         request: v1::RemoveNodeRequest,
     ) -> Result<v1::ChangeResponse, Error> {
         let node = NodeId(request.node);
-        let permit = self.access.permit(caller, AdminAction::RemoveNode)?;
+        let permit = self.permit(AdminAction::RemoveNode)?;
         let reader = self.read(permit).await?;
         let replicas = query::nodes(&reader)?.iter().filter(|node| node.kind == NodeKind::Replica).count();
         let row = query::node(&reader, node)?;
@@ -183,7 +182,7 @@ impl AdminOperations {
         if let Some(row) = replica.as_ref().filter(|row| seats.iter().any(|seat| seat.name == row.name)) {
             // Otherwise the replica could rejoin immediately with the shared secret.
             seats.retain(|seat| seat.name != row.name);
-            return self.set_replicas(caller, seats).await;
+            return self.set_replicas(seats).await;
         }
         if replica.is_some() {
             self.check_removal(&[node.0]).await?;
@@ -200,7 +199,6 @@ impl AdminOperations {
     /// suffices.
     pub(super) async fn cluster_root(
         &self,
-        _: &AuthenticatedCaller,
         _: v1::ClusterRootRequest,
     ) -> Result<v1::ClusterRootResponse, Error> {
         let authority = self.cluster.authority(&self.state.stale_read()?)?;

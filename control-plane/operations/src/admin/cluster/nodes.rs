@@ -1,6 +1,6 @@
 //! Draining broker nodes, rebalancing sessions, and declaring nodes dead.
 
-use revoq_api::{AdminAction, AuthenticatedCaller, is_replaced};
+use revoq_api::{AdminAction, is_replaced};
 use revoq_credentials::{NodeFenceStep, NodeId, ObjectKind};
 use revoq_lease::NodeLeaseState;
 use revoq_proto::v1;
@@ -17,20 +17,18 @@ impl AdminOperations {
     /// within `duration_ms`. `node` is the name, or the id of one of these nodes.
     pub(crate) async fn drain_node(
         &self,
-        caller: &AuthenticatedCaller,
         request: v1::DrainNodeRequest,
     ) -> Result<v1::DrainNodeResponse, Error> {
-        let permit = self.access.permit(caller, AdminAction::DrainNode)?;
+        let permit = self.permit(AdminAction::DrainNode)?;
         self.set_drain(permit, &request.node, Some(request.duration_ms)).await
     }
 
     /// Returns drained broker nodes to service.
     pub(crate) async fn undrain_node(
         &self,
-        caller: &AuthenticatedCaller,
         request: v1::UndrainNodeRequest,
     ) -> Result<v1::DrainNodeResponse, Error> {
-        let permit = self.access.permit(caller, AdminAction::UndrainNode)?;
+        let permit = self.permit(AdminAction::UndrainNode)?;
         self.set_drain(permit, &request.node, None).await
     }
 
@@ -53,11 +51,10 @@ impl AdminOperations {
     /// Records that a broker node is not running, so that no fence waits for it.
     pub(crate) async fn declare_node_dead(
         &self,
-        caller: &AuthenticatedCaller,
         request: v1::DeclareDeadRequest,
     ) -> Result<v1::DeclareDeadResponse, Error> {
         let node = NodeId(request.node);
-        let permit = self.access.permit(caller, AdminAction::DeclareNodeDead)?;
+        let permit = self.permit(AdminAction::DeclareNodeDead)?;
         let leases = self
             .fencing
             .broker_leases()
@@ -77,7 +74,8 @@ impl AdminOperations {
         if request.dry_run {
             return Ok(v1::DeclareDeadResponse { name: lease.name, revision: 0 });
         }
-        let operation = Operation::FenceNode { node, step: NodeFenceStep::DeclareDead(caller.to_string()) };
+        let operation =
+            Operation::FenceNode { node, step: NodeFenceStep::DeclareDead(self.caller().to_string()) };
         let revision = self.change(permit, operation).await?.revision.0;
         Ok(v1::DeclareDeadResponse { name: lease.name, revision })
     }
@@ -85,11 +83,10 @@ impl AdminOperations {
     /// Makes each broker node disconnect the sessions that exceed an equal share, within `duration_ms`.
     pub(crate) async fn rebalance(
         &self,
-        caller: &AuthenticatedCaller,
         request: v1::RebalanceRequest,
     ) -> Result<v1::RebalanceResponse, Error> {
         let v1::RebalanceRequest { duration_ms, dry_run } = request;
-        let permit = self.access.permit(caller, AdminAction::Rebalance)?;
+        let permit = self.permit(AdminAction::Rebalance)?;
         let mut counted = self.brokers.count_sessions(SessionFilter::All).await;
         if !counted.missing.is_empty() {
             let nodes = self.fencing.broker_status().await;

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use revoq_api::{AdminAction, AuthenticatedCaller};
+use revoq_api::AdminAction;
 use revoq_consensus::StateReader;
 use revoq_credentials::records::AuditHead;
 use revoq_credentials::{AuthorityView, FirstUse, Revision, State};
@@ -121,10 +121,9 @@ impl AdminOperations {
     /// Ends a restore or a forced recovery. It is safe to repeat.
     pub(crate) async fn open_cluster(
         &self,
-        caller: &AuthenticatedCaller,
         request: v1::OpenClusterRequest,
     ) -> Result<v1::OpenClusterResponse, Error> {
-        let permit = self.access.permit(caller, AdminAction::OpenCluster)?;
+        let permit = self.permit(AdminAction::OpenCluster)?;
         if request.nothing_lost {
             return self.open_without_loss(permit, request.dry_run).await;
         }

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use revoq_api::{AdminAction, AuthenticatedCaller};
+use revoq_api::AdminAction;
 use revoq_credentials::{Node, NodeKind};
 use revoq_proto::convert::parse;
 use revoq_proto::v1;
@@ -19,24 +19,16 @@ const REMOVAL_WAIT: Duration = Duration::from_secs(3);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 impl AdminOperations {
-    pub(crate) async fn resize(
-        &self,
-        caller: &AuthenticatedCaller,
-        request: v1::ResizeRequest,
-    ) -> Result<v1::ChangeResponse, Error> {
+    pub(crate) async fn resize(&self, request: v1::ResizeRequest) -> Result<v1::ChangeResponse, Error> {
         let seat = |seat: v1::Seat| Ok(Seat { name: parse("name", &seat.name)?, address: seat.address });
         let replicas = request.replicas.into_iter().map(seat).collect::<Result<_, Error>>()?;
-        self.set_replicas(caller, replicas).await
+        self.set_replicas(replicas).await
     }
 
     /// Removes the replicas that are not listed, and lets listed ones join with the replicas' secret. When
     /// this returns, the removed replicas can be stopped and their data deleted.
-    pub(super) async fn set_replicas(
-        &self,
-        caller: &AuthenticatedCaller,
-        replicas: Vec<Seat>,
-    ) -> Result<v1::ChangeResponse, Error> {
-        let permit = self.access.permit(caller, AdminAction::Resize)?;
+    pub(super) async fn set_replicas(&self, replicas: Vec<Seat>) -> Result<v1::ChangeResponse, Error> {
+        let permit = self.permit(AdminAction::Resize)?;
         let mut rows = query::nodes(&self.state.stale_read()?)?;
         rows.retain(|row| row.kind == NodeKind::Replica);
         let is_removed = |row: &&Node| replicas.iter().all(|seat| seat.name != row.name);

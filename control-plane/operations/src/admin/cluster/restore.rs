@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use revoq_api::{AdminAction, AuthenticatedCaller};
+use revoq_api::AdminAction;
 use revoq_consensus::StateReader;
 use revoq_credentials::NodeId;
 use revoq_credentials::records::node_fence::UNKNOWN_BROKERS_ADVICE;
@@ -25,12 +25,8 @@ const QUORUM_TIMEOUT: Duration = Duration::from_secs(5);
 impl AdminOperations {
     /// Makes this replica exit, and restart as the only member of both groups. Returns its name and its last
     /// revision.
-    pub(crate) async fn restore(
-        &self,
-        caller: &AuthenticatedCaller,
-        _: v1::RestoreRequest,
-    ) -> Result<v1::RestoreResponse, Error> {
-        self.access.permit(caller, AdminAction::Restore)?;
+    pub(crate) async fn restore(&self, _: v1::RestoreRequest) -> Result<v1::RestoreResponse, Error> {
+        self.permit(AdminAction::Restore)?;
         if matches!(timeout(QUORUM_TIMEOUT, self.state.group.read_barrier()).await, Ok(Ok(_))) {
             return Err(Error::Precondition(
                 "nothing changed: a majority of the replicas is reachable; remove the lost replicas with \
@@ -59,11 +55,10 @@ impl AdminOperations {
     /// second quorum.
     pub(crate) async fn recover_messages(
         &self,
-        caller: &AuthenticatedCaller,
         request: v1::RecoverMessagesRequest,
     ) -> Result<v1::RecoverMessagesResponse, Error> {
         let v1::RecoverMessagesRequest { dry_run, others_are_lost } = request;
-        let permit = self.access.permit(caller, AdminAction::RecoverMessages)?;
+        let permit = self.permit(AdminAction::RecoverMessages)?;
         let rows = query::nodes(&self.read(permit).await?)?;
         let log = self.cluster.survey().await?.messages;
         let log = log.ok_or_else(|| Error::Precondition("this cluster has no message log".to_owned()))?;

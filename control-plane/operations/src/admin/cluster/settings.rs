@@ -2,15 +2,15 @@
 
 use std::time::Duration;
 
-use revoq_api::{AdminAction, AuthenticatedCaller};
+use revoq_api::AdminAction;
 use revoq_credentials::settings::{Scope, Setting, SettingError, released, table};
-use revoq_credentials::{Change, ClientCertificateMode, Refusal, SessionStorageMode, Settings, TenantName};
+use revoq_credentials::{ClientCertificateMode, Refusal, SessionStorageMode, Settings, TenantName};
 use revoq_proto::v1;
 use revoq_replica::Error;
 use revoq_replica::brokers::sessions::SessionFilter;
 use revoq_rows::{ReadError, Reader};
 use revoq_state::cluster::SettingChange;
-use revoq_state::{AppliedCommand, Operation, query};
+use revoq_state::{Operation, query};
 
 use super::outbound::allow_list;
 use super::{setting_values, warnings};
@@ -73,14 +73,13 @@ pub(crate) fn all_settings(
 impl AdminOperations {
     /// Returns the required scope of access and the operation for a change. A call that is limited to a tenant
     /// changes that tenant's own value.
-    pub(crate) fn setting_change<'a>(
+    pub(crate) fn setting_change(
         &self,
-        caller: &'a AuthenticatedCaller,
         setting: &Setting,
         value: Option<String>,
         before: Option<String>,
-    ) -> (AccessTarget<'a>, Operation) {
-        let tenant = caller.scope().filter(|_| setting.is_per_tenant());
+    ) -> (AccessTarget<'_>, Operation) {
+        let tenant = self.caller().scope().filter(|_| setting.is_per_tenant());
         let reach = match tenant {
             None => AccessTarget::Cluster,
             Some(tenant) if setting.is_chosen_by_tenant() => AccessTarget::Tenant(tenant),
@@ -96,53 +95,41 @@ impl AdminOperations {
     /// Returns every setting, sorted by key. A call that is limited to a tenant gets that tenant's values.
     pub(crate) async fn list_settings(
         &self,
-        caller: &AuthenticatedCaller,
         _: v1::ListSettingsRequest,
     ) -> Result<v1::ListSettingsResponse, Error> {
-        let permit = self.access.permit(caller, AdminAction::ListSettings)?;
+        let permit = self.permit(AdminAction::ListSettings)?;
         let reader = self.read(permit).await?;
-        let settings = all_settings(&reader, permit.tenant(), caller.bound_to().is_none())?;
+        let settings = all_settings(&reader, permit.tenant(), self.caller().bound_to().is_none())?;
         Ok(v1::ListSettingsResponse { settings, revision: reader.applied() })
     }
 
-    /// Returns up to `limit` sessions that a new setting value would cut, and their total count. Changes
-    /// nothing.
+    /// Returns up to `limit` sessions that a new setting value would cut, and warns of the messages that it would delete.
     pub(crate) async fn rehearse_setting(
         &self,
-        caller: &AuthenticatedCaller,
         request: v1::RehearseSettingRequest,
     ) -> Result<v1::ListSessionsResponse, Error> {
         let v1::RehearseSettingRequest { key, value, limit } = request;
         let value = Some(value).filter(|value| !value.is_empty());
         let setting = setting_values::find(&key, value.as_deref())?;
         let value = value.map(|value| setting_values::canonical(setting, value)).transpose()?;
-        let (reach, operation) = self.setting_change(caller, setting, value.clone(), None);
-        let permit = self.access.permit_on(caller, AdminAction::RehearseSetting, reach)?;
-        let reader = self.read(permit).await?;
-        let current = query::settings(&reader)?;
-        let event = match self.dry_run_operation(&reader, permit, operation)? {
-            AppliedCommand { result: Err(refusal), .. } => {
-                return Err(with_all_valid_values(refusal.into(), &key, value.as_deref()));
-            }
-            AppliedCommand { event, .. } => event,
+        let (reach, operation) = self.setting_change(setting, value.clone(), None);
+        let permit = self.permit_on(AdminAction::RehearseSetting, reach)?;
+        let mut rehearsal = self.rehearsal(permit).await?;
+        rehearsal
+            .perform(&operation)
+            .map_err(|error| with_all_valid_values(error, &key, value.as_deref()))?;
+        let warnings = match key == table::OUTBOUND_ALLOW.key {
+            true => self.rehearse_allow_list(permit, value).await?,
+            false => self.evictions(permit, &rehearsal).await?,
         };
-        drop(reader);
-        if key == table::OUTBOUND_ALLOW.key {
-            let warnings = self.rehearse_allow_list(permit, value).await?;
-            return Ok(v1::ListSessionsResponse { warnings, ..Default::default() });
-        }
-        let mut proposed = current.clone();
-        for change in event.iter().flat_map(|event| &event.changes) {
-            if let Change::Setting { key, value } = change
-                && released::field(key).is_some()
-            {
-                proposed.set(key, Some(value)).map_err(|error| Error::corrupt("a setting", error))?;
-            }
-        }
-        match newly_rejected_sessions(&current, &proposed) {
-            Some(filter) => Ok(self.matching_sessions(filter, limit).await),
-            None => Ok(v1::ListSessionsResponse::default()),
-        }
+        let cut = match newly_rejected_sessions(
+            &query::settings(&*rehearsal.current)?,
+            &query::settings(&rehearsal)?,
+        ) {
+            Some(filter) => self.matching_sessions(filter, limit).await,
+            None => v1::ListSessionsResponse::default(),
+        };
+        Ok(v1::ListSessionsResponse { warnings, ..cut })
     }
 
     /// Changes a setting, or resets it to its default if `value` is empty.
@@ -151,15 +138,14 @@ impl AdminOperations {
     /// about the resulting settings.
     pub(crate) async fn set_setting(
         &self,
-        caller: &AuthenticatedCaller,
         request: v1::SetSettingRequest,
     ) -> Result<v1::ChangeResponse, Error> {
         let v1::SetSettingRequest { key, value, before } = request;
         let value = Some(value).filter(|value| !value.is_empty());
         let setting = setting_values::find(&key, value.as_deref())?;
         let value = value.map(|value| setting_values::canonical(setting, value)).transpose()?;
-        let (reach, operation) = self.setting_change(caller, setting, value.clone(), before);
-        let permit = self.access.permit_on(caller, AdminAction::SetSetting, reach)?;
+        let (reach, operation) = self.setting_change(setting, value.clone(), before);
+        let permit = self.permit_on(AdminAction::SetSetting, reach)?;
         let allowed_before = match key == table::OUTBOUND_ALLOW.key {
             true => Some(allow_list(&self.read(permit).await?)?),
             false => None,
@@ -179,9 +165,11 @@ impl AdminOperations {
                 key == "sessions" && query::event_settings(&reader)?.values().any(Option::is_some);
             warnings.extend(is_paused.then(|| EVENTS_PAUSED.to_owned()));
         } else if key == table::EVENTS.key {
-            let is_enabled = query::events_since(&reader, caller.scope())?.is_some();
-            let applied =
-                tokio::time::timeout(EVENTS_TIMEOUT, self.until_events_are(caller.scope(), is_enabled));
+            let is_enabled = query::events_since(&reader, self.caller().scope())?.is_some();
+            let applied = tokio::time::timeout(
+                EVENTS_TIMEOUT,
+                self.until_events_are(self.caller().scope(), is_enabled),
+            );
             warnings.extend(applied.await.is_err().then(|| EVENTS_PENDING.to_owned()));
         }
         Ok(v1::ChangeResponse { revision: revision.0, warnings })

@@ -1,6 +1,6 @@
 //! Finalizing an upgrade, and the status of one that is not final.
 
-use revoq_api::{AdminAction, AuthenticatedCaller};
+use revoq_api::AdminAction;
 use revoq_credentials::Feature;
 use revoq_proto::v1;
 use revoq_replica::Error;
@@ -15,14 +15,13 @@ const FINALIZE_ACTION: &str = "cluster.finalize-upgrade";
 impl AdminOperations {
     pub(crate) async fn finalize_upgrade(
         &self,
-        caller: &AuthenticatedCaller,
         _: v1::FinalizeUpgradeRequest,
     ) -> Result<v1::ChangeResponse, Error> {
-        let permit = self.access.permit(caller, AdminAction::FinalizeUpgrade)?;
+        let permit = self.permit(AdminAction::FinalizeUpgrade)?;
         let finalized = self.cluster.finalize_upgrade().await;
         // Even an interrupted attempt may have made a rollback impossible.
         if finalized.is_ok() || self.cluster.is_final() {
-            self.committed.set();
+            self.request.committed.set();
         }
         if finalized? {
             self.audit(permit, FINALIZE_ACTION, "cluster".to_owned(), None, String::new()).await?;
@@ -32,10 +31,9 @@ impl AdminOperations {
 
     pub(crate) async fn check_upgrade(
         &self,
-        caller: &AuthenticatedCaller,
         request: v1::CheckUpgradeRequest,
     ) -> Result<v1::CheckUpgradeResponse, Error> {
-        self.access.permit(caller, AdminAction::CheckUpgrade)?;
+        self.permit(AdminAction::CheckUpgrade)?;
         let feature =
             Feature::ALL.into_iter().find(|feature| feature.name() == request.feature).ok_or_else(|| {
                 Error::Precondition(format!(
@@ -49,7 +47,7 @@ impl AdminOperations {
         };
         match checked {
             // The reason names nodes.
-            Err(Error::Precondition(_)) if caller.bound_to().is_some() => Err(Error::Precondition(
+            Err(Error::Precondition(_)) if self.caller().bound_to().is_some() => Err(Error::Precondition(
                 "nothing changed: the cluster is being upgraded; try again later".to_owned(),
             )),
             checked => checked.map(|()| v1::CheckUpgradeResponse {}),

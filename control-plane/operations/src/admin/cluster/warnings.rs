@@ -3,8 +3,8 @@
 use revoq_credentials::limits::MESH_NODES_MAX;
 use revoq_credentials::x509::CertificateSummary;
 use revoq_credentials::{
-    AnonymousClientPolicy, Authority, AuthorityView, ClientCertificateMode, DeviceCredential, Drained,
-    Millis, RevocationReason, Selector, Settings, State, TenantName, Transition,
+    AnonymousClientPolicy, AuthorityView, ClientCertificateMode, DeviceCredential, Drained, Millis, Selector,
+    Settings, State, TenantName, Transition,
 };
 use revoq_proto::v1;
 use revoq_replica::diagnostics::unrecorded;
@@ -57,8 +57,9 @@ pub(crate) fn of_key_usage(authority: &AuthorityView) -> Option<String> {
         authority.state != State::Deleted && !CertificateSummary::of(&authority.der)?.may_sign_certificates;
     is_lacking.then(|| {
         format!(
-            "the key usage of authority {}/{} lacks keyCertSign, so other software rejects its certificates: \
-             have it reissued with keyCertSign, and trust the new certificate",
+            "the key usage of authority {}/{} lacks keyCertSign, so other software rejects its certificates, and \
+             first use needs --accept-defect no-key-cert-sign: have it reissued with keyCertSign, and trust the new \
+             certificate",
             authority.tenant, authority.name
         )
     })
@@ -114,25 +115,6 @@ pub(crate) fn of_empty_selection(operation: &Operation) -> Option<String> {
     ))
 }
 
-/// Warns that a denial of an external authority cannot reach certificates through an unknown intermediate.
-pub(crate) fn of_unknown_issuers(
-    reader: &dyn Reader,
-    authority: &Authority,
-) -> Result<Option<String>, ReadError> {
-    let Authority { tenant, name, der, .. } = authority;
-    let plan::UnknownIssuers { issuers, is_truncated } = plan::gaps(reader, tenant, der)?;
-    let mut names: Vec<String> = issuers.iter().map(|issuer| format!("`{issuer}`")).collect();
-    names.extend(is_truncated.then(|| "possibly other CAs".to_owned()));
-    Ok((!names.is_empty()).then(|| {
-        format!(
-            "tenant {tenant} has certificates whose path ends at an unknown issuer, and they are not \
-             affected: {}. If such an issuer is below authority {name}, trust it with \
-             `revoqctl authority trust` to extend the denial",
-            format_truncated_list(names.iter())
-        )
-    }))
-}
-
 /// Returns the warnings about the authorities and certificates of one tenant, or of all tenants.
 pub(super) fn of_certificates(
     reader: &dyn Reader,
@@ -168,16 +150,6 @@ pub(crate) fn of_settings(settings: &Settings) -> Vec<String> {
         "client_certificate is {client_certificate}, so {open}: to require credentials, run \
          `revoqctl setting set anonymous refuse`"
     )]
-}
-
-/// Warns that a revocation with reason `certificateHold` is permanent. X.509 lets a CA lift a hold, so
-/// callers may expect it to be temporary.
-pub(crate) fn of_transition(transition: Transition) -> Option<String> {
-    (transition == Transition::Revoke(RevocationReason::CertificateHold)).then(|| {
-        "a revocation is permanent, even with reason certificateHold; for a temporary hold use `suspend` (state \
-         `suspended`), which `reactivate` undoes"
-            .to_owned()
-    })
 }
 
 /// Warns that the reactivation of a certificate or device does not lift a CRL's hold.

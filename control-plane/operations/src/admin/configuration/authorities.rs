@@ -7,7 +7,6 @@ use revoq_proto::convert::parse;
 use revoq_proto::v1;
 use revoq_proto::v1::declaration::Object;
 use revoq_replica::Error;
-use revoq_replica::brokers::sessions::SessionFilter;
 use revoq_replica::crl_sources::default_config;
 use revoq_rows::{ReadError, Reader};
 use revoq_state::revocation::crl::{CrlSource, CrlSourceConfig, CrlStep};
@@ -98,12 +97,10 @@ impl AdminOperations {
         plan::check_namesakes(rehearsal, &authority.tenant, std::slice::from_ref(&authority.der))?;
         let after = Some(describe(&authority));
         rehearsal.perform(&Operation::CreateAuthority { authority })?;
-        let caller = target.permit.caller();
         let tenant = target.tenant.to_string();
         let name = target.name.clone();
         let commit = Commit::Call(Box::pin(async move {
-            let done =
-                self.trust_authority(caller, v1::TrustAuthorityRequest { tenant, name, ..declared }).await?;
+            let done = self.trust_authority(v1::TrustAuthorityRequest { tenant, name, ..declared }).await?;
             Ok(v1::ChangeResponse { revision: done.revision, warnings: done.warnings })
         }));
         Ok(Some(Difference::new(None, after, commit)))
@@ -116,10 +113,8 @@ impl AdminOperations {
         stored: &Authority,
     ) -> Compared<'a> {
         check_not_denied(denial("the authority", stored.status.state))?;
-        let is_replaced = plan::replacement(rehearsal, stored)?.is_some();
         let selector = Selector::Authority { tenant: stored.tenant.clone(), name: stored.name.clone() };
         let commit = self.rehearse_deletion(rehearsal, target, selector).await?;
-        rehearsal.cuts.retain(|(filter, _)| !(is_replaced && matches!(filter, SessionFilter::Authority(..))));
         Ok(Some(Difference::new(Some(describe(stored)), None, commit)))
     }
 
@@ -162,9 +157,8 @@ impl AdminOperations {
         let commit =
             if has_url && old.is_none_or(|old| old.url != config.url || old.delta_url != config.delta_url) {
                 self.try_download(rehearsal, target, &config, &request).await?;
-                let caller = target.permit.caller();
                 Commit::Call(Box::pin(async move {
-                    let done = self.configure_crl_source(caller, request).await?;
+                    let done = self.configure_crl_source(request).await?;
                     Ok(v1::ChangeResponse { revision: done.revision, warnings: done.warnings })
                 }))
             } else {
@@ -196,7 +190,7 @@ impl AdminOperations {
             return Ok(());
         }
         let trial = v1::ConfigureCrlSourceRequest { dry_run: true, ..request.clone() };
-        let tried = self.configure_crl_source(target.permit.caller(), trial).await?;
+        let tried = self.configure_crl_source(trial).await?;
         let sessions: u64 = tried.sessions.iter().map(|count| count.sessions).sum();
         rehearsal.warnings.extend(tried.warnings);
         rehearsal

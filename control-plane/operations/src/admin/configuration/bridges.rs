@@ -42,7 +42,7 @@ impl AdminOperations {
         if target.remove {
             let Some(stored) = stored else { return Ok(None) };
             check_not_denied(denial)?;
-            return self.remove_bridge(rehearsal, target, stored).await;
+            return self.remove_bridge(rehearsal, stored).await;
         }
         rehearsal.warnings.extend(denial.iter().map(|denial| format!("{denial}, and stays so")));
         let (mut request, options) = with_defaults(target, declared, rehearsal.prune);
@@ -75,13 +75,12 @@ impl AdminOperations {
             step,
         }))?;
         let after = query::bridge(rehearsal, tenant, &name)?.map(|bridge| self.declare_bridge(&bridge));
-        let caller = target.permit.caller();
         let is_new = stored.is_none();
         let request = v1::ConfigureBridgeRequest { options: Some(options), ..request };
         let commit = Commit::Call(Box::pin(async move {
             Ok(match is_new {
-                true => self.create_bridge(caller, request).await?,
-                false => self.update_bridge(caller, request).await?,
+                true => self.create_bridge(request).await?,
+                false => self.update_bridge(request).await?,
             })
         }));
         Ok(Some(Difference { before: stored.map(|old| self.declare_bridge(old)), after, secrets, commit }))
@@ -116,16 +115,10 @@ impl AdminOperations {
         Ok((config, secrets))
     }
 
-    async fn remove_bridge<'a>(
-        &'a self,
-        rehearsal: &mut Rehearsal,
-        target: &Target<'a>,
-        stored: &Bridge,
-    ) -> Compared<'a> {
-        let caller = target.permit.caller();
+    async fn remove_bridge<'a>(&'a self, rehearsal: &mut Rehearsal, stored: &Bridge) -> Compared<'a> {
         let tenant = stored.tenant.clone();
         let name = stored.name.clone();
-        let bridge = self.bridge_target(caller, AdminAction::DeleteBridge, tenant.as_str(), name.as_str())?;
+        let bridge = self.bridge_target(AdminAction::DeleteBridge, tenant.as_str(), name.as_str())?;
         match self.check_deletable(&bridge).await {
             Err(Error::Precondition(reason)) => {
                 return Err(Obstacle::Withheld(format!("{reason} in `revoqctl bridge delete`")));

@@ -1,6 +1,6 @@
 //! Describes the stored configuration as declarations.
 
-use revoq_api::{AdminAction, AuthenticatedCaller};
+use revoq_api::AdminAction;
 use revoq_credentials::{Tenant, TenantName};
 use revoq_proto::v1;
 use revoq_proto::v1::declaration::Object;
@@ -41,10 +41,9 @@ impl TenantExport<'_> {
 impl AdminOperations {
     pub(crate) async fn export_configuration(
         &self,
-        caller: &AuthenticatedCaller,
         _: v1::ExportConfigurationRequest,
     ) -> Result<v1::ExportConfigurationResponse, Error> {
-        let permit = self.access.permit(caller, AdminAction::ExportConfiguration)?;
+        let permit = self.permit(AdminAction::ExportConfiguration)?;
         let reader = self.read(permit).await?;
         let scope = permit.tenant().cloned();
         let operations = self.clone();

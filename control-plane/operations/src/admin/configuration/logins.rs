@@ -194,7 +194,6 @@ impl AdminOperations {
         target: &Target<'a>,
         selector: Selector,
     ) -> Result<Commit<'a>, Obstacle> {
-        let caller = target.permit.caller();
         let comment = REMOVAL_COMMENT.to_owned();
         let request = v1::TransitionRequest {
             transition: v1::Transition::Delete.into(),
@@ -208,14 +207,14 @@ impl AdminOperations {
         }
         if rehearsal.dry_run {
             let trial = v1::TransitionRequest { dry_run: true, ..request.clone() };
-            let tried = Box::pin(self.transition(caller, trial)).await;
+            let tried = Box::pin(self.transition(trial)).await;
             rehearsal
                 .warnings
                 .extend(tried.map_err(|error| Error::Precondition(error.message().to_owned()))?.warnings);
         }
         rehearsal.perform(&operation)?;
         Ok(Commit::Call(Box::pin(async move {
-            let done = self.transition(caller, request).await?;
+            let done = self.transition(request).await?;
             Ok(v1::ChangeResponse { revision: done.revision, warnings: done.warnings })
         })))
     }

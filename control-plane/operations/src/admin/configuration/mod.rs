@@ -21,7 +21,7 @@ use std::collections::BTreeSet;
 use std::mem::take;
 
 use async_recursion::async_recursion as boxed;
-use revoq_api::{AdminAction, ApiError, AuthenticatedCaller, ErrorCode, TenantField as _};
+use revoq_api::{AdminAction, ApiError, ErrorCode, TenantField as _};
 use revoq_credentials::{Revision, State, TenantName};
 use revoq_proto::convert::{ConvertError, parse};
 use revoq_proto::v1;
@@ -31,8 +31,8 @@ use revoq_rows::Reader;
 use revoq_state::{ConfigurationRun, query};
 
 use super::AdminOperations;
-use super::random_id;
 use super::tenants::conflicts;
+use super::{pipeline, random_id};
 use crate::access::AuthorizationProof;
 use rehearsal::{Commit, Compared, Difference, Obstacle, Rehearsal, Target};
 
@@ -57,34 +57,33 @@ struct Plan<'a> {
 impl AdminOperations {
     pub(super) async fn apply_configuration(
         &self,
-        caller: &AuthenticatedCaller,
         request: v1::ApplyConfigurationRequest,
     ) -> Result<v1::ApplyConfigurationResponse, ApiError> {
         let v1::ApplyConfigurationRequest { mut declarations, prune, dry_run, run } = request;
-        let permit = self.access.permit(caller, AdminAction::ApplyConfiguration)?;
+        let permit = self.permit(AdminAction::ApplyConfiguration)?;
         for declaration in &mut declarations {
             declaration
                 .tenant
-                .default_to(caller.scope(), !matches!(declaration.object, Some(Object::Setting(_))));
+                .default_to(self.caller().scope(), !matches!(declaration.object, Some(Object::Setting(_))));
             if let Some(tenant) = tenant_of(declaration)? {
-                self.access.permit_in(caller, AdminAction::ApplyConfiguration, &tenant)?;
+                self.permit_in(AdminAction::ApplyConfiguration, &tenant)?;
             }
         }
         check_distinct(&declarations)?;
-        let current = self.read(permit).await?;
-        let mut revision = current.applied();
+        let mut state = self.rehearsal(permit).await?;
+        let mut revision = state.current.applied();
         let run = match run {
             Some(run) => ConfigurationRun { id: run.id, planned: Revision(run.planned_revision) },
             None => ConfigurationRun { id: random_id()?, planned: Revision(revision) },
         };
-        check_not_overtaken(&current, run, &declarations)?;
-        let run = Some(run);
-        let within = AdminOperations { run, ..self.clone() };
-        let mut rehearsal = Rehearsal::new(current, caller, run, self.state.clock.stamp(), prune, dry_run);
+        check_not_overtaken(&state, run, &declarations)?;
+        state.run = Some(run);
+        let within = self.with(|request| request.run = Some(run));
+        let mut rehearsal = Rehearsal::new(state, prune, dry_run);
         let Plan { mut results, commits } =
             within.rehearse_all(permit, &mut rehearsal, &declarations).await?;
         if dry_run {
-            let cut = self.list_cut_sessions(permit, rehearsal).await;
+            let cut = self.list_cut_sessions(permit, rehearsal).await?;
             return Ok(v1::ApplyConfigurationResponse { results, revision, ..cut });
         }
         drop(rehearsal);
@@ -192,11 +191,8 @@ impl AdminOperations {
             Commit::Operations(operations) => operations,
             Commit::Staged => Vec::new(),
         };
-        let mut response = v1::ChangeResponse::default();
-        for operation in operations {
-            response.revision = self.change(permit, operation).await?.revision.0;
-        }
-        Ok(response)
+        let done = self.execute(permit, pipeline::Plan::of(operations), false).await?;
+        Ok(v1::ChangeResponse { revision: done.outcome.revision.0, warnings: Vec::new() })
     }
 }
 

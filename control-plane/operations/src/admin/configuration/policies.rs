@@ -8,7 +8,6 @@ use revoq_proto::convert::policies::{policy, topic_map};
 use revoq_proto::v1;
 use revoq_proto::v1::declaration::Object;
 use revoq_replica::Error;
-use revoq_replica::brokers::sessions::SessionFilter;
 use revoq_rows::{ReadError, Reader};
 use revoq_state::{Operation, query};
 
@@ -104,9 +103,7 @@ pub(super) fn compare_topic_map<'a>(
     let wire = v1::TopicMap { tenant: tenant.to_string(), theirs, ours: ours.to_owned() };
     let wanted = if target.remove { None } else { Some(topic_map(&wire)?.1) };
     let Some(map) = wanted.clone().or(stored.clone()).filter(|_| wanted != stored) else { return Ok(None) };
-    let filter = SessionFilter::TopicMap(tenant.clone(), map.clone());
     rehearsal.stage(Operation::SetTopicMap { tenant, map, set: !target.remove })?;
-    rehearsal.cuts.push((filter, true));
     let [before, after] = [stored, wanted].map(|map| map.map(|map| Object::TopicMap(map.ours())));
     Ok(Some(Difference::new(before, after, Commit::Staged)))
 }

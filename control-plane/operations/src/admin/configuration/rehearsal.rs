@@ -1,28 +1,23 @@
 //! The state as it would be after the declarations so far, and the result of comparing a declaration with it.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
+use std::ops::{Deref, DerefMut};
 
 use futures_util::future::BoxFuture;
-use revoq_api::{ApiError, AuthenticatedCaller};
-use revoq_consensus::StateReader;
-use revoq_credentials::{Attachment, Millis, PolicyName, Revision, State, TenantName};
+use revoq_api::ApiError;
+use revoq_credentials::{Attachment, PolicyName, State, TenantName};
 use revoq_integrations::outbound::{AllowList, HttpError, resolve};
 use revoq_proto::v1;
 use revoq_proto::v1::declaration::Object;
 use revoq_replica::Error;
-use revoq_replica::brokers::sessions::SessionFilter;
-use revoq_rows::{ReadError, Reader, Rows, WriteBuffer};
-use revoq_state::{Command, ConfigurationRun, Operation};
+use revoq_rows::{ReadError, Reader, Rows};
+use revoq_state::Operation;
 use tokio::time::timeout;
 
 use crate::access::AuthorizationProof;
 use crate::admin::cluster::outbound::allow_list;
 use crate::admin::outbound_queues::RESOLVE_TIMEOUT;
-use crate::admin::policies::turn::PolicyTurn;
-use crate::admin::proposed_state::ProposedState;
-use crate::admin::revocation::successors;
-use crate::admin::revocation::transitions::denied_session_filters;
+use crate::admin::pipeline::{self, Cuts};
 
 /// The attachments of a tenant, by policy.
 pub(super) type Attachments = BTreeMap<PolicyName, BTreeSet<Attachment>>;
@@ -30,22 +25,16 @@ pub(super) type Attachments = BTreeMap<PolicyName, BTreeSet<Attachment>>;
 /// `None` if the object is as declared.
 pub(super) type Compared<'a> = Result<Option<Difference<'a>>, Obstacle>;
 
-/// A snapshot with the writes of the rehearsed operations.
+/// The rehearsal of a request's declarations.
 pub(super) struct Rehearsal {
-    pub(super) current: Arc<StateReader>,
-    writes: Arc<WriteBuffer>,
-    revision: Revision,
-    actor: String,
-    run: Option<ConfigurationRun>,
-    pub(super) time: Millis,
+    /// Its cuts are those of the present declaration.
+    state: pipeline::Rehearsal,
     pub(super) prune: bool,
     pub(super) dry_run: bool,
     /// The warnings about the present declaration.
     pub(super) warnings: Vec<String>,
-    /// The sessions that the present declaration cuts, each with whether offline sessions are discarded too.
-    pub(super) cuts: Vec<(SessionFilter, bool)>,
-    /// Those of the earlier declarations.
-    earlier_cuts: Vec<(SessionFilter, bool)>,
+    /// The cuts of the earlier declarations.
+    earlier_cuts: Cuts,
     /// The sessions that policies and labels cut, which no filter selects.
     pub(super) locked_out: DistinctSessions,
     /// The number of credentials that the removals delete. Only counted if `revocation_threshold` is set.
@@ -113,26 +102,13 @@ impl<'a> Difference<'a> {
 }
 
 impl Rehearsal {
-    pub(super) fn new(
-        current: StateReader,
-        caller: &AuthenticatedCaller,
-        run: Option<ConfigurationRun>,
-        time: Millis,
-        prune: bool,
-        dry_run: bool,
-    ) -> Rehearsal {
+    pub(super) fn new(state: pipeline::Rehearsal, prune: bool, dry_run: bool) -> Rehearsal {
         Rehearsal {
-            revision: Revision(current.applied()),
-            current: Arc::new(current),
-            writes: Arc::default(),
-            actor: caller.to_string(),
-            run,
-            time,
+            state,
             prune,
             dry_run,
             warnings: Vec::new(),
-            cuts: Vec::new(),
-            earlier_cuts: Vec::new(),
+            earlier_cuts: Cuts::default(),
             locked_out: DistinctSessions::default(),
             deleted: 0,
             staged: Vec::new(),
@@ -140,23 +116,9 @@ impl Rehearsal {
         }
     }
 
-    /// Applies an operation, and notes the sessions that it cuts.
-    pub(super) fn perform(&mut self, operation: &Operation) -> Result<(), Error> {
-        self.revision = Revision(self.revision.0 + 1);
-        let command =
-            Command { run: self.run, ..Command::new(self.actor.clone(), self.time, operation.clone()) };
-        let applied = revoq_state::apply(&*self, self.revision, &command)?;
-        applied.result?;
-        let mut cuts = applied.event.as_ref().map_or_default(denied_session_filters);
-        successors::count(&*self, applied.event.as_ref(), &mut cuts)?;
-        self.cuts.extend(cuts);
-        Arc::make_mut(&mut self.writes).extend(applied.writes);
-        Ok(())
-    }
-
     /// Performs operations that are committed as they are.
     pub(super) fn propose(&mut self, operations: Vec<Operation>) -> Result<Commit<'static>, Error> {
-        operations.iter().try_for_each(|operation| self.perform(operation))?;
+        operations.iter().try_for_each(|operation| self.perform(operation).map(drop))?;
         Ok(Commit::Operations(operations))
     }
 
@@ -167,34 +129,23 @@ impl Rehearsal {
         Ok(())
     }
 
-    /// Runs a slow read of the current and of the rehearsed state.
-    pub(super) async fn read_in_turn<T: Send + 'static>(
-        &self,
-        turn: PolicyTurn,
-        read: impl FnOnce(&dyn Reader, &dyn Reader) -> Result<T, Error> + Send + 'static,
-    ) -> Result<T, Error> {
-        let current = self.current.clone();
-        let writes = self.writes.clone();
-        turn.run(move || read(&*current, &ProposedState::shared(&*current, writes))).await
-    }
-
     pub(super) fn has_staged(&self) -> bool {
         !self.staged.is_empty()
     }
 
     /// Ends a declaration whose changes are to be committed.
     pub(super) fn keep_cuts(&mut self) {
-        self.earlier_cuts.append(&mut self.cuts);
+        self.earlier_cuts.append(std::mem::take(&mut self.state.cuts));
     }
 
     /// Ends a declaration of a tenant in which nothing is committed.
     pub(super) fn forget_tenant(&mut self) {
-        self.cuts.clear();
+        self.cuts = Cuts::default();
         self.staged.clear();
     }
 
     /// Releases the snapshot, and returns the filters and the sessions of everything that is cut.
-    pub(super) fn into_cuts(self) -> (Vec<(SessionFilter, bool)>, DistinctSessions) {
+    pub(super) fn into_cuts(self) -> (Cuts, DistinctSessions) {
         (self.earlier_cuts, self.locked_out)
     }
 
@@ -210,13 +161,27 @@ impl Rehearsal {
     }
 }
 
+impl Deref for Rehearsal {
+    type Target = pipeline::Rehearsal;
+
+    fn deref(&self) -> &pipeline::Rehearsal {
+        &self.state
+    }
+}
+
+impl DerefMut for Rehearsal {
+    fn deref_mut(&mut self) -> &mut pipeline::Rehearsal {
+        &mut self.state
+    }
+}
+
 impl Reader for Rehearsal {
     fn get(&self, key: &[u8]) -> Result<Option<Vec<u8>>, ReadError> {
-        self.writes.get(key, &*self.current)
+        self.state.get(key)
     }
 
     fn scan(&self, from: &[u8], to: &[u8], limit: usize) -> Result<Rows, ReadError> {
-        self.writes.scan(from, to, limit, &*self.current)
+        self.state.scan(from, to, limit)
     }
 }
 

@@ -2,23 +2,22 @@
 
 use std::collections::BTreeSet;
 
-use revoq_api::PolicyEffect;
 use revoq_api::view::{plural, uncounted_nodes_warning};
 use revoq_credentials::{DeviceName, Labels, TenantName, TopicMap};
 use revoq_proto::v1;
+use revoq_replica::Error;
 use revoq_replica::brokers::sessions::SessionFilter;
 use revoq_rows::{ReadError, Reader};
 use revoq_state::query;
 
 use super::rehearsal::{DistinctSessions, Rehearsal};
 use crate::access::AuthorizationProof;
+use crate::admin::pipeline::LISTED_MAX;
 use crate::admin::policies::versions::PolicyVersions;
 use crate::admin::{AdminOperations, pages};
 
-/// The number of cut sessions that `revoqctl apply` names. It counts the others.
-const LISTED_MAX: u32 = 1_000; // limit: lists
-/// The number of a tenant's sessions for which `revoqctl apply` evaluates changed policies.
-const EVALUATED_MAX: u32 = 10_000; // limit: lists
+/// The number of sessions that are listed for each topic map that uses labels.
+const REMAPPED_LISTED: u32 = 10_000;
 
 impl AdminOperations {
     /// Returns a response with only the sessions and the warnings.
@@ -26,19 +25,18 @@ impl AdminOperations {
         &self,
         permit: AuthorizationProof<'_>,
         rehearsal: Rehearsal,
-    ) -> v1::ApplyConfigurationResponse {
-        let (filters, mut sessions) = rehearsal.into_cuts();
+    ) -> Result<v1::ApplyConfigurationResponse, Error> {
+        let mut warnings = self.evictions(permit, &rehearsal).await?;
+        let (cuts, mut sessions) = rehearsal.into_cuts();
         let mut unlisted = 0;
         let mut missing = BTreeSet::new();
-        let mut warnings = Vec::new();
-        for (filter, _) in filters.clone() {
-            let listed = self.matching_sessions(filter, LISTED_MAX).await;
+        for (filter, _) in cuts.clone().into_filters() {
+            let listed = self.matching_sessions(filter, LISTED_MAX.try_into().expect("a thousand")).await;
             unlisted += listed.total.saturating_sub(listed.sessions.len() as u64);
             listed.sessions.into_iter().for_each(|session| sessions.insert(session));
             missing.extend(listed.missing);
         }
-        let discarding: Vec<_> = filters.into_iter().filter(|(_, discards)| *discards).collect();
-        let counts = self.count_for_dry_run(permit, discarding, &mut warnings).await;
+        let counts = self.count_for_dry_run(permit, cuts, &mut warnings).await;
         let (away, waiting) =
             counts.iter().fold((0, 0), |(away, waiting), of| (away + of.away, waiting + of.waiting));
         if away > 0 {
@@ -49,12 +47,12 @@ impl AdminOperations {
         warnings.extend(uncounted_nodes_warning(&Vec::from_iter(missing)));
         warnings.dedup();
         let DistinctSessions(distinct) = sessions;
-        v1::ApplyConfigurationResponse {
+        Ok(v1::ApplyConfigurationResponse {
             sessions_total: distinct.len() as u64 + unlisted,
-            sessions: pages::truncate_to_fit(distinct.into_values().take(LISTED_MAX as usize).collect()),
+            sessions: pages::truncate_to_fit(distinct.into_values().take(LISTED_MAX).collect()),
             warnings,
             ..Default::default()
-        }
+        })
     }
 
     /// Notes the sessions that a tenant's rehearsed policies and labels do not allow to connect.
@@ -63,35 +61,11 @@ impl AdminOperations {
         rehearsal: &mut Rehearsal,
         tenant: &TenantName,
         versions: &PolicyVersions,
-    ) -> Result<(), ReadError> {
-        let listed = self.matching_sessions(SessionFilter::Tenant(tenant.clone()), EVALUATED_MAX).await;
+    ) -> Result<(), Error> {
         self.find_remapped(rehearsal, tenant).await?;
-        let evaluated = listed.sessions.len() as u64;
-        let mut changed = 0;
-        for session in listed.sessions {
-            let device: Option<DeviceName> = session.device.parse().ok();
-            let old = labels_of(&*rehearsal.current, tenant, device.as_ref())?;
-            let new = labels_of(rehearsal, tenant, device.as_ref())?;
-            tokio::task::yield_now().await;
-            match versions.effect(device.as_ref(), &old, &new) {
-                Some(PolicyEffect::LockedOut) => rehearsal.locked_out.insert(session),
-                Some(_) => changed += 1,
-                None => {}
-            }
-        }
-        if changed > 0 {
-            rehearsal.warnings.push(format!(
-                "the statements change for {} of tenant {tenant}; subscriptions that they do not allow are removed",
-                plural(changed, "session")
-            ));
-        }
-        if listed.total > evaluated {
-            rehearsal.warnings.push(format!(
-                "the policies were evaluated for only {evaluated} of the {} sessions of tenant {tenant}",
-                listed.total
-            ));
-        }
-        rehearsal.warnings.extend(uncounted_nodes_warning(&listed.missing));
+        let lost = self.lost_rights(rehearsal, tenant, versions).await?;
+        lost.sessions.into_iter().for_each(|session| rehearsal.locked_out.insert(session));
+        rehearsal.warnings.extend(lost.warnings);
         Ok(())
     }
 
@@ -99,7 +73,7 @@ impl AdminOperations {
     async fn find_remapped(&self, rehearsal: &mut Rehearsal, tenant: &TenantName) -> Result<(), ReadError> {
         for map in query::topic_maps(rehearsal, tenant)?.into_iter().filter(TopicMap::needs_details) {
             let filter = SessionFilter::TopicMap(tenant.clone(), map.clone());
-            for session in self.matching_sessions(filter, EVALUATED_MAX).await.sessions {
+            for session in self.matching_sessions(filter, REMAPPED_LISTED).await.sessions {
                 let device: Option<DeviceName> = session.device.parse().ok();
                 let old = labels_of(&*rehearsal.current, tenant, device.as_ref())?;
                 let new = labels_of(rehearsal, tenant, device.as_ref())?;

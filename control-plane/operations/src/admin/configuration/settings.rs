@@ -74,15 +74,15 @@ impl AdminOperations {
         value: &str,
     ) -> Compared<'a> {
         let key = target.name.clone();
-        let caller = target.permit.caller().clone().limited_to(tenant.cloned());
+        let scoped = self.acting_for(&self.caller().clone().limited_to(tenant.cloned()));
         let setting = setting_values::find(&key, Some(value))?;
         if tenant.is_none() {
-            self.access.permit_on(&caller, AdminAction::SetSetting, AccessTarget::Cluster)?;
+            scoped.permit_on(AdminAction::SetSetting, AccessTarget::Cluster)?;
         } else if !setting.is_per_tenant() {
             return Err(Error::invalid("setting", key, "it can only be set for the whole cluster").into());
         }
         // A tenant's file need not repeat the plan that its provider has set.
-        if target.remove && caller.bound_to().is_some() && !setting.is_chosen_by_tenant() {
+        if target.remove && self.caller().bound_to().is_some() && !setting.is_chosen_by_tenant() {
             return Ok(None);
         }
         let value =
@@ -93,7 +93,7 @@ impl AdminOperations {
             let reason = "a truncated file must not remove this guard; to do so, declare it as \"none\"";
             return Err(Obstacle::Withheld(reason.to_owned()));
         }
-        let (reach, operation) = self.setting_change(&caller, setting, value.clone(), None);
+        let (reach, operation) = scoped.setting_change(setting, value.clone(), None);
         rehearsal
             .perform(&operation)
             .map_err(|error| with_all_valid_values(error, &key, value.as_deref()))?;
@@ -101,9 +101,9 @@ impl AdminOperations {
         if before == after {
             return Ok(None);
         }
-        self.access.permit_on(&caller, AdminAction::SetSetting, reach)?;
+        scoped.permit_on(AdminAction::SetSetting, reach)?;
         let new = query::settings(rehearsal)?;
-        rehearsal.cuts.extend(newly_rejected_sessions(&old, &new).map(|filter| (filter, false)));
+        rehearsal.cuts.filters.extend(newly_rejected_sessions(&old, &new).map(|filter| (filter, false)));
         if rehearsal.dry_run && warnings::of_settings(&new) != warnings::of_settings(&old) {
             rehearsal.warnings.extend(warnings::of_settings(&new));
         }
@@ -111,7 +111,7 @@ impl AdminOperations {
             rehearsal.warnings.extend(self.rehearse_allow_list(target.permit, value.clone()).await?);
         }
         let request = v1::SetSettingRequest { key, value: value.unwrap_or_default(), before: None };
-        let commit = Commit::Call(Box::pin(async move { Ok(self.set_setting(&caller, request).await?) }));
+        let commit = Commit::Call(Box::pin(async move { Ok(scoped.set_setting(request).await?) }));
         Ok(Some(Difference::new(before.map(Object::Setting), after.map(Object::Setting), commit)))
     }
 }

@@ -79,7 +79,7 @@ impl AdminOperations {
             self.is_same_secret(header, stored.and_then(|old| old.sealed_authorization.as_deref()));
         let mut secrets = Vec::from_iter(options.sealed_secret.as_ref().map(|_| "secret"));
         secrets.extend((header.is_some() && !is_same_header).then_some("authorization"));
-        let commit = self.webhook_commit(target, stored.is_none(), &options, request.clone(), authorization);
+        let commit = self.webhook_commit(stored.is_none(), &options, request.clone(), authorization);
         rehearsal.perform(&operation(match stored {
             None => WebhookStep::Create(request.filter, options),
             Some(_) => WebhookStep::Update(options),
@@ -128,15 +128,13 @@ impl AdminOperations {
         Ok(options)
     }
 
-    fn webhook_commit<'a>(
-        &'a self,
-        target: &Target<'a>,
+    fn webhook_commit(
+        &self,
         is_new: bool,
         options: &WebhookOptions,
         request: v1::CreateWebhookRequest,
         authorization: Option<String>,
-    ) -> Commit<'a> {
-        let caller = target.permit.caller();
+    ) -> Commit<'_> {
         let authorization = authorization.filter(|_| options.sealed_authorization.is_some());
         let update = v1::UpdateWebhookRequest {
             tenant: request.tenant.clone(),
@@ -149,9 +147,9 @@ impl AdminOperations {
         };
         Commit::Call(Box::pin(async move {
             let done = if is_new {
-                self.create_webhook(caller, v1::CreateWebhookRequest { authorization, ..request }).await?
+                self.create_webhook(v1::CreateWebhookRequest { authorization, ..request }).await?
             } else {
-                self.update_webhook(caller, update).await?
+                self.update_webhook(update).await?
             };
             Ok(v1::ChangeResponse { revision: done.revision, warnings: done.warnings })
         }))
@@ -160,15 +158,14 @@ impl AdminOperations {
     /// Waits briefly for the messages that are queued now. Under traffic, there are always later ones, which the file
     /// sends to a successor or nowhere.
     async fn check_delivered(&self, target: &Target<'_>) -> Result<(), Obstacle> {
-        let caller = target.permit.caller();
         let name = v1::WebhookName { tenant: target.tenant.to_string(), name: target.name.clone() };
         let deadline = Instant::now() + DELIVERY_TIMEOUT;
-        let mut webhook = self.show_webhook(caller, name.clone()).await?;
+        let mut webhook = self.show_webhook(name.clone()).await?;
         let awaited = processed(&webhook) + webhook.backlog;
         let mut backlog = webhook.backlog;
         while backlog > 0 && webhook.state == "active" && Instant::now() < deadline {
             sleep(DELIVERY_POLL).await;
-            webhook = self.show_webhook(caller, name.clone()).await?;
+            webhook = self.show_webhook(name.clone()).await?;
             backlog = webhook.backlog.min(awaited.saturating_sub(processed(&webhook)));
         }
         match backlog + webhook.set_aside {

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use revoq_api::{AdminAction, AuthenticatedCaller};
+use revoq_api::AdminAction;
 use revoq_consensus::StateReader;
 use revoq_credentials::policy::ClientLimits;
 use revoq_credentials::policy::built_in;
@@ -37,19 +37,14 @@ const EVENTS_MAX: usize = 200; // limit: diagnostics
 const BACKLOG_COUNTED_MAX: CountingBudget = CountingBudget { messages: 10_000, bytes: 32 * 1024 * 1024 };
 
 impl AdminOperations {
-    pub(crate) async fn diagnose(
-        &self,
-        caller: &AuthenticatedCaller,
-        request: v1::DiagnoseRequest,
-    ) -> Result<v1::Diagnosis, Error> {
+    pub(crate) async fn diagnose(&self, request: v1::DiagnoseRequest) -> Result<v1::Diagnosis, Error> {
         let tenant: TenantName = parse("tenant", &request.tenant)?;
-        let (permit, _, reader) = self.read_visible(caller, AdminAction::Diagnose, tenant.as_str()).await?;
+        let (permit, _, reader) = self.read_visible(AdminAction::Diagnose, tenant.as_str()).await?;
         let (client, device) = self.find_client(&reader, &tenant, request).await?;
         let (keys, verdicts) = match &device {
-            Some(device) => (
-                keys_of(&reader, device)?,
-                self.device_verdicts(caller, tenant.clone(), device.name.clone()).await?,
-            ),
+            Some(device) => {
+                (keys_of(&reader, device)?, self.device_verdicts(tenant.clone(), device.name.clone()).await?)
+            }
             None => (vec![(&client).into()], Vec::new()),
         };
         let named = client.clone();

@@ -3,7 +3,7 @@
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
 
-use revoq_api::{AdminAction, AuthenticatedCaller};
+use revoq_api::AdminAction;
 use revoq_credentials::{State, TenantName};
 use revoq_message_log::Client;
 use revoq_message_log::query::{self as log, OfflineSubscriber};
@@ -36,10 +36,9 @@ const RESERVED_PER_KIND: usize = 100;
 impl AdminOperations {
     pub(crate) async fn list_top_clients(
         &self,
-        caller: &AuthenticatedCaller,
         request: v1::ListTopClientsRequest,
     ) -> Result<v1::ListTopClientsResponse, Error> {
-        let (_, tenant, _) = self.read_visible(caller, AdminAction::ListTopClients, &request.tenant).await?;
+        let (_, tenant, _) = self.read_visible(AdminAction::ListTopClients, &request.tenant).await?;
         let limit = limit(request.limit, 20, TOP_MAX)?;
         if v1::ClientCounters::default().ranked_by(&request.by).is_none() {
             return Err(Error::invalid(
@@ -72,11 +71,10 @@ impl AdminOperations {
 
     pub(crate) async fn list_subscribers(
         &self,
-        caller: &AuthenticatedCaller,
         request: v1::ListSubscribersRequest,
     ) -> Result<v1::ListSubscribersResponse, Error> {
         let tenant: TenantName = parse("tenant", &request.tenant)?;
-        let (permit, ..) = self.read_visible(caller, AdminAction::ListSubscribers, tenant.as_str()).await?;
+        let (permit, ..) = self.read_visible(AdminAction::ListSubscribers, tenant.as_str()).await?;
         let invalid =
             |error| Error::invalid("topic", &request.topic, format!("{error}; give the topic of a message"));
         let topic = request.topic.parse::<Topic>().map_err(invalid)?;
@@ -105,11 +103,9 @@ impl AdminOperations {
 
     pub(crate) async fn list_findings(
         &self,
-        caller: &AuthenticatedCaller,
         request: v1::ListFindingsRequest,
     ) -> Result<v1::ListFindingsResponse, Error> {
-        let (permit, tenant, reader) =
-            self.read_visible(caller, AdminAction::ListFindings, &request.tenant).await?;
+        let (permit, tenant, reader) = self.read_visible(AdminAction::ListFindings, &request.tenant).await?;
         let limit = limit(request.limit, 100, LIST_MAX)?;
         let now = self.now().0;
         let stolen = unrecorded::current(&reader, tenant.as_ref())?;

@@ -10,8 +10,8 @@ mod trace;
 
 use std::time::Duration;
 
+use revoq_api::AdminAction;
 use revoq_api::view::shell_word;
-use revoq_api::{AdminAction, AuthenticatedCaller};
 use revoq_consensus::StateReader;
 use revoq_credentials::{Device, SessionStorageMode, TenantName};
 use revoq_proto::convert::parse_optional;
@@ -30,18 +30,14 @@ const LOG_TIMEOUT: Duration = Duration::from_secs(2);
 
 impl AdminOperations {
     /// Authorizes an action in an existing tenant, or in all that the caller can see if `tenant` is empty.
-    async fn read_visible<'a>(
+    async fn read_visible(
         &self,
-        caller: &'a AuthenticatedCaller,
         action: AdminAction,
         tenant: &str,
-    ) -> Result<(AuthorizationProof<'a>, Option<TenantName>, StateReader), Error> {
-        let tenant = parse_optional("tenant", tenant)?.or_else(|| caller.scope().cloned());
-        let permit = self.access.permit_on(
-            caller,
-            action,
-            tenant.as_ref().map_or(AccessTarget::Visible, AccessTarget::Tenant),
-        )?;
+    ) -> Result<(AuthorizationProof<'_>, Option<TenantName>, StateReader), Error> {
+        let tenant = parse_optional("tenant", tenant)?.or_else(|| self.caller().scope().cloned());
+        let permit =
+            self.permit_on(action, tenant.as_ref().map_or(AccessTarget::Visible, AccessTarget::Tenant))?;
         let reader = self.read(permit).await?;
         tenant.iter().try_for_each(|tenant| ensure_tenant_exists(&reader, tenant))?;
         Ok((permit, tenant, reader))

@@ -1,6 +1,6 @@
 //! Lists devices by state and by how long they have been offline.
 
-use revoq_api::{AdminAction, AuthenticatedCaller, DeviceCriteria};
+use revoq_api::{AdminAction, DeviceCriteria};
 use revoq_credentials::{Device, DeviceCredential, Selector, TenantName};
 use revoq_message_log::query as log;
 use revoq_proto::convert::parse;
@@ -19,16 +19,14 @@ use crate::admin::{AdminOperations, PageRequest, pages};
 impl AdminOperations {
     pub(crate) async fn list_presence(
         &self,
-        caller: &AuthenticatedCaller,
         request: v1::ListPresenceRequest,
     ) -> Result<v1::ListPresenceResponse, Error> {
-        self.search_presence(caller, request, None, DeviceOrder::Name).await
+        self.search_presence(request, None, DeviceOrder::Name).await
     }
 
     /// With `criteria`, examines only the devices in the requested state that meet them, in this `order`.
     pub(crate) async fn search_presence(
         &self,
-        caller: &AuthenticatedCaller,
         request: v1::ListPresenceRequest,
         criteria: Option<DeviceCriteria>,
         order: DeviceOrder,
@@ -38,8 +36,7 @@ impl AdminOperations {
         let state = pages::optional_state(request.state)?;
         let paging = PageRequest::parse(request.page_size, &request.page_token)?;
         let wanted = wanted_presences(&request)?;
-        let (permit, _, reader) =
-            self.read_visible(caller, AdminAction::ListPresence, &request.tenant).await?;
+        let (permit, _, reader) = self.read_visible(AdminAction::ListPresence, &request.tenant).await?;
         let owner = tenant.clone();
         let (reader, _cancel_on_drop) = CancellableReader::new(reader);
         let (mut page, reader) = run_blocking(move || {

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use revoq_api::{AdminAction, AuthenticatedCaller, ResponseStream};
+use revoq_api::{AdminAction, ResponseStream};
 use revoq_credentials::policy::AddressRange;
 use revoq_credentials::settings::format_duration;
 use revoq_credentials::{MessageAccess, Selector, TenantName};
@@ -24,10 +24,9 @@ impl AdminOperations {
     /// The stream ends early if the caller loses access.
     pub(crate) async fn trace(
         &self,
-        caller: &AuthenticatedCaller,
         mut request: v1::TraceRequest,
     ) -> Result<ResponseStream<v1::TraceUpdate>, Error> {
-        let (permit, tenant, reader) = self.read_visible(caller, AdminAction::Trace, &request.tenant).await?;
+        let (permit, tenant, reader) = self.read_visible(AdminAction::Trace, &request.tenant).await?;
         let duration = match (request.duration_ms, Duration::from_millis(request.duration_ms)) {
             (0, _) => DURATION_DEFAULT,
             (1..=3_600_000, duration) => duration,
@@ -38,12 +37,12 @@ impl AdminOperations {
         let (keys, subject, target) = select(&reader, tenant.as_ref(), &request)?;
         let slot = self
             .traces
-            .acquire(caller.bound_to())
+            .acquire(self.caller().bound_to())
             .inspect_err(|_| self.state.counts.limit(LimitKind::Traces, 1))?;
         let detail = format!("{target}for {}", format_duration(duration));
         self.audit(permit, "client.trace", subject, tenant.as_ref(), detail).await?;
         let access = self.access.clone();
-        let caller = caller.clone();
+        let caller = self.caller().clone();
         let state = self.state.clone();
         request.tenant = tenant.as_ref().map_or_default(ToString::to_string);
         let check = Box::new(move || {

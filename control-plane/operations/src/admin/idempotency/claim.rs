@@ -63,7 +63,7 @@ impl AdminOperations {
     }
 
     async fn attempt(self, once: IdempotentRequest, call: Arc<EncodedCall>) -> Result<Attempt, ApiError> {
-        let permit = self.access.permit_on(&call.caller, call.action, AccessTarget::Visible)?;
+        let permit = self.permit_on(call.action, AccessTarget::Visible)?;
         if let Some(outcome) = self.previous_outcome(&once).await? {
             return Ok(Attempt::Claimed(outcome.revision.0));
         }
@@ -73,7 +73,7 @@ impl AdminOperations {
         // Locked before the claim, so that any attempt that sees the claim waits for the response.
         let slot = self.responses.slot(&once);
         let mut kept = slot.lock().await;
-        let keyed = AdminOperations { once: Some(once), ..self.clone() };
+        let keyed = self.with(|request| request.once = Some(once));
         let revision = match keyed.store_unchanged_outcome(permit).await {
             Err(Error::Repeated(outcome)) => return Ok(Attempt::Claimed(outcome.revision.0)),
             stored => stored?.unwrap_or_default().0,

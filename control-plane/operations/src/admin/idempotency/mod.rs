@@ -10,13 +10,10 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use prost::Message;
-use revoq_api::{
-    AdminAction, ApiError, ApiFuture, AuthenticatedCaller, IDEMPOTENCY_KEY, IDEMPOTENCY_KEY_MAX,
-};
+use revoq_api::{AdminAction, ApiError, ApiFuture, IDEMPOTENCY_KEY, IDEMPOTENCY_KEY_MAX};
 use revoq_credentials::{Fingerprint, Outcome, Revision, TenantName};
-use revoq_proto::v1;
 use revoq_replica::Error;
-use revoq_state::{IdempotentRequest, Operation, query};
+use revoq_state::{Command, IdempotentRequest, Operation, query};
 
 use super::{AdminOperations, commit_marker};
 use crate::access::{AccessTarget, AuthorizationProof};
@@ -44,8 +41,8 @@ impl RequestKey {
 /// A call of any operation. Its messages are encoded, so that the code here is compiled only once.
 pub(super) struct EncodedCall {
     pub(super) action: AdminAction,
-    pub(super) caller: AuthenticatedCaller,
     pub(super) request: Vec<u8>,
+    pub(super) denies: bool,
     pub(super) method: for<'a> fn(&'a AdminOperations, &EncodedCall) -> ApiFuture<'a, Vec<u8>>,
 }
 
@@ -57,20 +54,11 @@ impl EncodedCall {
     /// Whether the call withdraws access. It then runs without its key if there is no room for that.
     fn is_denial(&self) -> bool {
         use AdminAction as A;
-        let denies = |transition| transition != v1::Transition::Reactivate;
-        match self.action {
-            A::Transition => denies(decode::<v1::TransitionRequest>(&self.request).transition()),
-            A::TransitionJwtIssuer => {
-                denies(decode::<v1::TransitionJwtIssuerRequest>(&self.request).transition())
-            }
-            A::ChangeSuspensions => matches!(
-                decode::<v1::ChangeSuspensionsRequest>(&self.request).action,
-                Some(v1::change_suspensions_request::Action::Suspend(_))
-            ),
-            A::BulkRevoke | A::RevokeJwt | A::RemoveJwtKey | A::ImportCrl | A::RefreshCrlSource => true,
-            A::RemoveAdministrator | A::UnmapSsoGroup | A::EndSsoSessions | A::DeleteEnrolmentToken => true,
-            _ => false,
-        }
+        self.denies
+            || matches!(
+                self.action,
+                A::RemoveAdministrator | A::UnmapSsoGroup | A::EndSsoSessions | A::DeleteEnrolmentToken
+            )
     }
 }
 
@@ -88,7 +76,6 @@ impl AdminOperations {
     /// See [`revoq_api::Operations::with_idempotency_key`].
     pub(super) fn for_idempotent_request(
         &self,
-        caller: &AuthenticatedCaller,
         key: &[u8],
         content: Option<&[u8]>,
     ) -> Result<AdminOperations, ApiError> {
@@ -98,24 +85,24 @@ impl AdminOperations {
             return Err(ApiError::invalid(IDEMPOTENCY_KEY, key.escape_ascii(), remedy));
         }
         // No caller's name has a space.
-        let key = [caller.to_string().as_bytes(), key].join(&b' ');
+        let key = [self.caller().to_string().as_bytes(), key].join(&b' ');
         let key = RequestKey {
             key: self.key_encryption_key.keyed_hash(KEYS, &key),
             content: content.map(|content| self.key_encryption_key.keyed_hash(REQUESTS, content)),
             is_repeated: Arc::default(),
         };
-        Ok(AdminOperations { request_key: Some(key), ..self.clone() })
+        Ok(self.with(|request| request.key = Some(key)))
     }
 
     /// Runs the call unless an earlier one had the same key, and returns the encoded response.
     pub(super) fn call_once(&self, key: RequestKey, call: EncodedCall) -> ApiFuture<'static, Vec<u8>> {
         let request = key.content.unwrap_or_else(|| {
-            let scope = format!("{} {}", call.action, call.caller.scope().map_or("", TenantName::as_str));
+            let scope = format!("{} {}", call.action, self.caller().scope().map_or("", TenantName::as_str));
             self.key_encryption_key.keyed_hash(REQUESTS, &[scope.as_bytes(), &call.request].join(&b'\n'))
         });
-        let tenant = call.caller.bound_to().map(|tenant| Fingerprint::of(tenant.as_str().as_bytes()));
+        let tenant = self.caller().bound_to().map(|tenant| Fingerprint::of(tenant.as_str().as_bytes()));
         let once = IdempotentRequest { key: key.key, request, tenant };
-        let operations = AdminOperations { request_key: None, ..self.clone() };
+        let operations = self.with(|request| request.key = None);
         let call = Arc::new(call);
         Box::pin(async move {
             let executed = match Recall::of(call.action) {
@@ -140,7 +127,7 @@ impl AdminOperations {
         call: &EncodedCall,
         recall: Recall,
     ) -> Result<Executed, ApiError> {
-        let keyed = AdminOperations { once: Some(once), ..self.clone() };
+        let keyed = self.with(|request| request.once = Some(once));
         let outcome = match self.previous_outcome(&once).await? {
             Some(outcome) => outcome,
             None => match call.run(&keyed).await {
@@ -148,13 +135,13 @@ impl AdminOperations {
                 Err(error) => error.details.outcome.ok_or(error)?,
             },
         };
-        self.access.permit_on(&call.caller, call.action, AccessTarget::Visible)?;
+        self.permit_on(call.action, AccessTarget::Visible)?;
         self.recall(recall, call, outcome).await.map(Executed::Earlier).map_err(commit_marker::after_commit)
     }
 
     /// Drops the idempotency key, for a change that is separate from the requested one.
     pub(super) fn without_idempotency_key(&self) -> AdminOperations {
-        AdminOperations { once: None, ..self.clone() }
+        self.with(|request| request.once = None)
     }
 
     /// Returns the outcome of the request, if it has already been executed.
@@ -171,7 +158,7 @@ impl AdminOperations {
         &self,
         permit: AuthorizationProof<'_>,
     ) -> Result<Option<Revision>, Error> {
-        if self.once.is_none() {
+        if self.request.once.is_none() {
             return Ok(None);
         }
         // Every release accepts this command, and counts the unknown credential as unchanged.
@@ -189,7 +176,17 @@ impl AdminOperations {
         permit: AuthorizationProof<'_>,
         operation: Operation,
     ) -> Result<Outcome, Error> {
-        let (revision, outcome) = self.propose(permit, operation, self.once).await?;
+        self.propose_idempotently(permit, self.command(permit, operation)).await
+    }
+
+    /// Like [`change_idempotently`](AdminOperations::change_idempotently), for a command.
+    pub(super) async fn propose_idempotently(
+        &self,
+        permit: AuthorizationProof<'_>,
+        command: Command,
+    ) -> Result<Outcome, Error> {
+        let (revision, outcome) =
+            self.propose(permit, Command { idempotency: self.request.once, ..command }).await?;
         if outcome.revision != revision { Err(Error::Repeated(outcome)) } else { Ok(outcome) }
     }
 }

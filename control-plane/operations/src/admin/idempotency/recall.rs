@@ -1,7 +1,7 @@
 //! Rebuilds the response to a repeated request from its stored outcome. Secrets are not stored, so they are absent.
 
 use prost::Message as _;
-use revoq_api::{AdminAction, ApiError, AuthenticatedCaller, ErrorCode};
+use revoq_api::{AdminAction, ApiError, ErrorCode};
 use revoq_credentials::{Outcome, Revision};
 use revoq_proto::convert::parse;
 use revoq_proto::v1;
@@ -61,7 +61,6 @@ impl AdminOperations {
         call: &EncodedCall,
         outcome: Outcome,
     ) -> Result<Vec<u8>, ApiError> {
-        let caller = &call.caller;
         let revision = outcome.revision.0;
         Ok(match recall {
             Recall::Change => v1::ChangeResponse { revision, warnings: Vec::new() }.encode_to_vec(),
@@ -72,33 +71,33 @@ impl AdminOperations {
             }
             Recall::Device => {
                 let v1::CreateDeviceRequest { tenant, name, .. } = decode(&call.request);
-                let device = self.show_device(caller, v1::DeviceName { tenant, name }).await?.device;
+                let device = self.show_device(v1::DeviceName { tenant, name }).await?.device;
                 v1::CreateDeviceResponse { device, revision }.encode_to_vec()
             }
             Recall::Password => {
-                let password = self.show_password(caller, password_name(call)).await?;
+                let password = self.show_password(password_name(call)).await?;
                 v1::SetPasswordResponse { password: Some(password), revision }.encode_to_vec()
             }
             Recall::Token => {
                 let id = outcome.token.ok_or_else(gone)?.to_string();
-                let token = Some(self.show_token(caller, v1::ShowTokenRequest { id }).await?);
+                let token = Some(self.show_token(v1::ShowTokenRequest { id }).await?);
                 v1::CreateTokenResponse { token, text: String::new(), revision }.encode_to_vec()
             }
             Recall::ApiToken => self.recall_api_token(call, revision).await?.encode_to_vec(),
             Recall::IssuedCertificate => self.recall_issued(call, outcome).await?.encode_to_vec(),
             Recall::RegisteredCertificate => {
-                let certificate = Some(self.recall_certificate(caller, outcome).await?);
+                let certificate = Some(self.recall_certificate(outcome).await?);
                 v1::RegisterCertificateResponse { certificate, revision }.encode_to_vec()
             }
             Recall::Authority => self.recall_authority(call, outcome.revision).await?.encode_to_vec(),
             Recall::NewWebhook => {
-                let revision = self.finish_webhook(caller, new_webhook(call), outcome.revision).await?.0;
+                let revision = self.finish_webhook(new_webhook(call), outcome.revision).await?.0;
                 v1::WebhookChange { revision, ..Default::default() }.encode_to_vec()
             }
             Recall::UpdatedWebhook => v1::WebhookChange { revision, ..Default::default() }.encode_to_vec(),
             Recall::Bridge => {
                 let revision = match bridge_with_rules(call) {
-                    Some(bridge) => self.finish_bridge(caller, bridge, outcome.revision).await?.0,
+                    Some(bridge) => self.finish_bridge(bridge, outcome.revision).await?.0,
                     None => revision,
                 };
                 v1::ChangeResponse { revision, warnings: Vec::new() }.encode_to_vec()
@@ -112,20 +111,15 @@ impl AdminOperations {
         revision: u64,
     ) -> Result<v1::CreateAccessResponse, ApiError> {
         let v1::CreateAccessRequest { name, tenant, .. } = decode(&call.request);
-        let all =
-            self.list_administrators(&call.caller, v1::ListAdministratorsRequest {}).await?.administrators;
+        let all = self.list_administrators(v1::ListAdministratorsRequest {}).await?.administrators;
         let token = all.iter().find(|one| one.by_token && one.name == name && one.tenant == tenant);
         let not_after_ms = token.ok_or_else(gone)?.not_after_ms;
         Ok(v1::CreateAccessResponse { revision, token: String::new(), not_after_ms })
     }
 
-    async fn recall_certificate(
-        &self,
-        caller: &AuthenticatedCaller,
-        outcome: Outcome,
-    ) -> Result<v1::Certificate, ApiError> {
+    async fn recall_certificate(&self, outcome: Outcome) -> Result<v1::Certificate, ApiError> {
         let id = Selector::CertificateId(outcome.certificate.ok_or_else(gone)?.to_string());
-        Ok(self.show_certificate(caller, v1::Selector { selector: Some(id) }).await?)
+        Ok(self.show_certificate(v1::Selector { selector: Some(id) }).await?)
     }
 
     async fn recall_issued(
@@ -133,10 +127,10 @@ impl AdminOperations {
         call: &EncodedCall,
         outcome: Outcome,
     ) -> Result<v1::IssueCertificateResponse, ApiError> {
-        let certificate = self.recall_certificate(&call.caller, outcome).await?;
+        let certificate = self.recall_certificate(outcome).await?;
         let tenant = parse("tenant", &certificate.tenant)?;
         let name = parse("authority", &certificate.authority)?;
-        let reader = self.read_in(&call.caller, call.action, &tenant).await?;
+        let reader = self.read_in(call.action, &tenant).await?;
         let authority = query::authority(&reader, &tenant, &name).map_err(Error::from)?.ok_or_else(gone)?;
         let mut chain = vec![certificate.der.clone()];
         chain.extend(authority.chain().map(bytes::Bytes::copy_from_slice));
@@ -164,8 +158,8 @@ impl AdminOperations {
         };
         let tenant = parse("tenant", &named.tenant)?;
         let name = parse("name", &named.name)?;
-        let revision = self.finish_authority(&call.caller, named, revision).await?.0;
-        let reader = self.read_in(&call.caller, call.action, &tenant).await?;
+        let revision = self.finish_authority(named, revision).await?.0;
+        let reader = self.read_in(call.action, &tenant).await?;
         let authority = query::authority(&reader, &tenant, &name).map_err(Error::from)?.ok_or_else(gone)?;
         let linked = match authority.sealed_key {
             Some(_) => 0,

@@ -3,7 +3,7 @@
 use aws_lc_rs::rand;
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
-use revoq_api::{AdminAction, AuthenticatedCaller};
+use revoq_api::AdminAction;
 use revoq_credentials::{
     Administrator, AdministratorName, Feature, Fingerprint, Outcome, Role, Shown, TenantName, x509,
 };
@@ -29,7 +29,6 @@ const TTL_MAX_MS: u64 = 10 * YEAR_MS;
 impl AdminOperations {
     pub(crate) async fn issue_administrator(
         &self,
-        caller: &AuthenticatedCaller,
         request: v1::IssueAdministratorRequest,
     ) -> Result<v1::IssueAdministratorResponse, Error> {
         let (role, tenant) = match &request.within {
@@ -40,8 +39,7 @@ impl AdminOperations {
             }
         };
         let name: AdministratorName = parse("name", &request.name)?;
-        let permit =
-            self.access.permit_on(caller, AdminAction::IssueAdministrator, reach(tenant.as_ref()))?;
+        let permit = self.permit_on(AdminAction::IssueAdministrator, reach(tenant.as_ref()))?;
         let (administrator, response) =
             self.sign_administrator(permit, name, role, tenant, request.ttl_ms, &request.csr).await?;
         let revision = self.add_administrator(permit, administrator).await?.revision.0;
@@ -50,11 +48,10 @@ impl AdminOperations {
 
     pub(crate) async fn reissue_administrator(
         &self,
-        caller: &AuthenticatedCaller,
         request: v1::ReissueAdministratorRequest,
     ) -> Result<v1::IssueAdministratorResponse, Error> {
         let name = parse("name", &request.name)?;
-        let permit = self.access.permit(caller, AdminAction::ReissueAdministrator)?;
+        let permit = self.permit(AdminAction::ReissueAdministrator)?;
         let same_name = query::administrators_named(&self.read(permit).await?, &name)?;
         let Administrator { role, tenant, .. } = resolve_administrator(same_name, permit.tenant(), &name)?;
         let (administrator, response) =
@@ -107,13 +104,12 @@ impl AdminOperations {
     /// Creates an API token.
     pub(crate) async fn create_access(
         &self,
-        caller: &AuthenticatedCaller,
         request: v1::CreateAccessRequest,
     ) -> Result<v1::CreateAccessResponse, Error> {
         let name = parse("name", &request.name)?;
         let role = values::role("role", request.role)?;
         let tenant = parse_optional("tenant", &request.tenant)?;
-        let permit = self.access.permit_on(caller, AdminAction::CreateAccess, reach(tenant.as_ref()))?;
+        let permit = self.permit_on(AdminAction::CreateAccess, reach(tenant.as_ref()))?;
         let not_after = self.now().plus(ttl(request.ttl_ms, API_TOKEN_TTL_MS, YEAR_MS)?);
         let token = Zeroizing::new(generate_api_token()?);
         let fingerprint = api_token_fingerprint(&self.key_encryption_key, &token);
@@ -141,10 +137,9 @@ impl AdminOperations {
 
     pub(crate) async fn list_administrators(
         &self,
-        caller: &AuthenticatedCaller,
         _: v1::ListAdministratorsRequest,
     ) -> Result<v1::ListAdministratorsResponse, Error> {
-        let permit = self.access.permit(caller, AdminAction::ListAdministrators)?;
+        let permit = self.permit(AdminAction::ListAdministrators)?;
         let reader = self.read(permit).await?;
         let mut items = query::administrators(&reader)?;
         items.retain(|one| permit.tenant().is_none_or(|tenant| one.tenant.as_ref() == Some(tenant)));
@@ -156,11 +151,10 @@ impl AdminOperations {
 
     pub(crate) async fn remove_administrator(
         &self,
-        caller: &AuthenticatedCaller,
         request: v1::RemoveAdministratorRequest,
     ) -> Result<v1::ChangeResponse, Error> {
         let name = parse("name", &request.name)?;
-        let permit = self.access.permit(caller, AdminAction::RemoveAdministrator)?;
+        let permit = self.permit(AdminAction::RemoveAdministrator)?;
         let reader = self.read(permit).await?;
         let same_name = query::administrators_named(&reader, &name)?;
         let is_shared = same_name.len() > 1 || self.state.is_in_use(Feature::TenantScope);

@@ -1,7 +1,7 @@
 //! Device passwords.
 
 use aws_lc_rs::rand;
-use revoq_api::{AdminAction, AuthenticatedCaller};
+use revoq_api::AdminAction;
 use revoq_credentials::limits::SALT_BYTES_DEFAULT;
 use revoq_credentials::login::scram;
 use revoq_credentials::{Password, Verifier};
@@ -50,7 +50,6 @@ impl AdminOperations {
     /// same password again changes nothing.
     pub(crate) async fn set_password(
         &self,
-        caller: &AuthenticatedCaller,
         request: v1::SetPasswordRequest,
     ) -> Result<v1::SetPasswordResponse, Error> {
         let verifier = request.verifier.ok_or(ConvertError::missing("verifier"))?;
@@ -63,7 +62,7 @@ impl AdminOperations {
             client_id: Some(request.client_id).filter(|client_id| !client_id.is_empty()),
             as_token: None,
         };
-        let permit = self.access.permit_in(caller, AdminAction::SetPassword, &new.tenant)?;
+        let permit = self.permit_in(AdminAction::SetPassword, &new.tenant)?;
         let new = NewPassword { as_token: Some(self.as_token(&new.username)), ..new };
         let reader = self.read(permit).await?;
         check_is_no_token(&reader, permit, &new)?;
@@ -77,8 +76,7 @@ impl AdminOperations {
         let operation = Operation::SetPassword { password: Box::new(new) };
         let applied = reader.applied();
         // A revoked password is refused even if it is the same.
-        let is_repeat =
-            is_repeat && self.dry_run_operation(&reader, permit, operation.clone())?.result.is_ok();
+        let is_repeat = is_repeat && self.outcome_in(&reader, permit, operation.clone())?.is_ok();
         drop(reader);
         let revision = if is_repeat {
             self.store_unchanged_outcome(permit).await?.map_or(applied, |revision| revision.0)
@@ -91,10 +89,9 @@ impl AdminOperations {
 
     pub(crate) async fn show_password_salt(
         &self,
-        caller: &AuthenticatedCaller,
         request: v1::PasswordName,
     ) -> Result<v1::PasswordSalt, Error> {
-        Ok(match self.stored_password(caller, AdminAction::ShowPasswordSalt, &request).await? {
+        Ok(match self.stored_password(AdminAction::ShowPasswordSalt, &request).await? {
             Some(Password { verifier: Verifier::Scram(scram), fingerprint, .. }) => v1::PasswordSalt {
                 salt: scram.salt().to_vec().into(),
                 iterations: scram.iterations(),
@@ -106,25 +103,23 @@ impl AdminOperations {
 
     pub(crate) async fn stored_password(
         &self,
-        caller: &AuthenticatedCaller,
         action: AdminAction,
         name: &v1::PasswordName,
     ) -> Result<Option<Password>, Error> {
         let tenant = parse("tenant", &name.tenant)?;
         let username = parse("username", &name.username)?;
-        Ok(query::password(&self.read_in(caller, action, &tenant).await?, &tenant, &username)?)
+        Ok(query::password(&self.read_in(action, &tenant).await?, &tenant, &username)?)
     }
 
     pub(crate) async fn list_passwords(
         &self,
-        caller: &AuthenticatedCaller,
         request: v1::ListPasswordsRequest,
     ) -> Result<v1::ListPasswordsResponse, Error> {
         let tenant = parse("tenant", &request.tenant)?;
         let device = parse_optional("device", &request.device)?;
         let filter = PasswordFilter { device, state: optional_state(request.state)? };
         let paging = PageRequest::parse(request.page_size, &request.page_token)?;
-        let reader = self.read_existing_tenant(caller, AdminAction::ListPasswords, &tenant).await?;
+        let reader = self.read_existing_tenant(AdminAction::ListPasswords, &tenant).await?;
         let read = |rows| {
             let page = query::list_passwords(&reader, &tenant, &filter, rows, paging.token.as_ref())?;
             page.try_map(|password| effective_state::password(&reader, password))
@@ -138,14 +133,10 @@ impl AdminOperations {
         })
     }
 
-    pub(crate) async fn show_password(
-        &self,
-        caller: &AuthenticatedCaller,
-        request: v1::PasswordName,
-    ) -> Result<v1::Password, Error> {
+    pub(crate) async fn show_password(&self, request: v1::PasswordName) -> Result<v1::Password, Error> {
         let tenant = parse("tenant", &request.tenant)?;
         let username = parse("username", &request.username)?;
-        let reader = self.read_in(caller, AdminAction::ShowPassword, &tenant).await?;
+        let reader = self.read_in(AdminAction::ShowPassword, &tenant).await?;
         let password = query::password(&reader, &tenant, &username)?.ok_or_else(|| Error::NotFound {
             what: "password".into(),
             value: format!("{tenant}/{username}"),

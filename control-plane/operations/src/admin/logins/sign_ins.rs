@@ -22,17 +22,14 @@ const SECRET_BYTES: usize = 32;
 impl AdminOperations {
     /// Creates a single-use link that signs a browser in as the caller. The sign-in is valid only as long as
     /// the caller's certificate, so API tokens cannot use this.
-    pub(crate) async fn sign_in(
-        &self,
-        caller: &AuthenticatedCaller,
-        _: v1::SignInRequest,
-    ) -> Result<v1::SignInResponse, Error> {
+    pub(crate) async fn sign_in(&self, _: v1::SignInRequest) -> Result<v1::SignInResponse, Error> {
+        let caller = self.caller();
         let address = self.console.get().ok_or_else(|| {
             Error::Precondition(
                 "this replica serves no console: set `web_listen` in its configuration".to_owned(),
             )
         })?;
-        let permit = self.access.permit(caller, AdminAction::SignIn)?;
+        let permit = self.permit(AdminAction::SignIn)?;
         let AuthenticatedCaller::Administrator { name, fingerprint, .. } = caller else {
             return Err(Error::Precondition(format!(
                 "{caller} is not an administrator; create one with `revoqctl administrator issue`"

@@ -6,7 +6,7 @@
 use aws_lc_rs::rand;
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
-use revoq_api::{AdminAction, AuthenticatedCaller};
+use revoq_api::AdminAction;
 use revoq_credentials::{Fingerprint, Selector, Token, TokenId, TokenText, Transition, Username};
 use revoq_pki::Keyring;
 use revoq_proto::convert::values::optional_time;
@@ -35,14 +35,13 @@ impl AdminOperations {
     /// Adds the given token to a device, or generates one, which is returned once and never stored.
     pub(crate) async fn create_token(
         &self,
-        caller: &AuthenticatedCaller,
         request: v1::CreateTokenRequest,
     ) -> Result<v1::CreateTokenResponse, Error> {
         let tenant = parse("tenant", &request.tenant)?;
         let device = parse("device", &request.device)?;
         let given = parse_optional("text", &request.text)?;
         let not_after = optional_time(request.not_after_ms);
-        let permit = self.access.permit_in(caller, AdminAction::CreateToken, &tenant)?;
+        let permit = self.permit_in(AdminAction::CreateToken, &tenant)?;
         let generated = if given.is_none() { Some(new_token()?) } else { None };
         if let Some(given) = &given {
             self.ensure_not_a_username(permit, given).await?;
@@ -105,14 +104,13 @@ impl AdminOperations {
 
     pub(crate) async fn list_tokens(
         &self,
-        caller: &AuthenticatedCaller,
         request: v1::ListTokensRequest,
     ) -> Result<v1::ListTokensResponse, Error> {
         let tenant = parse("tenant", &request.tenant)?;
         let device = parse_optional("device", &request.device)?;
         let filter = TokenFilter { device, state: optional_state(request.state)? };
         let paging = PageRequest::parse(request.page_size, &request.page_token)?;
-        let reader = self.read_existing_tenant(caller, AdminAction::ListTokens, &tenant).await?;
+        let reader = self.read_existing_tenant(AdminAction::ListTokens, &tenant).await?;
         let read = |rows| {
             let page = query::list_tokens(&reader, &tenant, &filter, rows, paging.token.as_ref())?;
             page.try_map(|token| effective_state::token(&reader, token))
@@ -126,13 +124,9 @@ impl AdminOperations {
         })
     }
 
-    pub(crate) async fn show_token(
-        &self,
-        caller: &AuthenticatedCaller,
-        request: v1::ShowTokenRequest,
-    ) -> Result<v1::Token, Error> {
+    pub(crate) async fn show_token(&self, request: v1::ShowTokenRequest) -> Result<v1::Token, Error> {
         let id = parse("id", &request.id)?;
-        let permit = self.access.permit(caller, AdminAction::ShowToken)?;
+        let permit = self.permit(AdminAction::ShowToken)?;
         let reader = self.read(permit).await?;
         let is_visible = |token: &Token| permit.tenant().is_none_or(|tenant| *tenant == token.tenant);
         let token = query::token_by_id(&reader, &id)?.filter(is_visible);

@@ -8,7 +8,7 @@ mod retained;
 
 use std::sync::Arc;
 
-use revoq_api::{AdminAction, AuthenticatedCaller, ResponseStream};
+use revoq_api::{AdminAction, ResponseStream};
 use revoq_credentials::{MessageAccess, Selector, TenantName};
 use revoq_mqtt::TopicFilter;
 use revoq_proto::convert::{ConvertError, parse};
@@ -30,17 +30,16 @@ impl AdminOperations {
     /// `message_access` no longer allows it.
     pub(super) async fn follow(
         &self,
-        caller: &AuthenticatedCaller,
         request: v1::FollowRequest,
     ) -> Result<ResponseStream<v1::FollowUpdate>, Error> {
         let followed = parse_follow_request(&request)?;
-        let permit = self.access.permit_in(caller, AdminAction::Follow, &followed.tenant)?;
+        let permit = self.permit_in(AdminAction::Follow, &followed.tenant)?;
         let reader = self.read(permit).await?;
         ensure_tenant_exists(&reader, &followed.tenant)?;
         check_allowed(&reader, &followed.tenant)?;
         let mask = self.token_mask().await;
         let (subject, detail) = subject(&reader, &followed, &mask)?;
-        let Some((tap, tapped)) = self.fencing.taps().open(caller.bound_to()) else {
+        let Some((tap, tapped)) = self.fencing.taps().open(self.caller().bound_to()) else {
             self.state.counts.limit(LimitKind::Followers, 1);
             let name = "the number of message followers";
             let remedy = "a tenant gets only its share, so stop another follower first";
@@ -48,7 +47,7 @@ impl AdminOperations {
         };
         self.audit(permit, "message.follow", subject, Some(&followed.tenant), detail).await?;
         let access = Arc::clone(&self.access);
-        let caller = caller.clone();
+        let caller = self.caller().clone();
         let state = Arc::clone(&self.state);
         let tenant = followed.tenant.clone();
         let check = move || {

@@ -5,7 +5,7 @@ use std::time::Duration;
 use aws_lc_rs::rand;
 use base64::prelude::{BASE64_URL_SAFE_NO_PAD, Engine as _};
 use prost::Message as _;
-use revoq_api::{AdminAction, ApiError, AuthenticatedCaller};
+use revoq_api::{AdminAction, ApiError};
 use revoq_credentials::TenantName;
 use revoq_credentials::settings::format_duration;
 use revoq_message_log::{Client, query as log};
@@ -28,11 +28,10 @@ const RESERVED_PROPERTY_PREFIX: &str = "revoq-";
 impl AdminOperations {
     pub(in crate::admin) async fn publish_message(
         &self,
-        caller: &AuthenticatedCaller,
         mut request: v1::PublishMessageRequest,
     ) -> Result<v1::PublishMessageResponse, ApiError> {
         let tenant: TenantName = parse("tenant", &request.tenant)?;
-        let permit = self.access.permit_in(caller, AdminAction::PublishMessage, &tenant)?;
+        let permit = self.permit_in(AdminAction::PublishMessage, &tenant)?;
         let reader = self.read(permit).await?;
         ensure_tenant_exists(&reader, &tenant)?;
         check_allowed(&reader, &tenant)?;
@@ -47,10 +46,9 @@ impl AdminOperations {
         let expiry_s = request.properties.as_ref().and_then(|of| of.message_expiry_interval);
         let outlasts_wait =
             request.qos > 0 && expiry_s.is_none_or(|s| u64::from(s) * 1_000 > request.wait_ms);
-        let mut response = self.brokers.publish(caller.bound_to().cloned(), request).await?;
+        let mut response = self.brokers.publish(self.caller().bound_to().cloned(), request).await?;
         if response.reply.is_some() {
-            self.check_may_read_reply(caller, &tenant)
-                .map_err(|error| ApiError::from(error).despite_effect())?;
+            self.check_may_read_reply(&tenant).map_err(|error| ApiError::from(error).despite_effect())?;
         }
         // The connected subscriber may be a backend that observes the topic, while the device is offline.
         if response.outcome() == v1::PublishOutcome::TimedOut && outlasts_wait {
@@ -65,9 +63,11 @@ impl AdminOperations {
     }
 
     /// The caller may have lost its access while it waited.
-    fn check_may_read_reply(&self, caller: &AuthenticatedCaller, tenant: &TenantName) -> Result<(), Error> {
-        let checked =
-            self.access.recheck(caller).and_then(|()| check_allowed(&self.state.stale_read()?, tenant));
+    fn check_may_read_reply(&self, tenant: &TenantName) -> Result<(), Error> {
+        let checked = self
+            .access
+            .recheck(self.caller())
+            .and_then(|()| check_allowed(&self.state.stale_read()?, tenant));
         // `UNAVAILABLE` would invite a retry.
         checked.map_err(|error| {
             Error::Forbidden(format!("the message was published, but its reply is withheld: {error}"))

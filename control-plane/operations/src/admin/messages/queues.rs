@@ -3,7 +3,7 @@
 use std::cmp::Reverse;
 
 use prost::Message as _;
-use revoq_api::{AdminAction, AuthenticatedCaller, shortened};
+use revoq_api::{AdminAction, shortened};
 use revoq_message_log::Client;
 use revoq_message_log::query::{self as log, ConsumerState, QueueInfo};
 use revoq_proto::convert::parse_optional;
@@ -22,13 +22,12 @@ impl AdminOperations {
     /// Lists up to `limit` queues and tenants, within one tenant or all that the caller may see.
     pub(crate) async fn list_queues(
         &self,
-        caller: &AuthenticatedCaller,
         request: v1::ListQueuesRequest,
     ) -> Result<v1::ListQueuesResponse, Error> {
         let tenant = parse_optional("tenant", &request.tenant)?;
         let limit = request.limit;
         let reach = tenant.as_ref().map_or(AccessTarget::Visible, AccessTarget::Tenant);
-        let permit = self.access.permit_on(caller, AdminAction::ListQueues, reach)?;
+        let permit = self.permit_on(AdminAction::ListQueues, reach)?;
         let tenant = tenant.or_else(|| permit.tenant().cloned());
         if let Some(tenant) = &tenant {
             ensure_tenant_exists(&self.read(permit).await?, tenant)?;

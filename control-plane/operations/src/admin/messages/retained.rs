@@ -1,6 +1,7 @@
 //! Retained messages in the message log.
 
-use revoq_api::{AdminAction, AuthenticatedCaller, has_role};
+use revoq_api::view::plural;
+use revoq_api::{AdminAction, has_role};
 use revoq_credentials::{MessageAccess, Role, TenantName};
 use revoq_integrations::webhooks::publisher_to_wire;
 use revoq_message_log::DiscardTarget;
@@ -58,19 +59,18 @@ impl AdminOperations {
     /// Lists a page of retained messages, ordered by topic.
     pub(crate) async fn list_retained(
         &self,
-        caller: &AuthenticatedCaller,
         request: v1::ListRetainedRequest,
     ) -> Result<v1::ListRetainedResponse, Error> {
         let v1::ListRetainedRequest { tenant, filter, after, page_size, payload_bytes_max, publisher } =
             request;
         let tenant: TenantName = parse("tenant", &tenant)?;
-        let permit = self.access.permit_in(caller, AdminAction::ListRetained, &tenant)?;
+        let permit = self.permit_in(AdminAction::ListRetained, &tenant)?;
         let states = self.read_messages(permit, RETAINED_NOT_IN_LOG).await?;
         let rows = pages::rows(page_size);
         let access = query::message_access(&states.credentials, Some(&tenant))?;
         // An operator needs the real topic to delete the message.
         let mask = self.token_mask().await;
-        let shows_topics = has_role(caller, Role::Operator);
+        let shows_topics = has_role(self.caller(), Role::Operator);
         let after = mask.topic_of_cursor(&tenant, after);
         let page = RetainedPageRequest::new(&states.credentials, tenant, filter, after, publisher)?;
         let is_readable = access == MessageAccess::Allow;
@@ -117,12 +117,12 @@ impl AdminOperations {
     /// published concurrently are kept.
     pub(crate) async fn delete_retained(
         &self,
-        caller: &AuthenticatedCaller,
         request: v1::DeleteRetainedRequest,
     ) -> Result<v1::DeleteRetainedResponse, Error> {
-        let v1::DeleteRetainedRequest { tenant, filter, after, dry_run, publisher } = request;
+        let v1::DeleteRetainedRequest { tenant, filter, after, dry_run, publisher, skip_unrecorded } =
+            request;
         let tenant: TenantName = parse("tenant", &tenant)?;
-        let permit = self.access.permit_in(caller, AdminAction::DeleteRetained, &tenant)?;
+        let permit = self.permit_in(AdminAction::DeleteRetained, &tenant)?;
         let states = self.read_messages(permit, RETAINED_NOT_IN_LOG).await?;
         let page = RetainedPageRequest::new(&states.credentials, tenant, filter, after, publisher)?;
         let until = states.end_position();
@@ -131,6 +131,14 @@ impl AdminOperations {
             Ok((deleted, topics, page))
         })
         .await?;
+        if let Some(count @ 1..) = deleted.unrecorded.filter(|_| !skip_unrecorded) {
+            return Err(Error::Precondition(format!(
+                "this call deleted nothing: {} published while `publisher_identity` was off may be this publisher's too. \
+                 List them with `revoqctl retained list --unrecorded`, and delete by topic filter, or leave them with \
+                 --skip-unrecorded (REST and gRPC: skip_unrecorded)",
+                plural(count, "retained message")
+            )));
+        }
         if dry_run || topics.is_empty() {
             return Ok(deleted);
         }

@@ -1,6 +1,6 @@
 //! Lists, skips, resends and discards the messages of a bridge or a webhook.
 
-use revoq_api::{AdminAction, AuthenticatedCaller, shortened};
+use revoq_api::{AdminAction, shortened};
 use revoq_credentials::TenantName;
 use revoq_credentials::names::{BridgeName, WebhookName};
 use revoq_integrations::webhooks::{NOT_SUBSCRIBED, message_id};
@@ -83,51 +83,46 @@ type Listed = (Vec<(Position, v1::WebhookMessage, String)>, bool);
 impl AdminOperations {
     pub(in crate::admin) async fn list_bridge_backlog(
         &self,
-        caller: &AuthenticatedCaller,
         v1::BridgeName { tenant, name }: v1::BridgeName,
     ) -> Result<v1::WebhookBacklog, Error> {
         let action = AdminAction::ListBridgeBacklog;
         let owner = Owner::bridge(&name)?;
-        self.list_backlog(&self.queue_target(caller, action, &tenant, owner)?).await
+        self.list_backlog(&self.queue_target(action, &tenant, owner)?).await
     }
 
     pub(in crate::admin) async fn list_webhook_backlog(
         &self,
-        caller: &AuthenticatedCaller,
         v1::WebhookName { tenant, name }: v1::WebhookName,
     ) -> Result<v1::WebhookBacklog, Error> {
         let action = AdminAction::ListWebhookBacklog;
         let owner = Owner::webhook(&name)?;
-        self.list_backlog(&self.queue_target(caller, action, &tenant, owner)?).await
+        self.list_backlog(&self.queue_target(action, &tenant, owner)?).await
     }
 
     pub(in crate::admin) async fn skip_bridge_messages(
         &self,
-        caller: &AuthenticatedCaller,
         v1::SkipWebhookMessagesRequest { tenant, name, through }: v1::SkipWebhookMessagesRequest,
     ) -> Result<v1::SkippedWebhookMessages, Error> {
         let action = AdminAction::SkipBridgeMessages;
         let owner = Owner::bridge(&name)?;
-        self.skip_messages(&self.queue_target(caller, action, &tenant, owner)?, &through).await
+        self.skip_messages(&self.queue_target(action, &tenant, owner)?, &through).await
     }
 
     pub(in crate::admin) async fn skip_webhook_messages(
         &self,
-        caller: &AuthenticatedCaller,
         v1::SkipWebhookMessagesRequest { tenant, name, through }: v1::SkipWebhookMessagesRequest,
     ) -> Result<v1::SkippedWebhookMessages, Error> {
         let action = AdminAction::SkipWebhookMessages;
         let owner = Owner::webhook(&name)?;
-        self.skip_messages(&self.queue_target(caller, action, &tenant, owner)?, &through).await
+        self.skip_messages(&self.queue_target(action, &tenant, owner)?, &through).await
     }
 
     pub(in crate::admin) async fn list_set_aside(
         &self,
-        caller: &AuthenticatedCaller,
         v1::ListSetAsideRequest { tenant, bridge, webhook, after }: v1::ListSetAsideRequest,
     ) -> Result<v1::SetAsideMessages, Error> {
         let owner = Owner::either(&bridge, &webhook)?;
-        let target = self.queue_target(caller, AdminAction::ListSetAside, &tenant, owner)?;
+        let target = self.queue_target(AdminAction::ListSetAside, &tenant, owner)?;
         let after = if after.is_empty() { Position::START } else { parse_id("after", &after)? };
         let read = move |reader: &dyn Reader, WebhookSubscription { id, queue, .. }: &WebhookSubscription| {
             let next = |after: Position| Position(after.0.saturating_add(1));
@@ -142,28 +137,25 @@ impl AdminOperations {
 
     pub(in crate::admin) async fn resend_set_aside(
         &self,
-        caller: &AuthenticatedCaller,
         request: v1::SetAsideSelection,
     ) -> Result<v1::SetAsideChange, Error> {
-        self.remove_set_aside(caller, AdminAction::ResendSetAside, request).await
+        self.remove_set_aside(AdminAction::ResendSetAside, request).await
     }
 
     pub(in crate::admin) async fn discard_set_aside(
         &self,
-        caller: &AuthenticatedCaller,
         request: v1::SetAsideSelection,
     ) -> Result<v1::SetAsideChange, Error> {
-        self.remove_set_aside(caller, AdminAction::DiscardSetAside, request).await
+        self.remove_set_aside(AdminAction::DiscardSetAside, request).await
     }
 
     /// A message that is refused again has a later position, so it is not selected twice.
     async fn remove_set_aside(
         &self,
-        caller: &AuthenticatedCaller,
         action: AdminAction,
         v1::SetAsideSelection { tenant, bridge, webhook, id, all }: v1::SetAsideSelection,
     ) -> Result<v1::SetAsideChange, Error> {
-        let target = self.queue_target(caller, action, &tenant, Owner::either(&bridge, &webhook)?)?;
+        let target = self.queue_target(action, &tenant, Owner::either(&bridge, &webhook)?)?;
         if all != id.is_empty() {
             return Err(Error::invalid("id", &id, "give either the ID of a message or `all`"));
         }
@@ -245,15 +237,14 @@ impl AdminOperations {
         Ok(v1::SkippedWebhookMessages { count })
     }
 
-    fn queue_target<'a>(
+    fn queue_target(
         &self,
-        caller: &'a AuthenticatedCaller,
         action: AdminAction,
         tenant: &str,
         owner: Owner,
-    ) -> Result<QueueTarget<'a>, Error> {
+    ) -> Result<QueueTarget<'_>, Error> {
         let tenant = parse("tenant", tenant)?;
-        Ok(QueueTarget { permit: self.access.permit_in(caller, action, &tenant)?, tenant, owner })
+        Ok(QueueTarget { permit: self.permit_in(action, &tenant)?, tenant, owner })
     }
 
     /// Runs a query on the message log, if administrators have access to the tenant's messages.

@@ -1,9 +1,11 @@
 //! Evaluates a client's permissions with the same code as broker nodes, and reports the deciding statement.
 
+use std::net::IpAddr;
+
 use prost::Message as _;
-use revoq_api::{AdminAction, AuthenticatedCaller};
+use revoq_api::AdminAction;
 use revoq_credentials::limits::CLIENT_ID_BYTES_MAX;
-use revoq_credentials::policy::{Statement, Value};
+use revoq_credentials::policy::{ClientLimits, Statement, Value};
 use revoq_credentials::{
     Attachment, CompiledPolicyRules, DeviceName, Millis, Policy, Refusal, Subject, TenantName,
     TenantPolicies, Username,
@@ -13,12 +15,11 @@ use revoq_proto::convert::{ConvertError, parse, parse_optional};
 use revoq_proto::v1;
 use revoq_replica::Error;
 use revoq_replica::state::client_attributes::ClientAttributes;
-use revoq_rows::{Reader, Write};
+use revoq_rows::Reader;
 use revoq_state::query;
 
 use super::client_request::unknown_action;
-use crate::admin::proposed_state::ProposedState;
-use crate::admin::{AdminOperations, PolicyTestRequest, ensure_tenant_exists};
+use crate::admin::{AdminOperations, PolicyTestRequest, Rehearsal, ensure_tenant_exists};
 
 /// The size of the statements that `revoqctl policy explain` returns, with the client's values substituted.
 const EXPLANATION_BYTES_MAX: usize = 4 * 1_024 * 1_024; // limit: lists
@@ -35,43 +36,42 @@ pub(crate) struct ClientIdentity {
 impl AdminOperations {
     pub(crate) async fn test_policies(
         &self,
-        caller: &AuthenticatedCaller,
         request: v1::TestPolicyRequest,
     ) -> Result<v1::TestPolicyResponse, Error> {
-        self.test_policies_after(caller, request, Vec::new()).await
+        self.test_policies_after(request, None).await
     }
 
-    /// Evaluates a request as if the writes of a dry run had been committed.
+    /// Evaluates a request after the changes of a rehearsal, if there is one.
     pub(super) async fn test_policies_after(
         &self,
-        caller: &AuthenticatedCaller,
         request: v1::TestPolicyRequest,
-        writes: Vec<Write>,
+        rehearsal: Option<Rehearsal>,
     ) -> Result<v1::TestPolicyResponse, Error> {
         let client = client(request.subject)?;
         let action =
             v1::PolicyAction::try_from(request.action).map_err(|_| unknown_action(request.action))?;
         let request = PolicyTestRequest::new(action, &request.topic, request.qos, request.retain)?;
-        let permit = self.access.permit_in(caller, AdminAction::TestPolicies, &client.tenant)?;
+        let permit = self.permit_in(AdminAction::TestPolicies, &client.tenant)?;
         let turn = self.policy_turn(&client.tenant).await;
-        let reader = self.read(permit).await?;
+        let proposed = match rehearsal {
+            Some(rehearsal) => rehearsal,
+            None => self.rehearsal(permit).await?,
+        };
         let now = self.now();
         turn.run(move || {
-            let proposed = ProposedState::new(&reader, writes);
             let client = StoredClient::read(&proposed, &client, now)?;
             let response = client.test(&client.policies(&proposed)?, &request);
-            Ok(v1::TestPolicyResponse { revision: reader.applied(), ..response })
+            Ok(v1::TestPolicyResponse { revision: proposed.current.applied(), ..response })
         })
         .await
     }
 
     pub(crate) async fn explain_policies(
         &self,
-        caller: &AuthenticatedCaller,
         request: v1::ExplainPolicyRequest,
     ) -> Result<v1::ExplainPolicyResponse, Error> {
         let client = client(request.subject)?;
-        let permit = self.access.permit_in(caller, AdminAction::ExplainPolicies, &client.tenant)?;
+        let permit = self.permit_in(AdminAction::ExplainPolicies, &client.tenant)?;
         let turn = self.policy_turn(&client.tenant).await;
         let reader = self.read(permit).await?;
         let now = self.now();
@@ -135,6 +135,35 @@ impl<'a> StoredClient<'a> {
         policies.rules(self.identity.device.as_ref(), &self.attributes.labels, &subject)
     }
 
+    /// Whether the same policies apply to the client before and after a change, with the same values.
+    pub(crate) fn has_same_rights(
+        &self,
+        before: &TenantPolicies,
+        later: &StoredClient<'_>,
+        after: &TenantPolicies,
+    ) -> bool {
+        self.attributes.labels == later.attributes.labels && self.own(before) == later.own(after)
+    }
+
+    /// Whether the client may connect, from this address if it is known.
+    pub(crate) fn may_connect(&self, policies: &TenantPolicies, address: Option<IpAddr>) -> bool {
+        self.rules(policies).connect().allowed
+            && address.is_none_or(|address| ClientLimits::of(self.own(policies)).allows_address(address))
+    }
+
+    pub(crate) fn may_subscribe(
+        &self,
+        policies: &TenantPolicies,
+        to: &v1::session_activity::Subscription,
+    ) -> bool {
+        PolicyTestRequest::new(v1::PolicyAction::Subscribe, &to.filter, to.qos, false)
+            .is_ok_and(|request| self.test(policies, &request).allowed)
+    }
+
+    fn own<'p>(&self, policies: &'p TenantPolicies) -> Vec<&'p Policy> {
+        super::versions::policies_of(policies, self.identity.device.as_ref(), &self.attributes.labels)
+    }
+
     fn subject(&self) -> Subject<'_> {
         let StoredClient { identity, attributes } = self;
         let device = identity.device.as_ref().map(DeviceName::as_str);
@@ -178,7 +207,10 @@ impl<'a> StoredClient<'a> {
                 Some(self.describe(clients, policy, statement))
             });
         let allowed = decision.is_some_and(|decision| decision.allowed);
+        let limits =
+            (allowed && *request == PolicyTestRequest::Connect).then(|| ClientLimits::of(self.own(policies)));
         v1::TestPolicyResponse {
+            address_limit: limits.and_then(|limits| limits.address_line()).unwrap_or_default(),
             allowed: allowed || accepts_filtered,
             is_filtered: !allowed && accepts_filtered,
             by,

@@ -12,10 +12,10 @@ pub(super) mod versions;
 use std::collections::BTreeMap;
 
 use prost::Message as _;
-use revoq_api::{AdminAction, AuthenticatedCaller, PolicyChange};
+use revoq_api::{AdminAction, PolicyChange};
 use revoq_credentials::limits::POLICIES_PER_TENANT_INITIAL;
 use revoq_credentials::policy::lint;
-use revoq_credentials::{Attachment, Feature, Policy, PolicyName, Refusal, TenantName};
+use revoq_credentials::{Attachment, Feature, Policy, PolicyName, Refusal, Revision, TenantName};
 use revoq_proto::convert::policies::{policy, policy_error, to_policy};
 use revoq_proto::convert::{ConvertError, parse};
 use revoq_proto::v1;
@@ -30,6 +30,7 @@ use tracing::warn;
 use super::AdminOperations;
 use super::cluster::warnings;
 use super::pages::BYTES_MAX;
+use super::pipeline::{Part, Plan, until_plan_holds};
 use crate::access::AuthorizationProof;
 
 /// The maximum number of attachments listed per policy.
@@ -67,10 +68,9 @@ impl AdminOperations {
     /// Creates or replaces a policy, and optionally attaches it.
     pub(super) async fn apply_policy(
         &self,
-        caller: &AuthenticatedCaller,
         request: v1::ApplyPolicyRequest,
     ) -> Result<v1::ChangeResponse, Error> {
-        self.change_policies(caller, PolicyChange::Apply(request)).await
+        self.change_policies(PolicyChange::Apply(request)).await
     }
 
     /// Enables the feature that raises the limit on policies, if a new policy with this name needs it.
@@ -132,11 +132,10 @@ impl AdminOperations {
     /// Lists policies. Those beyond the response size limit are returned without their statements.
     pub(super) async fn list_policies(
         &self,
-        caller: &AuthenticatedCaller,
         request: v1::ListPoliciesRequest,
     ) -> Result<v1::ListPoliciesResponse, Error> {
         let tenant = parse("tenant", &request.tenant)?;
-        let reader = self.read_existing_tenant(caller, AdminAction::ListPolicies, &tenant).await?;
+        let reader = self.read_existing_tenant(AdminAction::ListPolicies, &tenant).await?;
         self.policy_turn(&tenant)
             .await
             .run(move || {
@@ -147,14 +146,10 @@ impl AdminOperations {
     }
 
     /// Returns a policy with all its attachments.
-    pub(super) async fn show_policy(
-        &self,
-        caller: &AuthenticatedCaller,
-        request: v1::PolicyName,
-    ) -> Result<v1::ShowPolicyResponse, Error> {
+    pub(super) async fn show_policy(&self, request: v1::PolicyName) -> Result<v1::ShowPolicyResponse, Error> {
         let tenant = parse("tenant", &request.tenant)?;
         let name = parse("name", &request.name)?;
-        let reader = self.read_in(caller, AdminAction::ShowPolicy, &tenant).await?;
+        let reader = self.read_in(AdminAction::ShowPolicy, &tenant).await?;
         let policy = query::policy(&reader, &tenant, &name)?
             .ok_or_else(|| Error::NotFound { what: "policy".into(), value: format!("{tenant}/{name}") })?;
         let turn = self.policy_turn(&tenant).await;
@@ -170,35 +165,22 @@ impl AdminOperations {
     /// Attaches a policy to clients, or detaches it.
     pub(super) async fn attach_policy(
         &self,
-        caller: &AuthenticatedCaller,
         request: v1::AttachPolicyRequest,
     ) -> Result<v1::ChangeResponse, Error> {
-        self.change_policies(caller, PolicyChange::Attach(request)).await
+        self.change_policies(PolicyChange::Attach(request)).await
     }
 
-    pub(super) async fn delete_policy(
-        &self,
-        caller: &AuthenticatedCaller,
-        request: v1::PolicyName,
-    ) -> Result<v1::ChangeResponse, Error> {
-        self.change_policies(caller, PolicyChange::Delete(request)).await
+    pub(super) async fn delete_policy(&self, request: v1::PolicyName) -> Result<v1::ChangeResponse, Error> {
+        self.change_policies(PolicyChange::Delete(request)).await
     }
 
-    async fn change_policies(
-        &self,
-        caller: &AuthenticatedCaller,
-        change: PolicyChange,
-    ) -> Result<v1::ChangeResponse, Error> {
-        let PolicyOperation { action, tenant, operation } = PolicyOperation::parse(change)?;
-        let permit = self.access.permit_in(caller, action, &tenant)?;
-        self.check_label_policies(permit, &tenant, &operation).await?;
-        if let Operation::ApplyPolicy { policy, .. } = &operation {
-            self.raise_policy_limit(permit, &tenant, &policy.name).await?;
-        }
-        self.check_shadowing(permit, &tenant, &operation).await?;
-        let revision = self.change_idempotently(permit, operation).await?.revision.0;
+    async fn change_policies(&self, change: PolicyChange) -> Result<v1::ChangeResponse, Error> {
+        let change = PolicyOperation::parse(change)?;
+        let tenant = &change.tenant;
+        let permit = self.permit_in(change.action, tenant)?;
+        let revision = until_plan_holds(|| Box::pin(self.execute_policies(permit, &change))).await?.0;
         let check = async {
-            let turn = self.policy_turn(&tenant).await;
+            let turn = self.policy_turn(tenant).await;
             let reader = self.read(permit).await?;
             let tenant = tenant.clone();
             turn.run(move || Ok(warnings::of_policies(&reader, &tenant)?)).await
@@ -210,17 +192,46 @@ impl AdminOperations {
         });
         Ok(v1::ChangeResponse { revision, warnings: warning.into_iter().collect() })
     }
+
+    async fn execute_policies(
+        &self,
+        permit: AuthorizationProof<'_>,
+        change: &PolicyOperation,
+    ) -> Result<Revision, Error> {
+        let PolicyOperation { tenant, operation, before, .. } = change;
+        let mut condition = None;
+        // The commit reports the state machine's refusals, and has them audited.
+        match operation {
+            Operation::ApplyPolicy { policy, .. } => {
+                self.raise_policy_limit(permit, tenant, &policy.name).await?;
+                let (rehearsal, _) = self.check_policies(permit, change).await?;
+                condition = Some(query::policy_digest(
+                    query::policy(&*rehearsal.current, tenant, &policy.name)?.as_ref(),
+                ));
+            }
+            Operation::SetAttachment { attachment: Attachment::Tenant, attached: true, .. } => {
+                drop(self.check_policies(permit, change).await?);
+            }
+            _ => self.check_label_policies(permit, tenant, operation).await?,
+        }
+        let plan = Plan::of([Part { operation: operation.clone(), condition }]).conditional(before.is_some());
+        Ok(self.execute(permit, plan, false).await?.outcome.revision)
+    }
 }
 
 /// A parsed [`PolicyChange`].
+#[derive(Clone)]
 pub(super) struct PolicyOperation {
     pub(super) action: AdminAction,
     pub(super) tenant: TenantName,
     pub(super) operation: Operation,
+    /// The text that the stored policy must have.
+    pub(super) before: Option<String>,
 }
 
 impl PolicyOperation {
     pub(super) fn parse(change: PolicyChange) -> Result<PolicyOperation, Error> {
+        let before = if let PolicyChange::Apply(request) = &change { request.before.clone() } else { None };
         let (action, tenant, operation) = match change {
             PolicyChange::Apply(request) => {
                 let source = request.policy.ok_or(ConvertError::missing("policy"))?;
@@ -251,7 +262,7 @@ impl PolicyOperation {
                 (AdminAction::DeletePolicy, tenant.clone(), Operation::DeletePolicy { tenant, policy })
             }
         };
-        Ok(PolicyOperation { action, tenant, operation })
+        Ok(PolicyOperation { action, tenant, operation, before })
     }
 }
 

@@ -2,22 +2,22 @@
 
 use std::collections::BTreeMap;
 
-use revoq_api::{AuthenticatedCaller, PolicyChange, PolicyEffect, PolicyPreview};
-use revoq_consensus::StateReader;
+use revoq_api::{AdminAction, PolicyChange, PolicyEffect, PolicyPreview};
 use revoq_credentials::policy::ClientLimits;
-use revoq_credentials::{Attachment, DeviceName, Labels, PolicyName, Revision, State, TenantName};
+use revoq_credentials::{DeviceName, Labels, PolicyName, State, TenantName};
+use revoq_proto::convert::ConvertError;
 use revoq_proto::v1;
 use revoq_replica::Error;
-use revoq_rows::{ReadError, Reader, Write};
-use revoq_state::{Command, Operation, query};
+use revoq_rows::{ReadError, Reader};
+use revoq_state::{Operation, query};
 
 use super::PolicyOperation;
 use super::versions::{PolicyVersions, policies_of};
 use crate::access::AuthorizationProof;
-use crate::admin::AdminOperations;
 use crate::admin::cancellation::CancellableReader;
 use crate::admin::cluster::warnings;
-use crate::admin::proposed_state::ProposedState;
+use crate::admin::pipeline::{LISTED_MAX, Rehearsal};
+use crate::admin::{AdminOperations, pages};
 
 const DEVICES_PER_PAGE: usize = 1_000;
 /// A preview examines at most this many pages of devices.
@@ -27,73 +27,94 @@ const PAGES_MAX: usize = 1_000;
 const DEVICES_LISTED_MAX: usize = 20; // limit: console
 
 impl AdminOperations {
-    pub(crate) async fn preview_policies(
+    pub(crate) async fn rehearse_policy(
         &self,
-        caller: &AuthenticatedCaller,
-        change: PolicyChange,
-    ) -> Result<PolicyPreview, Error> {
-        let PolicyOperation { action, tenant, operation } = PolicyOperation::parse(change)?;
-        let permit = self.access.permit_in(caller, action, &tenant)?;
-        self.check_label_policies(permit, &tenant, &operation).await?;
-        let turn = self.policy_turn(&tenant).await;
-        let reader = self.read(permit).await?;
-        let command = Command::new(caller.to_string(), self.state.clock.stamp(), operation);
-        let (reader, _cancel_on_drop) = CancellableReader::new(reader);
-        turn.run(move || {
-            let proposed = ProposedState::new(&reader, writes_of(&reader.inner, &command)?);
-            super::shadowing::check(&reader, &proposed, &tenant)?;
-            let warnings = warnings::of_policies(&proposed, &tenant)?.into_iter().collect();
-            Ok(PolicyPreview { warnings, ..compare(&reader, &proposed, &tenant)? })
-        })
-        .await
+        request: v1::RehearsePolicyRequest,
+    ) -> Result<v1::ListSessionsResponse, Error> {
+        let change = PolicyOperation::parse(request.change.ok_or(ConvertError::missing("change"))?)?;
+        let permit = self.permit_in(AdminAction::RehearsePolicy, &change.tenant)?;
+        self.cut_by_policies(&self.rehearse_policies(permit, &change).await?, &change.tenant).await
     }
 
-    /// Performs a dry run for [`shadowing::check`](super::shadowing::check). The commit reports other refusals.
-    pub(super) async fn check_shadowing(
-        &self,
-        permit: AuthorizationProof<'_>,
-        tenant: &TenantName,
-        operation: &Operation,
-    ) -> Result<(), Error> {
-        if !matches!(
-            operation,
-            Operation::ApplyPolicy { .. }
-                | Operation::SetAttachment { attachment: Attachment::Tenant, attached: true, .. }
-        ) {
-            return Ok(());
-        }
-        let turn = self.policy_turn(tenant).await;
-        let reader = self.read(permit).await?;
-        let command = Command::new(permit.caller().to_string(), self.state.clock.stamp(), operation.clone());
-        let tenant = tenant.clone();
+    /// Like [`AdminOperations::rehearse_policy`], and also compares the rights of the devices that are not connected.
+    pub(crate) async fn preview_policies(&self, change: PolicyChange) -> Result<PolicyPreview, Error> {
+        let change = PolicyOperation::parse(change)?;
+        let permit = self.permit_in(change.action, &change.tenant)?;
+        let rehearsal = self.rehearse_policies(permit, &change).await?;
+        let cut = self.cut_by_policies(&rehearsal, &change.tenant).await?;
+        let turn = self.policy_turn(&change.tenant).await;
+        let (rehearsal, _cancel_on_drop) = CancellableReader::new(rehearsal);
         turn.run(move || {
-            let Ok(writes) = writes_of(&reader, &command) else { return Ok(()) };
-            super::shadowing::check(&reader, &ProposedState::new(&reader, writes), &tenant)
+            Ok(PolicyPreview { cut, ..compare(&*rehearsal.inner.current, &rehearsal, &change.tenant)? })
         })
         .await
     }
 
     pub(crate) async fn test_policy_change(
         &self,
-        caller: &AuthenticatedCaller,
         change: PolicyChange,
         test: v1::TestPolicyRequest,
     ) -> Result<v1::TestPolicyResponse, Error> {
-        let PolicyOperation { action, tenant, operation } = PolicyOperation::parse(change)?;
-        let permit = self.access.permit_in(caller, action, &tenant)?;
-        let turn = self.policy_turn(&tenant).await;
-        let reader = self.read(permit).await?;
-        let command = Command::new(caller.to_string(), self.state.clock.stamp(), operation);
-        let writes = turn.run(move || writes_of(&reader, &command)).await?;
-        self.test_policies_after(caller, test, writes).await
+        let change = PolicyOperation::parse(change)?;
+        let permit = self.permit_in(change.action, &change.tenant)?;
+        self.test_policies_after(test, Some(self.rehearse_policies(permit, &change).await?)).await
     }
-}
 
-/// Performs a dry run. It needs a turn, because a deletion scans all of the tenant's attachments.
-fn writes_of(reader: &StateReader, command: &Command) -> Result<Vec<Write>, Error> {
-    let applied = revoq_state::apply(reader, Revision(reader.applied() + 1), command)?;
-    applied.result?;
-    Ok(applied.writes)
+    /// Performs a change, with every check. It needs a turn, because a deletion scans all of the tenant's attachments.
+    async fn rehearse_policies(
+        &self,
+        permit: AuthorizationProof<'_>,
+        change: &PolicyOperation,
+    ) -> Result<Rehearsal, Error> {
+        let (rehearsal, result) = self.check_policies(permit, change).await?;
+        result.map(|()| rehearsal)
+    }
+
+    /// Applies the checks that the state machine lacks. The inner error is the state machine's own.
+    pub(super) async fn check_policies(
+        &self,
+        permit: AuthorizationProof<'_>,
+        change: &PolicyOperation,
+    ) -> Result<(Rehearsal, Result<(), Error>), Error> {
+        let PolicyOperation { tenant, operation, before, .. } = change.clone();
+        self.check_label_policies(permit, &tenant, &operation).await?;
+        let turn = self.policy_turn(&tenant).await;
+        let mut rehearsal = self.rehearsal(permit).await?;
+        turn.run(move || {
+            if let (Operation::ApplyPolicy { policy, .. }, Some(before)) = (&operation, before)
+                && !query::policy(&rehearsal, &tenant, &policy.name)?
+                    .map_or_default(|stored| stored.to_string())
+                    .lines()
+                    .eq(before.lines())
+            {
+                let text = format!(
+                    "nothing changed: policy {} was changed since you read it; read it again",
+                    policy.name
+                );
+                return Err(Error::Precondition(text));
+            }
+            let result = rehearsal.perform(&operation).map(drop);
+            super::shadowing::check(&*rehearsal.current, &rehearsal, &tenant)?;
+            Ok((rehearsal, result))
+        })
+        .await
+    }
+
+    async fn cut_by_policies(
+        &self,
+        rehearsal: &Rehearsal,
+        tenant: &TenantName,
+    ) -> Result<v1::ListSessionsResponse, Error> {
+        let of = tenant.clone();
+        let read = rehearsal.read_in_turn(self.policy_turn(tenant).await, move |current, proposed| {
+            Ok((PolicyVersions::read(current, proposed, &of)?, warnings::of_policies(proposed, &of)?))
+        });
+        let (versions, warning) = read.await?;
+        let mut cut = self.lost_rights(rehearsal, tenant, &versions).await?;
+        cut.sessions = pages::truncate_to_fit(cut.sessions.into_iter().take(LISTED_MAX).collect());
+        cut.warnings.splice(..0, warning);
+        Ok(cut)
+    }
 }
 
 fn compare(
@@ -109,7 +130,7 @@ fn compare(
         preview.anonymous = comparison.effect_on(None, &Labels::new());
     }
     for _ in 0..PAGES_MAX {
-        let page = query::list_devices(current, tenant, None, DEVICES_PER_PAGE, next.as_ref())?;
+        let page = query::list_devices(proposed, tenant, None, DEVICES_PER_PAGE, next.as_ref())?;
         let devices = page.items.into_iter();
         for device in devices.filter(|device| !matches!(device.status.state, State::Revoked | State::Deleted))
         {

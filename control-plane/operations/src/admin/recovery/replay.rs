@@ -1,9 +1,9 @@
 //! Replays the audit log of a lost cluster, for which there are no segments.
 
-use revoq_api::{AdminAction, AuthenticatedCaller};
+use revoq_api::AdminAction;
 use revoq_credentials::audit::AuditChainVerifier;
 use revoq_credentials::records::AuditHead;
-use revoq_credentials::{AuditEntry, Certificate, ObjectKind, Refusal};
+use revoq_credentials::{AuditEntry, Certificate, Millis, ObjectKind, Refusal};
 use revoq_proto::v1;
 use revoq_proto::v1::replay_response::Unfinished;
 use revoq_replica::Error;
@@ -13,7 +13,8 @@ use revoq_state::{Operation, ReplayProgress, query};
 use super::precautions;
 use crate::access::AuthorizationProof;
 use crate::admin::cluster::open::PendingRecovery;
-use crate::admin::revocation::transitions::TransitionMode;
+use crate::admin::pipeline::Plan;
+use crate::admin::revocation::transitions::TransitionOptions;
 use crate::admin::{AdminOperations, RequestedSelector};
 
 const LACKS_DATA: &str = "the audit log lacks its data: repeat it manually";
@@ -23,17 +24,13 @@ const OTHER_LABELS: &str = "labels may have been lost, so it only suspended the 
 
 impl AdminOperations {
     /// Replays entries of a lost cluster's audit log.
-    pub(crate) async fn replay(
-        &self,
-        caller: &AuthenticatedCaller,
-        request: v1::ReplayRequest,
-    ) -> Result<v1::ReplayResponse, Error> {
+    pub(crate) async fn replay(&self, request: v1::ReplayRequest) -> Result<v1::ReplayResponse, Error> {
         let v1::ReplayRequest { entries, skips_missing, is_complete } = request;
         let is_placeholder =
             |entry: &v1::AuditEntry| *entry == v1::AuditEntry { number: entry.number, ..Default::default() };
         let (lacking, entries): (Vec<_>, Vec<_>) = entries.into_iter().partition(is_placeholder);
         let mut entries = entries.into_iter().map(AuditEntry::try_from).collect::<Result<Vec<_>, _>>()?;
-        let permit = self.access.permit(caller, AdminAction::Replay)?;
+        let permit = self.permit(AdminAction::Replay)?;
         let text = "there is nothing to replay: the cluster was not restored, or its replay has finished";
         let pending = PendingRecovery::of(&self.read(permit).await?)?;
         let pending = pending.ok_or_else(|| Error::Precondition(text.to_owned()))?;
@@ -143,9 +140,7 @@ impl AdminOperations {
                     precautions::REMEDY.to_owned(),
                 ));
             }
-            let original_time = Some(original_time(&entry));
-            done =
-                AdminOperations { original_time, ..self.clone() }.replay_operation(permit, operation).await;
+            done = self.replay_operation(permit, operation, Some(original_time(&entry))).await;
         }
         let reason = match done {
             _ if redo.is_lost && done.as_ref().err().is_none_or(needs_no_replay) => if_lost.to_owned(),
@@ -172,27 +167,22 @@ impl AdminOperations {
         &self,
         permit: AuthorizationProof<'_>,
         operation: Operation,
+        original_time: Option<Millis>,
     ) -> Result<(), Error> {
         match operation {
             Operation::Transition { selector, transition, comment } => {
                 let requested =
                     RequestedSelector { selector, in_hexadecimal: None, issuer_certificate: None };
-                match Box::pin(self.apply_transition(
-                    permit.caller(),
-                    requested,
-                    transition,
-                    comment,
-                    TransitionMode::Replay,
-                ))
-                .await
-                {
+                let options = TransitionOptions { comment, original_time, ..Default::default() };
+                match Box::pin(self.apply_transition(requested, transition, &options)).await {
                     Err(Error::NothingToDelete { cause, .. }) => Err(*cause),
                     done => done.map(drop),
                 }
             }
-            Operation::RotateKey { .. } => {
-                self.rotate_key(permit.caller(), v1::RotateKeyRequest {}).await.map(drop)
+            range @ Operation::TransitionRange { .. } => {
+                self.execute(permit, Plan::of([range]).replayed(original_time), false).await.map(drop)
             }
+            Operation::RotateKey { .. } => self.rotate_key(v1::RotateKeyRequest {}).await.map(drop),
             operation => {
                 let added = match (self.change(permit, operation.clone()).await, operation) {
                     // An interrupted replay may have restored it without its links.

@@ -77,7 +77,7 @@ impl AdminOperations {
             page_size: u32::try_from(PAGE_SIZE_MAX).expect("a thousand"),
             page_token: pages::next_page_token(token),
         };
-        let found = self.list_presence(permit.caller(), request).await?;
+        let found = self.list_presence(request).await?;
         if found.is_log_missing && !found.missing.is_empty() {
             return Err(Error::Precondition(format!(
                 "presence is unknown, because neither the message log nor these broker nodes respond: {}; select \

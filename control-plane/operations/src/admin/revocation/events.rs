@@ -3,7 +3,7 @@
 use std::future::ready;
 
 use futures_util::{StreamExt as _, TryStreamExt as _};
-use revoq_api::{AdminAction, ApiError, AuthenticatedCaller, ErrorCode, ResponseStream};
+use revoq_api::{AdminAction, ApiError, ErrorCode, ResponseStream};
 use revoq_credentials::{Change, Event, Fingerprint, TenantName};
 use revoq_proto::convert::event_for_administrator;
 use revoq_proto::v1;
@@ -24,10 +24,9 @@ impl AdminOperations {
     /// certificate expires or is removed.
     pub(crate) async fn watch_events(
         &self,
-        caller: &AuthenticatedCaller,
         request: v1::WatchRequest,
     ) -> Result<ResponseStream<v1::Event>, ApiError> {
-        let permit = self.access.permit(caller, AdminAction::WatchEvents)?;
+        let permit = self.permit(AdminAction::WatchEvents)?;
         self.existing_scope(permit).await?;
         let applied = self.state.stale_read()?.applied();
         let after = if request.revision == 0 { applied } else { request.revision };
@@ -37,12 +36,10 @@ impl AdminOperations {
             return Err(ApiError::new(ErrorCode::OutOfRange, text));
         }
         let operations = self.clone();
-        let caller = caller.clone();
         let mut sent = after;
         let events = self.fencing.events(after).map_err(ApiError::from).and_then(move |event| {
             let operations = operations.clone();
-            let caller = caller.clone();
-            async move { operations.visible_event(&caller, &event).await }
+            async move { operations.visible_event(&event).await }
         });
         let events = events.filter(move |event| {
             let Ok(event) = event else { return ready(true) };
@@ -59,13 +56,9 @@ impl AdminOperations {
     }
 
     /// Returns only the revision of an event that does not concern the caller's tenant.
-    async fn visible_event(
-        &self,
-        caller: &AuthenticatedCaller,
-        event: &Event,
-    ) -> Result<v1::Event, ApiError> {
-        self.access.recheck(caller)?;
-        let Some(tenant) = caller.scope() else { return Ok(event_for_administrator(event)) };
+    async fn visible_event(&self, event: &Event) -> Result<v1::Event, ApiError> {
+        self.access.recheck(self.caller())?;
+        let Some(tenant) = self.caller().scope() else { return Ok(event_for_administrator(event)) };
         let mut reader = self.state.stale_read()?;
         if reader.applied() < event.revision.0 {
             reader = self.state.read().await?;

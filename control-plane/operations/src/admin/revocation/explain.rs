@@ -1,7 +1,7 @@
 //! Explains why a credential is accepted or rejected, using the same code as broker nodes.
 
+use revoq_api::AdminAction;
 use revoq_api::view::AWAITS_APPROVAL;
-use revoq_api::{AdminAction, AuthenticatedCaller};
 use revoq_consensus::StateReader;
 use revoq_credentials::x509::SUPPORTED_KEYS;
 use revoq_credentials::{
@@ -28,11 +28,10 @@ use crate::admin::certificates::single_certificate;
 impl AdminOperations {
     pub(crate) async fn explain_certificate(
         &self,
-        caller: &AuthenticatedCaller,
         selector: v1::Selector,
     ) -> Result<v1::ExplainResponse, Error> {
         let requested = parse_selector(selector)?;
-        let permit = self.access.permit(caller, AdminAction::ExplainCertificate)?;
+        let permit = self.permit(AdminAction::ExplainCertificate)?;
         let selector = self.resolve_selector(permit, requested).await?.selector;
         let reader = self.read(permit).await?;
         let certificate = single_certificate(&reader, &selector)?;
@@ -44,10 +43,9 @@ impl AdminOperations {
     /// Explains the first use of a certificate that has no record.
     pub(crate) async fn explain_first_use(
         &self,
-        caller: &AuthenticatedCaller,
         request: v1::FirstUseRequest,
     ) -> Result<v1::ExplainResponse, Error> {
-        let permit = self.access.permit(caller, AdminAction::ExplainFirstUse)?;
+        let permit = self.permit(AdminAction::ExplainFirstUse)?;
         let reader = self.read(permit).await?;
         let scope = permit.tenant().cloned();
         let now = self.now();
@@ -65,11 +63,10 @@ impl AdminOperations {
     /// Returns the verdict on each credential of a device, as if it were the only one presented.
     pub(crate) async fn device_verdicts(
         &self,
-        caller: &AuthenticatedCaller,
         tenant: TenantName,
         name: DeviceName,
     ) -> Result<Vec<(DeviceCredential, AdmissionVerdict)>, Error> {
-        let reader = self.read_in(caller, AdminAction::ShowDevice, &tenant).await?;
+        let reader = self.read_in(AdminAction::ShowDevice, &tenant).await?;
         let query::SelectorMatches::Credentials { credentials, .. } =
             query::select(&reader, &Selector::Device { tenant, name })?
         else {
@@ -137,8 +134,14 @@ fn first_use(
         format!("first use as device {tenant}/{device}{}, by authority {authority}", labels.concat());
     let needs_approval = taken.needs_approval;
     let mut dry_run = BatchDryRun::new(reader, Revision(reader.applied() + 1), now);
-    let planned =
-        plan_registration(reader, &mut planner, matched, signer::device::parse(&chain.leaf)?, chain.leaf);
+    let planned = plan_registration(
+        reader,
+        &mut planner,
+        matched,
+        signer::device::parse(&chain.leaf)?,
+        chain.leaf,
+        &mut Vec::new(),
+    );
     let (finding, passed) = match planned.and_then(|operation| Ok(dry_run.add(&[operation])?)) {
         Ok(()) if needs_approval => ("it would await approval".to_owned(), false),
         Ok(()) => ("it would be registered".to_owned(), true),

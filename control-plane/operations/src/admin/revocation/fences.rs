@@ -5,7 +5,7 @@ use std::pin::pin;
 use std::sync::Arc;
 
 use futures_util::stream::TryStreamExt as _;
-use revoq_api::{AdminAction, ApiError, AuthenticatedCaller, ResponseStream};
+use revoq_api::{AdminAction, ApiError, ResponseStream};
 use revoq_credentials::Revision;
 use revoq_proto::v1;
 use revoq_replica::Error;
@@ -21,10 +21,9 @@ impl AdminOperations {
     /// revision, but sees session counts only for changes to its own tenant.
     pub(crate) async fn fence(
         &self,
-        caller: &AuthenticatedCaller,
         request: v1::FenceRequest,
     ) -> Result<ResponseStream<v1::FenceUpdate>, ApiError> {
-        let permit = self.access.permit(caller, AdminAction::Fence)?;
+        let permit = self.permit(AdminAction::Fence)?;
         let revision = Revision(request.revision);
         let updates = self.fencing.fence(revision).await?;
         if format_4::needs_repeat(&self.state.stale_read()?, permit.tenant(), revision)

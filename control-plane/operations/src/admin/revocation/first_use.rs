@@ -9,8 +9,8 @@ use revoq_state::{Operation, plan, query};
 
 use crate::admin::cluster::warnings::format_truncated_list;
 
-/// Warns that a denial misses the certificates that a rule has yet to register, or that a reactivation also
-/// approves those that a rule has registered.
+/// Warns that a denial by label misses the certificates that a rule has yet to register, or that a reactivation also
+/// approves those that a rule has registered. Until the upgrade is final, a denial by time misses them too.
 pub(super) fn warning(reader: &dyn Reader, operation: &Operation) -> Result<Option<String>, ReadError> {
     let Operation::Transition { selector, transition, .. } = operation else { return Ok(None) };
     let (tenant, top) = match selector {
@@ -19,6 +19,12 @@ pub(super) fn warning(reader: &dyn Reader, operation: &Operation) -> Result<Opti
         _ => return Ok(None),
     };
     let is_reactivation = *transition == Transition::Reactivate;
+    if !is_reactivation
+        && matches!(selector, Selector::IssuedBefore { .. })
+        && query::registers_on_first_use(reader, tenant)?
+    {
+        return Ok(None);
+    }
     let mut authorities = query::list_authorities(reader, tenant)?;
     authorities.retain(|authority| {
         let rule = authority.first_use.as_ref().filter(|_| !authority.status.state.is_denied());

@@ -3,29 +3,29 @@
 //! The caller may have lost the first response. A fence covers every earlier revision, so the caller can use
 //! the current revision to wait for the original change.
 
-use revoq_credentials::{Refusal, Revision, State};
+use revoq_credentials::{Outcome, Refusal, State};
 use revoq_replica::Error;
 
 use super::transitions::TransitionOutcome;
 use crate::access::AuthorizationProof;
 use crate::admin::AdminOperations;
+use crate::admin::pipeline::Executed;
 
 impl AdminOperations {
-    /// Passes on the result of a transition, with the current revision if the transition was refused as a
-    /// repeat.
-    pub(super) async fn or_repeat(
+    /// The result of a transition that was refused as a repeat.
+    pub(super) async fn repeated(
         &self,
         permit: AuthorizationProof<'_>,
         dry_run: bool,
-        result: Result<TransitionOutcome, Error>,
-    ) -> Result<TransitionOutcome, Error> {
-        match result {
-            Err(Error::Refused(refusal)) if is_repeat(&refusal) => {
-                let revision = if dry_run { Revision(0) } else { self.covering_revision(permit).await? };
-                Ok(TransitionOutcome { revision, unchanged: 1, repeat: Some(refusal), ..Default::default() })
-            }
-            result => result,
+    ) -> Result<Executed, Error> {
+        let mut outcome = Outcome { unchanged: 1, ..Outcome::default() };
+        if !dry_run {
+            outcome.revision = match self.store_unchanged_outcome(permit).await? {
+                Some(stored) => stored,
+                None => self.covering_revision(permit).await?,
+            };
         }
+        Ok(Executed { outcome, ..Executed::default() })
     }
 
     /// Adds the current revision to the error for deleting something that does not exist. Most deletions leave no

@@ -2,8 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use revoq_api::{AdminAction, AuthenticatedCaller};
-use revoq_credentials::{Revision, Selector, State, TenantName, Transition};
+use prost::Message as _;
+use revoq_api::AdminAction;
+use revoq_credentials::{Fingerprint, Revision, Selector, State, TenantName, Transition};
 use revoq_proto::convert::parse;
 use revoq_proto::v1;
 use revoq_proto::v1::change_suspensions_request::Action;
@@ -15,161 +16,230 @@ use revoq_state::revocation::suspension::{
     ChangeCounts, SUSPENSION_HOLDERS_MAX, Suspension, SuspensionTarget,
 };
 
-use super::parts::ChangeInParts;
 use super::transitions::check_comment;
-use super::{device_filter, origins};
+use super::{device_filter, origins, retries};
+use crate::access::AuthorizationProof;
 use crate::admin::cluster::warnings::format_truncated_list;
+use crate::admin::pipeline::{Executed, Plan};
 use crate::admin::{AdminOperations, ensure_tenant_exists, random_id};
 
-/// The number of devices or suspensions in a batch, which another revocation may have to wait for.
-const BATCH_SIZE: usize = 200;
+/// An authorized request.
+struct SuspensionsChange<'a> {
+    permit: AuthorizationProof<'a>,
+    tenant: TenantName,
+    id: u64,
+    comment: String,
+    /// What earlier calls with the same id have committed.
+    earlier: ChangeCounts,
+    warnings: Vec<String>,
+}
 
 impl AdminOperations {
     pub(crate) async fn change_suspensions(
         &self,
-        caller: &AuthenticatedCaller,
         request: v1::ChangeSuspensionsRequest,
     ) -> Result<v1::ChangeSuspensionsResponse, Error> {
-        let v1::ChangeSuspensionsRequest { tenant, action, comment, dry_run, change_id } = request;
+        let v1::ChangeSuspensionsRequest {
+            tenant,
+            action,
+            comment,
+            dry_run,
+            change_id,
+            selection: previewed,
+        } = request;
         let tenant: TenantName = parse("tenant", &tenant)?;
-        let permit = self.access.permit_in(caller, AdminAction::ChangeSuspensions, &tenant)?;
+        let permit = self.permit_in(AdminAction::ChangeSuspensions, &tenant)?;
         let action =
             action.ok_or_else(|| Error::invalid("action", "", "give suspend, reactivate or undo"))?;
         check_comment(&comment)?;
-        ensure_tenant_exists(&self.read(permit).await?, &tenant)?;
-        let id = if change_id == 0 { random_id()? } else { change_id };
-        let mut change = ChangeInParts::new(self, permit, &tenant, id, dry_run);
-        let cuts = matches!(action, Action::Suspend(_));
-        let is_undo = matches!(action, Action::Undo(_));
-        let earlier = if dry_run { ChangeCounts::default() } else { change.committed().await? };
-        let warning = match action {
+        let mut change = self.begin_change(permit, tenant, change_id, &action, comment).await?;
+        let (plan, selection) = match &action {
             Action::Suspend(filter) => {
-                Box::pin(self.change_devices(&mut change, &filter, Transition::Suspend, &comment)).await?
+                Box::pin(self.plan_devices(&mut change, filter, Transition::Suspend)).await?
             }
             Action::Reactivate(filter) => {
-                Box::pin(self.change_devices(&mut change, &filter, Transition::Reactivate, &comment)).await?
+                Box::pin(self.plan_devices(&mut change, filter, Transition::Reactivate)).await?
             }
-            Action::Undo(revision) => Box::pin(self.undo(&mut change, Revision(revision), &comment)).await?,
+            Action::Undo(revision) => {
+                (Box::pin(self.plan_undo(&mut change, Revision(*revision))).await?, String::new())
+            }
         };
-        let mut warnings = Vec::from_iter(warning);
-        let sessions = if cuts { change.sessions(&mut warnings).await } else { Vec::new() };
-        let sessions = sessions.iter().map(|node| node.sessions).sum();
-        let revision = change.total.revision.0;
-        let changed = earlier.changed + change.total.changed;
-        // The retry of an undo continues, whereas a filter starts again and finds what the earlier call has changed.
-        let unchanged = match is_undo {
-            true => earlier.unchanged + change.total.unchanged,
-            false => change.total.unchanged.saturating_sub(earlier.changed),
+        let SuspensionsChange { tenant, id, earlier, mut warnings, .. } = change;
+        // A filter by state or presence matches less once an earlier call has begun the change.
+        let previewed = if earlier == ChangeCounts::default() { previewed } else { String::new() };
+        let Executed { outcome, sessions, warnings: more, .. } =
+            self.execute(permit, plan.confirmed(&selection, &previewed)?, dry_run).await?;
+        warnings.extend(more);
+        let revision = match outcome.revision {
+            // Only the response to the earlier call was lost.
+            Revision(0) if !dry_run => {
+                let reader = self.read(permit).await?;
+                let last = suspensions::parts(&reader, &tenant, id)?.pop();
+                last.filter(|_| matches!(action, Action::Suspend(_))).unwrap_or(Revision(reader.applied()))
+            }
+            revision => revision,
         };
-        Ok(v1::ChangeSuspensionsResponse { revision, changed, unchanged, sessions, warnings })
+        Ok(v1::ChangeSuspensionsResponse {
+            revision: revision.0,
+            changed: earlier.changed + outcome.changed,
+            // The retry of an undo continues, whereas a filter starts again and finds what the earlier call has changed.
+            unchanged: match action {
+                Action::Undo(_) => earlier.unchanged + outcome.unchanged,
+                _ => outcome.unchanged.saturating_sub(earlier.changed),
+            },
+            sessions: sessions.iter().map(|node| node.sessions).sum(),
+            warnings,
+            selection: if dry_run { selection } else { String::new() },
+        })
     }
 
-    /// Returns a warning.
-    async fn change_devices(
+    /// Chooses the id of a change, unless the request states one.
+    async fn begin_change<'a>(
         &self,
-        change: &mut ChangeInParts<'_>,
+        permit: AuthorizationProof<'a>,
+        tenant: TenantName,
+        stated: u64,
+        action: &Action,
+        comment: String,
+    ) -> Result<SuspensionsChange<'a>, Error> {
+        let reader = self.read(permit).await?;
+        ensure_tenant_exists(&reader, &tenant)?;
+        let filter = if let Action::Suspend(filter) = action { Some(filter.encode_to_vec()) } else { None };
+        let actor = permit.caller().to_string();
+        let of = tenant.clone();
+        let (id, begun, earlier) = run_blocking(move || {
+            let (id, begun) = match (stated, filter) {
+                (0, Some(filter)) => retries::change_id(&reader, &of, &actor, &filter)?,
+                (0, None) => (random_id()?, None),
+                _ => (stated, None),
+            };
+            Ok((id, begun, suspensions::change_counts(&reader, &of, id)?))
+        })
+        .await?;
+        let repeat = begun.map(|revision| {
+            format!("this repeats the suspension of revision {revision}, and is the same change")
+        });
+        Ok(SuspensionsChange { permit, tenant, id, comment, earlier, warnings: Vec::from_iter(repeat) })
+    }
+
+    /// Also returns a text that identifies the devices.
+    async fn plan_devices(
+        &self,
+        change: &mut SuspensionsChange<'_>,
         filter: &v1::DeviceFilter,
         transition: Transition,
-        comment: &str,
-    ) -> Result<Option<String>, Error> {
+    ) -> Result<(Plan, String), Error> {
         device_filter::check(filter)?;
-        let tenant = change.tenant;
+        let tenant = change.tenant.clone();
+        let selector = |tenant: &TenantName, name| Selector::Device { tenant: tenant.clone(), name };
         let mut origins = SuspensionOrigins::default();
+        let mut names = Vec::new();
         let mut token = None;
         loop {
-            let page = self.matching_devices(change.permit, tenant, filter, token).await?;
-            for devices in page.items.chunks(BATCH_SIZE) {
-                let mut operations = Vec::new();
-                for device in devices {
-                    let selector = Selector::Device { tenant: tenant.clone(), name: device.name.clone() };
-                    if transition == Transition::Reactivate && device.status.state == State::Suspended {
-                        let target = SuspensionTarget::Selected(selector.clone());
-                        origins.add(&self.state.stale_read()?, tenant, &target)?;
-                    }
-                    operations.push(Operation::Transition {
-                        selector,
-                        transition,
-                        comment: comment.to_owned(),
-                    });
+            let page = self.matching_devices(change.permit, &tenant, filter, token).await?;
+            for device in page.items {
+                if transition == Transition::Reactivate && device.status.state == State::Suspended {
+                    let target = SuspensionTarget::Selected(selector(&tenant, device.name.clone()));
+                    origins.add(&self.state.stale_read()?, &tenant, &target)?;
                 }
-                change.add(operations).await?;
+                names.push(device.name);
             }
             token = page.next;
             if token.is_none() {
                 break;
             }
         }
-        if change.total.changed + change.total.unchanged == 0 {
-            // A filter by state or presence matches nothing once an earlier call has completed the change.
-            let no_match =
-                || Error::NotFound { what: "matching device in tenant".into(), value: tenant.to_string() };
-            change.total.revision = change.last_part().await?.ok_or_else(no_match)?;
+        if names.is_empty() && change.earlier == ChangeCounts::default() {
+            return Err(Error::NotFound {
+                what: "matching device in tenant".into(),
+                value: tenant.to_string(),
+            });
         }
-        Ok(origins::warning(&origins, tenant, "device"))
+        change.warnings.extend(origins::warning(&origins, &tenant, "device"));
+        let selection = Fingerprint::of(&revoq_rows::encode(&names)).to_string();
+        let comment = change.comment.clone();
+        let plan = Plan::in_batches(tenant.clone(), change.id, names, move |name| Operation::Transition {
+            selector: selector(&tenant, name.clone()),
+            transition,
+            comment: comment.clone(),
+        });
+        Ok((plan, selection))
     }
 
-    /// Returns a warning.
-    async fn undo(
-        &self,
-        undo: &mut ChangeInParts<'_>,
-        revision: Revision,
-        comment: &str,
-    ) -> Result<Option<String>, Error> {
-        let tenant = undo.tenant;
+    async fn plan_undo(&self, undo: &mut SuspensionsChange<'_>, revision: Revision) -> Result<Plan, Error> {
         let reader = self.read(undo.permit).await?;
-        if suspensions::precedes_recovery(&reader, revision)? {
-            return Err(Error::Precondition(format!(
-                "revision {revision} precedes a recovery, which may have lost later suspensions of the same devices; \
-                 check the audit log, and reactivate by a selector or filter"
-            )));
+        let problem = match suspensions::precedes_recovery(&reader, revision)? {
+            true => Some("precedes a recovery, which may have lost later suspensions of the same devices"),
+            false => retries::is_recovered(&reader, revision)?
+                .then_some("repeats a suspension that a recovery lost, and it may stand for several"),
+        };
+        if let Some(problem) = problem {
+            let remedy = "check the audit log, and reactivate by a selector or filter";
+            return Err(Error::Precondition(format!("revision {revision} {problem}; {remedy}")));
         }
-        let change = suspensions::change_at(&reader, tenant, revision)?;
-        drop(reader);
-        let mut token = None;
-        let mut is_found = false;
-        let mut others = BTreeMap::new();
-        loop {
-            let reader = self.read(undo.permit).await?;
-            let of = tenant.clone();
-            let page =
-                run_blocking(move || Ok(suspensions::held_by(&reader, &of, change, token.as_ref())?)).await?;
-            for held in page.items.chunks(BATCH_SIZE) {
-                let mut operations = Vec::new();
-                for Suspension { target, holders, .. } in held {
-                    if let SuspensionTarget::Selected(selector) = target {
-                        self.access.permit_transition(undo.permit.caller(), selector)?;
-                    }
+        let tenant = undo.tenant.clone();
+        let change = suspensions::change_at(&reader, &tenant, revision)?;
+        let (targets, warnings) = run_blocking(move || {
+            let mut targets = Vec::new();
+            let mut others = BTreeMap::new();
+            let mut token = None;
+            loop {
+                let page = suspensions::held_by(&reader, &tenant, change, token.as_ref())?;
+                for Suspension { target, holders, .. } in page.items {
                     others.extend(
                         holders.iter().filter(|of| of.change != change).map(|of| (of.change, of.revision)),
                     );
-                    let tenant = tenant.clone();
-                    let target = target.clone();
-                    let comment = comment.to_owned();
-                    operations.push(Operation::UndoSuspension { tenant, target, change, comment });
+                    targets.push(target);
                 }
-                undo.add(operations).await?;
-                is_found = true;
+                token = page.next;
+                if token.is_none() {
+                    return Ok((targets, warnings_of_others(&reader, others.into_values().collect())?));
+                }
             }
-            token = page.next;
-            if token.is_none() {
-                break;
+        })
+        .await?;
+        for target in &targets {
+            if let SuspensionTarget::Selected(selector) = target {
+                self.access.permit_transition(undo.permit.caller(), selector)?;
             }
         }
-        if !is_found && undo.committed().await? != ChangeCounts::default() {
-            // Only the response to the earlier call was lost.
-            undo.total.revision = Revision(self.read(undo.permit).await?.applied());
-        } else if !is_found {
+        let tenant = undo.tenant.clone();
+        if targets.is_empty() && undo.earlier == ChangeCounts::default() {
             return Err(Error::Precondition(format!(
                 "revision {revision} holds no suspension in tenant {tenant}: it has made none there, or each was \
-                 lifted, revoked or undone since. Only a plain `reactivate` lifts a suspension from before the feature \
-                 format-7, one that was repeated by name, or one that more than {SUSPENSION_HOLDERS_MAX} changes cover"
+                 lifted, revoked or undone since. Only a plain `reactivate` lifts a suspension from before release \
+                 0.7.0, or one that more than {SUSPENSION_HOLDERS_MAX} changes cover"
             )));
         }
-        Ok((!others.is_empty()).then(|| {
-            let revisions = format_truncated_list(others.values());
-            format!(
-                "what these revisions have suspended too stays suspended until they are undone: {revisions}"
-            )
+        undo.warnings.extend(warnings);
+        let comment = undo.comment.clone();
+        Ok(Plan::in_batches(tenant.clone(), undo.id, targets, move |target| Operation::UndoSuspension {
+            tenant: tenant.clone(),
+            target: target.clone(),
+            change,
+            comment: comment.clone(),
         }))
     }
+}
+
+/// Explains what stays suspended after an undo, given a revision of each other change that holds something.
+fn warnings_of_others(reader: &dyn revoq_rows::Reader, others: Vec<Revision>) -> Result<Vec<String>, Error> {
+    let mut undoable = Vec::new();
+    let mut has_recovered = false;
+    for revision in others {
+        match suspensions::precedes_recovery(reader, revision)? || retries::is_recovered(reader, revision)? {
+            true => has_recovered = true,
+            false => undoable.push(revision),
+        }
+    }
+    let revisions = format_truncated_list(undoable.iter());
+    let of_undoable =
+        format!("what these revisions have suspended too stays suspended until they are undone: {revisions}");
+    let of_recovered =
+        "what was suspended before the recovery stays suspended until you reactivate it".to_owned();
+    Ok((!undoable.is_empty())
+        .then_some(of_undoable)
+        .into_iter()
+        .chain(has_recovered.then_some(of_recovered))
+        .collect())
 }

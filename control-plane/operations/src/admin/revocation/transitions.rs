@@ -1,34 +1,41 @@
 //! State transitions.
 
 use async_recursion::async_recursion as boxed;
-use revoq_api::{ApiError, AuthenticatedCaller};
+use revoq_api::{ApiError, ErrorCode};
 use revoq_credentials::limits::COMMENT_BYTES_MAX;
 use revoq_credentials::{
-    Authority, Change, Event, Outcome, Refusal, Revision, Selector, Serial, State, Transition,
+    Authority, Millis, Outcome, Refusal, Revision, RevocationReason, Selector, Serial, Transition,
 };
 use revoq_pki::fresh_ticket_keys;
 use revoq_proto::convert::transition;
 use revoq_proto::v1;
 use revoq_replica::Error;
 use revoq_replica::blocking::run_blocking;
-use revoq_replica::brokers::sessions::SessionFilter;
-use revoq_state::{Operation, plan};
+use revoq_state::{Operation, plan, query};
 use tracing::warn;
 
-use super::{first_use, successors};
+use super::repeats::is_repeat;
+use super::{first_use, retries, selection, unknown_issuers};
 use crate::access::AuthorizationProof;
 use crate::admin::authorities::overlaps;
 use crate::admin::certificates::serials::parse_selector;
 use crate::admin::cluster::warnings;
+use crate::admin::pipeline::{Executed, Plan, until_plan_holds};
 use crate::admin::{AdminOperations, RequestedSelector};
 
-/// Why a transition is applied.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum TransitionMode {
-    Commit,
-    DryRun,
-    /// It repeats a transition that a recovery lost, so `revocation_threshold` does not apply.
-    Replay,
+const UNUSED_COUNT: &str = "the expected count was not checked, because this change can be undone";
+const KEYS_NOT_INDEXED: &str = "other certificates for the same key are revoked only once the upgrade is final, and Revoq has indexed their keys";
+
+/// How a transition is applied.
+#[derive(Default)]
+pub(crate) struct TransitionOptions {
+    /// For the audit log.
+    pub(crate) comment: String,
+    pub(crate) dry_run: bool,
+    /// The selection that a dry run has returned, or empty.
+    pub(crate) previewed: String,
+    /// Set if it repeats a transition that a recovery lost, so that `revocation_threshold` does not apply.
+    pub(crate) original_time: Option<Millis>,
 }
 
 /// The result of a transition.
@@ -50,25 +57,48 @@ pub(crate) struct TransitionOutcome {
     /// Set if the single selected resource was already in the requested state. The fence of `revision` covers
     /// the earlier change.
     pub(crate) repeat: Option<Refusal>,
+    /// Identifies the matches of a selector that can have several.
+    selection: String,
+    /// Why the denial of a CA may have missed certificates below it.
+    unknown_issuers: Option<String>,
 }
 
 impl AdminOperations {
     pub(crate) async fn transition(
         &self,
-        caller: &AuthenticatedCaller,
         request: v1::TransitionRequest,
     ) -> Result<v1::TransitionResponse, ApiError> {
         let selector = parse_selector(request.selector.unwrap_or_default())?;
         let transition = transition(request.transition, request.reason)?;
-        let mode = if request.dry_run { TransitionMode::DryRun } else { TransitionMode::Commit };
-        let done = self.apply_transition(caller, selector, transition, request.comment, mode).await?;
+        check_reason(transition)?;
+        let v1::TransitionRequest { comment, dry_run, selection: previewed, accept_unknown_issuers, .. } =
+            request;
+        let options = TransitionOptions { comment, dry_run, previewed, original_time: None };
+        let mut done = self.apply_transition(selector, transition, &options).await?;
+        // A deletion only removes the authority.
+        let missed =
+            done.unknown_issuers.take_if(|_| !accept_unknown_issuers && transition != Transition::Delete);
+        if let Some(missed) = missed {
+            let outcome = if dry_run {
+                "the change would be made".to_owned()
+            } else {
+                format!("the change is made at revision {}", done.revision)
+            };
+            let text = format!(
+                "{outcome}, but {missed}. Then repeat the command, or if there is none, repeat it with \
+                 --accept-unknown-issuers (REST and gRPC: accept_unknown_issuers)"
+            );
+            let error = ApiError::new(ErrorCode::FailedPrecondition, text).with_reason("unknown_issuers");
+            return Err(if dry_run { error } else { error.with_revision(done.revision.0) });
+        }
         let response = v1::TransitionResponse {
             revision: done.revision.0,
             credentials: done.credentials,
             unchanged: done.unchanged,
             sessions: done.sessions,
             serial: done.serial.map_or_default(|serial| serial.as_bytes().to_vec().into()),
-            warnings: done.warnings,
+            warnings: done.warnings.into_iter().chain(done.unknown_issuers).collect(),
+            selection: if dry_run { done.selection } else { String::new() },
         };
         match done.repeat {
             None => Ok(response),
@@ -76,28 +106,25 @@ impl AdminOperations {
         }
     }
 
-    /// Changes the state of whatever a selector names; `comment` is for the audit log.
+    /// Changes the state of whatever a selector names.
     pub(crate) async fn apply_transition(
         &self,
-        caller: &AuthenticatedCaller,
         requested: RequestedSelector,
         transition: Transition,
-        comment: String,
-        mode: TransitionMode,
+        options: &TransitionOptions,
     ) -> Result<TransitionOutcome, Error> {
-        let dry_run = mode == TransitionMode::DryRun;
-        let permit = self.access.permit_transition(caller, &requested.selector)?;
-        check_comment(&comment)?;
+        let TransitionOptions { comment, dry_run, .. } = options;
+        let permit = self.access.permit_transition(self.caller(), &requested.selector)?;
+        check_comment(comment)?;
         let is_deletion = transition == Transition::Delete && !dry_run;
-        let (serial, done) = match self.operation(permit, requested, transition, comment, dry_run).await {
-            Ok((serial, operation)) => {
-                (serial, Box::pin(self.change_with_successors(permit, operation, mode)).await)
-            }
-            Err(error) => (None, Err(error)),
-        };
-        let mut done = self.or_nothing_to_delete(permit, is_deletion, done).await?;
-        done.warnings.extend(warnings::of_transition(transition));
-        Ok(TransitionOutcome { serial, ..done })
+        let (serial, done) =
+            match self.operation(permit, requested, transition, comment.clone(), *dry_run).await {
+                Ok((serial, operation)) => {
+                    (serial, self.change_state(permit, &operation, transition, options).await)
+                }
+                Err(error) => (None, Err(error)),
+            };
+        Ok(TransitionOutcome { serial, ..self.or_nothing_to_delete(permit, is_deletion, done).await? })
     }
 
     /// Builds the operation for a request. Also returns the interpretation of an ambiguous serial number.
@@ -121,100 +148,188 @@ impl AdminOperations {
         Ok((resolved.serial, Operation::Transition { selector: resolved.selector, transition, comment }))
     }
 
-    /// Changes a state, and accounts for the successors that inherit it from a predecessor's authority path.
-    async fn change_with_successors(
-        &self,
-        permit: AuthorizationProof<'_>,
-        operation: Operation,
-        mode: TransitionMode,
-    ) -> Result<TransitionOutcome, Error> {
-        let dry_run = mode == TransitionMode::DryRun;
-        let concerns_ca = matches!(
-            operation,
-            Operation::Transition { selector: Selector::Authority { .. }, .. }
-                | Operation::RevokeSerial { .. }
-        );
-        let before =
-            if concerns_ca && dry_run { self.read(permit).await? } else { self.state.stale_read()? };
-        let separate = self.warning_of_separate(permit, &operation).await?;
-        let mut done = self.change_state(permit, operation.clone(), mode).await?;
-        done.warnings.extend(separate);
-        if !dry_run && done.repeat.is_some() {
-            done.revision = self.store_unchanged_outcome(permit).await?.unwrap_or(done.revision);
-        }
-        done.warnings.extend(warnings::of_future_date(&before, &operation, self.now())?);
-        done.warnings.extend(first_use::warning(&before, &operation)?);
-        done.warnings.extend(
-            warnings::of_empty_selection(&operation).filter(|_| done.credentials + done.unchanged == 0),
-        );
-        if concerns_ca {
-            let event = self.dry_run_operation(&before, permit, operation)?.event;
-            let mut cut = Vec::new();
-            let count = successors::count(&before, event.as_ref(), &mut cut)?;
-            done.credentials += count;
-            done.warnings.extend(successors::warning(count).filter(|_| !cut.is_empty()));
-        }
-        Ok(done)
-    }
-
+    /// Executes a transition, and collects the warnings about it.
     #[boxed]
     async fn change_state<'a>(
         &'a self,
         permit: AuthorizationProof<'a>,
-        operation: Operation,
-        mode: TransitionMode,
+        operation: &'a Operation,
+        transition: Transition,
+        options: &'a TransitionOptions,
     ) -> Result<TransitionOutcome, Error> {
-        let dry_run = mode == TransitionMode::DryRun;
-        let is_denial =
-            !matches!(operation, Operation::Transition { transition: Transition::Reactivate, .. });
-        let denied = self.prepare(permit, &operation).await?.filter(|_| is_denial);
-        let mut warnings = Vec::new();
-        if mode != TransitionMode::Replay {
-            warnings.extend(self.check_transition_threshold(permit, &operation, dry_run).await?);
+        let is_denial = transition != Transition::Reactivate;
+        let before = self.state.stale_read()?;
+        let denied = self.prepare(permit, operation).await?.filter(|_| is_denial);
+        let mut warnings = self.warnings_before(permit, operation, transition, denied.as_ref()).await?;
+        let precautions = if is_denial {
+            self.precautions_warning(permit, operation, options.dry_run).await?
+        } else {
+            None
+        };
+        let done =
+            until_plan_holds(|| Box::pin(self.execute_transition(permit, operation, transition, options)))
+                .await;
+        let mut done = match (done, &precautions) {
+            (Err(error @ Error::Refused(_)), Some(precautions)) => {
+                return Err(Error::Precondition(format!("{error}. However, {precautions}")));
+            }
+            (done, _) => done?,
+        };
+        let is_authority =
+            matches!(operation, Operation::Transition { selector: Selector::Authority { .. }, .. });
+        if is_authority && is_denial && !options.dry_run && done.repeat.is_none() {
+            self.invalidate_tls_tickets(permit).await;
         }
-        warnings.extend(warnings::of_hold(&self.state.stale_read()?, &operation)?);
-        if let Operation::RevokeSerial { serial, .. } = &operation {
+        warnings.append(&mut done.warnings);
+        warnings.extend(precautions);
+        warnings.extend(warnings::of_future_date(&before, operation, self.now())?);
+        warnings.extend(first_use::warning(&before, operation)?);
+        warnings.extend(
+            warnings::of_empty_selection(operation).filter(|_| done.credentials + done.unchanged == 0),
+        );
+        // This comes last, so that it does not delay the change.
+        let mut unknown_issuers = None;
+        if is_denial && (denied.is_some() || concerns_issuer(operation)) {
+            let reader = self.state.stale_read()?;
+            let operation = operation.clone();
+            unknown_issuers =
+                run_blocking(move || Ok(unknown_issuers::of(&reader, &operation, denied)?)).await?;
+        }
+        Ok(TransitionOutcome { warnings, unknown_issuers, ..done })
+    }
+
+    /// The warnings that depend on the state before a transition. `denied` is the external authority that it denies.
+    async fn warnings_before(
+        &self,
+        permit: AuthorizationProof<'_>,
+        operation: &Operation,
+        transition: Transition,
+        denied: Option<&Authority>,
+    ) -> Result<Vec<String>, Error> {
+        let mut warnings = Vec::from_iter(self.warning_of_separate(permit, operation).await?);
+        warnings.extend(
+            self.request
+                .expected_count
+                .filter(|_| !is_permanent(transition))
+                .map(|_| UNUSED_COUNT.to_owned()),
+        );
+        warnings.extend(warnings::of_hold(&self.state.stale_read()?, operation)?);
+        warnings.extend(self.warning_of_compromise(transition)?);
+        if let Operation::RevokeSerial { serial, .. } = operation {
             warnings.push(format!(
                 "no registered certificate has {serial}, so check the number: the revocation applies to that \
                  certificate when it is presented, and to every certificate below it, but not to other \
                  certificates for its key"
             ));
         }
-        let mut replacement = None;
-        if let Some(authority) = &denied {
+        if let Some(authority) = denied {
             let reader = self.read(permit).await?;
             warnings.extend(overlaps::warnings(&reader, permit, authority)?);
-            if matches!(operation, Operation::Transition { transition: Transition::Delete, .. }) {
-                replacement = plan::replacement(&reader, authority)?;
-            }
+            let replacement =
+                plan::replacement(&reader, authority)?.filter(|_| transition == Transition::Delete);
+            warnings.extend(replacement.map(|name| {
+                format!("authority {name} has the same subject and key, so it takes over the certificates and their sessions")
+            }));
         }
-        warnings.extend(replacement.iter().map(|name| {
-            format!("authority {name} has the same subject and key, so it takes over the certificates and their sessions")
-        }));
-        let precautions =
-            if is_denial { self.precautions_warning(permit, &operation, dry_run).await? } else { None };
-        let done = if dry_run {
-            self.dry_run_transition(permit, operation.clone(), replacement.is_some(), &mut warnings).await
+        Ok(warnings)
+    }
+
+    pub(crate) fn warning_of_compromise(&self, transition: Transition) -> Result<Option<String>, Error> {
+        let is_compromise = transition == Transition::Revoke(RevocationReason::KeyCompromise);
+        Ok((is_compromise && !query::has_key_index(&self.state.stale_read()?)?)
+            .then(|| KEYS_NOT_INDEXED.to_owned()))
+    }
+
+    async fn execute_transition(
+        &self,
+        permit: AuthorizationProof<'_>,
+        operation: &Operation,
+        transition: Transition,
+        options: &TransitionOptions,
+    ) -> Result<TransitionOutcome, Error> {
+        let (plan, selection) = self.plan_transition(permit, operation).await?;
+        let plan = plan.confirmed(&selection, &options.previewed)?.replayed(options.original_time);
+        let plan = plan.permanent(is_permanent(transition) && options.original_time.is_none());
+        let retried = if options.dry_run || options.original_time.is_some() {
+            None
         } else {
-            self.commit_transition(permit, operation.clone(), is_denial).await
+            self.retried(permit, operation).await?
         };
-        let done = self.or_in_ranges(permit, operation, dry_run, done, &mut warnings).await;
-        let done = match (self.or_repeat(permit, dry_run, done).await, precautions) {
-            (Err(error @ Error::Refused(_)), Some(precautions)) => {
-                return Err(Error::Precondition(format!("{error}. However, {precautions}")));
+        let (retried, done) = match retried {
+            Some((revision, result)) => {
+                (Some(revision), result.map(|outcome| Executed { outcome, ..Executed::default() }))
             }
-            (done, precautions) => {
-                warnings.extend(precautions);
-                done?
-            }
+            None => (None, self.execute(permit, plan, options.dry_run).await),
         };
-        // Done afterwards, so that it does not delay the change.
-        if let Some(authority) = denied {
-            let reader = self.state.stale_read()?;
-            warnings
-                .extend(run_blocking(move || Ok(warnings::of_unknown_issuers(&reader, &authority)?)).await?);
+        let (done, repeat) = match done {
+            Err(Error::Refused(refusal)) if is_repeat(&refusal) => {
+                (self.repeated(permit, options.dry_run).await?, Some(refusal))
+            }
+            done => (done?, None),
+        };
+        let Executed { outcome, sessions, successors, warnings } = done;
+        Ok(TransitionOutcome {
+            revision: retried.unwrap_or(outcome.revision),
+            credentials: outcome.changed + successors,
+            unchanged: outcome.unchanged,
+            sessions,
+            warnings,
+            repeat,
+            selection,
+            ..Default::default()
+        })
+    }
+
+    /// Also returns a text that identifies the matches, if there can be several.
+    async fn plan_transition(
+        &self,
+        permit: AuthorizationProof<'_>,
+        operation: &Operation,
+    ) -> Result<(Plan, String), Error> {
+        match operation.clone() {
+            Operation::Transition { selector, transition, comment }
+                if selection::selects_several(&selector) =>
+            {
+                let reader = self.read(permit).await?;
+                let actor = permit.caller().to_string();
+                run_blocking(move || selection::plan(&reader, &actor, &selector, transition, &comment)).await
+            }
+            operation => Ok((Plan::of([operation]), String::new())),
         }
-        Ok(TransitionOutcome { warnings, ..done })
+    }
+
+    /// Returns the revision of the caller's earlier suspension, with the result of this one, if it only repeats that.
+    /// Both come from one snapshot, because a concurrent reactivation would make the suspension necessary.
+    async fn retried(
+        &self,
+        permit: AuthorizationProof<'_>,
+        operation: &Operation,
+    ) -> Result<Option<(Revision, Result<Outcome, Error>)>, Error> {
+        let Operation::Transition { selector, transition: Transition::Suspend, .. } = operation else {
+            return Ok(None);
+        };
+        let actor = permit.caller().to_string();
+        // The first attempt must not wait for another read.
+        if !selection::selects_several(selector)
+            && retries::earlier_command(&self.state.stale_read()?, &actor, selector)?.is_none()
+        {
+            return Ok(None);
+        }
+        let mut rehearsal = self.rehearsal(permit).await?;
+        let selector = selector.clone();
+        let operation = operation.clone();
+        run_blocking(move || {
+            let Some(earlier) = retries::earlier_command(&rehearsal, &actor, &selector)? else {
+                return Ok(None);
+            };
+            let result = rehearsal.perform(&operation);
+            let adds_nothing = match &result {
+                Ok(outcome) => outcome.changed == 0 && selection::selects_several(&selector),
+                Err(error) => matches!(error, Error::Refused(refusal) if is_repeat(refusal)),
+            };
+            Ok(adds_nothing.then_some((earlier, result)))
+        })
+        .await
     }
 
     /// Makes sure that a selector which names an external authority reaches every certificate below it.
@@ -240,22 +355,6 @@ impl AdminOperations {
         Ok(Some(authority))
     }
 
-    async fn commit_transition(
-        &self,
-        permit: AuthorizationProof<'_>,
-        operation: Operation,
-        is_denial: bool,
-    ) -> Result<TransitionOutcome, Error> {
-        let is_authority =
-            matches!(operation, Operation::Transition { selector: Selector::Authority { .. }, .. });
-        let Outcome { revision, changed: credentials, unchanged, .. } =
-            self.change_idempotently(permit, operation).await?;
-        if is_authority && is_denial {
-            self.invalidate_tls_tickets(permit).await;
-        }
-        Ok(TransitionOutcome { revision, credentials, unchanged, ..Default::default() })
-    }
-
     /// Rotates the ticket keys, so that TLS session tickets issued under a now denied authority cannot be
     /// decrypted. If this fails, the verdict after each resumed handshake still rejects them.
     async fn invalidate_tls_tickets(&self, permit: AuthorizationProof<'_>) {
@@ -267,30 +366,28 @@ impl AdminOperations {
             warn!(%error, "failed to rotate the ticket keys after an authority was denied");
         }
     }
+}
 
-    /// The deletion of an authority that `is_replaced` cuts no session.
-    async fn dry_run_transition(
-        &self,
-        permit: AuthorizationProof<'_>,
-        operation: Operation,
-        is_replaced: bool,
-        warnings: &mut Vec<String>,
-    ) -> Result<TransitionOutcome, Error> {
-        let reader = self.read(permit).await?;
-        let dry_run_result = self.dry_run_operation(&reader, permit, operation)?;
-        let mut filters = dry_run_result.event.as_ref().map_or_default(denied_session_filters);
-        filters.retain(|(filter, _)| !(is_replaced && matches!(filter, SessionFilter::Authority(..))));
-        successors::count(&reader, dry_run_result.event.as_ref(), &mut filters)?;
-        drop(reader);
-        let outcome = dry_run_result.result?;
-        let sessions = self.count_for_dry_run(permit, filters, warnings).await;
-        Ok(TransitionOutcome {
-            credentials: outcome.changed,
-            unchanged: outcome.unchanged,
-            sessions,
-            ..Default::default()
-        })
+fn is_permanent(transition: Transition) -> bool {
+    matches!(transition, Transition::Revoke(_) | Transition::Delete)
+}
+
+/// Whether an operation selects by a CA without changing the state of an authority.
+fn concerns_issuer(operation: &Operation) -> bool {
+    matches!(
+        operation,
+        Operation::RevokeSerial { .. }
+            | Operation::Transition { selector: Selector::IssuedBefore { .. }, .. }
+    )
+}
+
+/// Refuses the reason certificateHold, which X.509 lets a CA lift, whereas a revocation is permanent.
+pub(crate) fn check_reason(transition: Transition) -> Result<(), Error> {
+    if transition == Transition::Revoke(RevocationReason::CertificateHold) {
+        let remedy = "a revocation is permanent; for a hold, use `suspend` (the state `suspended`), which `reactivate` lifts";
+        return Err(Error::invalid("reason", RevocationReason::CertificateHold, remedy));
     }
+    Ok(())
 }
 
 pub(crate) fn check_comment(comment: &str) -> Result<(), Error> {
@@ -298,39 +395,4 @@ pub(crate) fn check_comment(comment: &str) -> Result<(), Error> {
         return Err(Error::invalid("comment", comment, format!("at most {COMMENT_BYTES_MAX} bytes")));
     }
     Ok(())
-}
-
-/// Returns filters for the sessions that an event cuts, each with whether offline sessions are discarded too.
-pub(crate) fn denied_session_filters(event: &Event) -> Vec<(SessionFilter, bool)> {
-    let mut ended = Vec::new();
-    let mut cut = Vec::new();
-    let mut filters = Vec::new();
-    for change in &event.changes {
-        match change {
-            Change::Denied(denial) => {
-                let discards = denial.state.ends_sessions(denial.reason);
-                if discards { &mut ended } else { &mut cut }.push(denial.fingerprint);
-            }
-            Change::Tenant { name, state, .. } if state.is_denied() => {
-                filters.push((SessionFilter::Tenant(name.clone()), state.ends_sessions(None)));
-            }
-            Change::Authority(authority) if authority.state.is_denied() => {
-                let filter = SessionFilter::Authority(authority.tenant.clone(), authority.name.clone());
-                filters.push((filter, authority.state.ends_sessions(None)));
-            }
-            Change::SerialRevoked(serial) => {
-                filters.push((
-                    SessionFilter::Serial(serial.clone()),
-                    State::Revoked.ends_sessions(Some(serial.reason)),
-                ));
-            }
-            _ => {}
-        }
-    }
-    for (credentials, discards) in [(ended, true), (cut, false)] {
-        if !credentials.is_empty() {
-            filters.push((SessionFilter::Credentials(credentials), discards));
-        }
-    }
-    filters
 }

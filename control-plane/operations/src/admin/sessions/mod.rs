@@ -6,7 +6,7 @@ pub(super) mod persistent;
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
 
-use revoq_api::{AdminAction, AuthenticatedCaller, InspectedClients, Traffic};
+use revoq_api::{AdminAction, InspectedClients, Traffic};
 use revoq_credentials::ids::PageToken;
 use revoq_credentials::{Cause, Selector, TenantName};
 use revoq_proto::v1;
@@ -38,12 +38,11 @@ enum SessionSelection {
 impl AdminOperations {
     pub(super) async fn list_sessions(
         &self,
-        caller: &AuthenticatedCaller,
         request: v1::ListSessionsRequest,
     ) -> Result<v1::ListSessionsResponse, Error> {
         let selection = parse_selection(request.selector, request.client_id)?;
         let after = PageRequest::parse(0, &request.page_token)?.token.map_or_default(|token| token.0);
-        let permit = self.access.permit(caller, AdminAction::ListSessions)?;
+        let permit = self.permit(AdminAction::ListSessions)?;
         let filter = self.session_filter(permit, selection).await?;
         Ok(self.session_page(filter, after, request.limit).await)
     }
@@ -83,11 +82,10 @@ impl AdminOperations {
     /// scoped call sees only clients that were identified as devices of its tenant.
     pub(super) async fn list_refusals(
         &self,
-        caller: &AuthenticatedCaller,
         request: v1::ListRefusalsRequest,
     ) -> Result<v1::ListRefusalsResponse, Error> {
         let v1::ListRefusalsRequest { limit } = request;
-        let permit = self.access.permit(caller, AdminAction::ListRefusals)?;
+        let permit = self.permit(AdminAction::ListRefusals)?;
         let limit = if limit == 0 { REFUSALS_DEFAULT } else { limit.min(REFUSALS_MAX) };
         let mut refused = self.brokers.refused_clients(self.existing_scope(permit).await?, limit).await;
         // The list must work without a quorum.
@@ -99,12 +97,8 @@ impl AdminOperations {
     }
 
     /// Returns the connected clients that are furthest behind. Works without the message log.
-    pub(super) async fn inspect_clients(
-        &self,
-        caller: &AuthenticatedCaller,
-        client_id: &str,
-    ) -> Result<InspectedClients, Error> {
-        let permit = self.access.permit(caller, AdminAction::ListSessions)?;
+    pub(super) async fn inspect_clients(&self, client_id: &str) -> Result<InspectedClients, Error> {
+        let permit = self.permit(AdminAction::ListSessions)?;
         let filter = self.session_filter(permit, parse_selection(None, client_id.to_owned())?).await?;
         let page = v1::SessionPageQuery { order: SessionOrder::Queue.into(), ..Default::default() };
         let found = self.brokers.inspect_sessions(filter, page, LIMIT_DEFAULT).await;
@@ -114,13 +108,12 @@ impl AdminOperations {
     /// Returns a page of the connected clients that contain `text`. Works without the message log.
     pub(super) async fn search_clients(
         &self,
-        caller: &AuthenticatedCaller,
         text: &str,
         order: SessionOrder,
         page_token: &str,
     ) -> Result<InspectedClients, Error> {
         let after = PageRequest::parse(0, page_token)?.token.map_or_default(|token| token.0);
-        let permit = self.access.permit(caller, AdminAction::ListSessions)?;
+        let permit = self.permit(AdminAction::ListSessions)?;
         let filter = self.session_filter(permit, SessionSelection::All).await?;
         let page =
             v1::SessionPageQuery { text: text.to_lowercase(), order: order.into(), after: after.into() };
@@ -151,8 +144,8 @@ impl AdminOperations {
         }
     }
 
-    pub(super) async fn traffic(&self, caller: &AuthenticatedCaller) -> Result<Traffic, Error> {
-        let permit = self.access.permit(caller, AdminAction::ListSessions)?;
+    pub(super) async fn traffic(&self) -> Result<Traffic, Error> {
+        let permit = self.permit(AdminAction::ListSessions)?;
         let scope = self.existing_scope(permit).await?;
         let traffic = self.brokers.traffic(scope).await;
         let quota_drops = self.messages.recent_drops(self.now().0, scope.map(TenantName::as_str));
@@ -162,11 +155,10 @@ impl AdminOperations {
     /// Ends sessions without denying their credentials.
     pub(super) async fn disconnect_sessions(
         &self,
-        caller: &AuthenticatedCaller,
         request: v1::DisconnectSessionsRequest,
     ) -> Result<v1::DisconnectSessionsResponse, Error> {
         let selection = parse_selection(request.selector, request.client_id)?;
-        let permit = self.access.permit(caller, AdminAction::DisconnectSessions)?;
+        let permit = self.permit(AdminAction::DisconnectSessions)?;
         let selected = match &selection {
             SessionSelection::All => {
                 return Err(Error::invalid("selector", "", "give a selector or a client_id"));

@@ -1,6 +1,6 @@
 //! Lists the persistent sessions whose clients are offline.
 
-use revoq_api::{AdminAction, AuthenticatedCaller, OfflineSessions};
+use revoq_api::{AdminAction, OfflineSessions};
 use revoq_credentials::TenantName;
 use revoq_message_log::{Client, query as log};
 use revoq_replica::Error;
@@ -16,11 +16,10 @@ const SEPARATOR: char = '\n';
 impl AdminOperations {
     pub(crate) async fn offline_sessions(
         &self,
-        caller: &AuthenticatedCaller,
         tenant: TenantName,
         page_token: String,
     ) -> Result<OfflineSessions, Error> {
-        let permit = self.access.permit_in(caller, AdminAction::ShowSessions, &tenant)?;
+        let permit = self.permit_in(AdminAction::ShowSessions, &tenant)?;
         let states = self.read_messages(permit, SESSIONS_NOT_IN_LOG).await?;
         ensure_tenant_exists(&states.credentials, &tenant)?;
         let mask = self.token_mask().await;

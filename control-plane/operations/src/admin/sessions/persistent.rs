@@ -3,7 +3,7 @@
 use std::fmt;
 use std::time::Duration;
 
-use revoq_api::{AdminAction, AuthenticatedCaller};
+use revoq_api::AdminAction;
 use revoq_consensus::StateReader;
 use revoq_credentials::{DeviceName, Fingerprint, Millis, NodeId, State, TenantName};
 use revoq_message_log::query::{self as log, PersistentSession, SubscriptionInfo};
@@ -90,12 +90,11 @@ impl AdminOperations {
     /// snapshot.
     pub(crate) async fn show_sessions(
         &self,
-        caller: &AuthenticatedCaller,
         request: v1::ShowSessionsRequest,
     ) -> Result<v1::ShowSessionsResponse, Error> {
         let tenant = parse_optional("tenant", &request.tenant)?;
         let reach = tenant.as_ref().map_or(AccessTarget::Visible, AccessTarget::Tenant);
-        let permit = self.access.permit_on(caller, AdminAction::ShowSessions, reach)?;
+        let permit = self.permit_on(AdminAction::ShowSessions, reach)?;
         let tenant = tenant.or_else(|| permit.tenant().cloned());
         let states = self.read_messages(permit, SESSIONS_NOT_IN_LOG).await?;
         let now = self.now();
@@ -132,11 +131,10 @@ impl AdminOperations {
     /// Fails if the client is connected, unless `disconnect` is set. With `dry_run`, nothing changes.
     pub(crate) async fn purge_session(
         &self,
-        caller: &AuthenticatedCaller,
         request: v1::PurgeSessionRequest,
     ) -> Result<v1::PurgeSessionResponse, Error> {
         let tenant = parse("tenant", &request.tenant)?;
-        let permit = self.access.permit_in(caller, AdminAction::PurgeSession, &tenant)?;
+        let permit = self.permit_in(AdminAction::PurgeSession, &tenant)?;
         let session = self.persistent_session(permit, &request, request.session).await?;
         let what = match request.device.is_empty() {
             true => "persistent session without a `device`, of client",

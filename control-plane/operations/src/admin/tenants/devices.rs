@@ -1,6 +1,6 @@
 //! Devices.
 
-use revoq_api::{AdminAction, AuthenticatedCaller};
+use revoq_api::AdminAction;
 use revoq_credentials::limits::LABELS_PER_DEVICE_MAX;
 use revoq_credentials::{Device, Status, TenantName};
 use revoq_proto::convert::values::optional_label;
@@ -19,13 +19,12 @@ use crate::admin::{AdminOperations, PageRequest, changed};
 impl AdminOperations {
     pub(crate) async fn create_device(
         &self,
-        caller: &AuthenticatedCaller,
         request: v1::CreateDeviceRequest,
     ) -> Result<v1::CreateDeviceResponse, Error> {
         let tenant = parse("tenant", &request.tenant)?;
         let name = request.name.parse()?;
         let labels = labels("labels", &request.labels)?;
-        let permit = self.access.permit_in(caller, AdminAction::CreateDevice, &tenant)?;
+        let permit = self.permit_in(AdminAction::CreateDevice, &tenant)?;
         let created = self.now();
         let device =
             Device { tenant, name, labels, status: Status::ACTIVE, created, certificates: 0, made_by: None };
@@ -37,14 +36,13 @@ impl AdminOperations {
 
     pub(crate) async fn set_labels(
         &self,
-        caller: &AuthenticatedCaller,
         request: v1::SetLabelsRequest,
     ) -> Result<v1::ChangeResponse, Error> {
         let tenant = parse("tenant", &request.tenant)?;
         let name = request.name.parse()?;
         let remove = request.remove.iter().map(|key| parse("remove", key)).collect::<Result<Vec<_>, _>>()?;
         let set = labels("set", &request.set)?;
-        let permit = self.access.permit_in(caller, AdminAction::SetLabels, &tenant)?;
+        let permit = self.permit_in(AdminAction::SetLabels, &tenant)?;
         if set.is_empty() && remove.is_empty() {
             return Err(Error::invalid("set", "{}", "name a label to set or to remove"));
         }
@@ -58,13 +56,12 @@ impl AdminOperations {
 
     pub(crate) async fn list_devices(
         &self,
-        caller: &AuthenticatedCaller,
         request: v1::ListDevicesRequest,
     ) -> Result<v1::ListDevicesResponse, Error> {
         let tenant = parse("tenant", &request.tenant)?;
         let label = optional_label(request.label.as_ref())?;
         let paging = PageRequest::parse(request.page_size, &request.page_token)?;
-        let reader = self.read_existing_tenant(caller, AdminAction::ListDevices, &tenant).await?;
+        let reader = self.read_existing_tenant(AdminAction::ListDevices, &tenant).await?;
         let read = |rows| query::list_devices(&reader, &tenant, label.as_ref(), rows, paging.token.as_ref());
         let page = pages::read_page(paging.rows, read)?;
         let devices = page.items.iter().map(Into::into).collect();
@@ -78,12 +75,11 @@ impl AdminOperations {
     /// Returns up to `limit` devices whose names contain `text`. Those that start with it come first.
     pub(crate) async fn find_devices(
         &self,
-        caller: &AuthenticatedCaller,
         tenant: &TenantName,
         text: &str,
         limit: usize,
     ) -> Result<Vec<Device>, Error> {
-        let reader = self.read_in(caller, AdminAction::ListDevices, tenant).await?;
+        let reader = self.read_in(AdminAction::ListDevices, tenant).await?;
         let mut found = query::devices_named(&reader, tenant, text, limit)?;
         if found.len() == limit || matches!(found.as_slice(), [only] if only.name.as_str() == text) {
             return Ok(found);
@@ -105,14 +101,10 @@ impl AdminOperations {
 
     /// Returns a device with its credentials. Certificates beyond the response size limit are returned
     /// without their DER.
-    pub(crate) async fn show_device(
-        &self,
-        caller: &AuthenticatedCaller,
-        request: v1::DeviceName,
-    ) -> Result<v1::ShowDeviceResponse, Error> {
+    pub(crate) async fn show_device(&self, request: v1::DeviceName) -> Result<v1::ShowDeviceResponse, Error> {
         let tenant = parse("tenant", &request.tenant)?;
         let name = request.name.parse()?;
-        let reader = self.read_in(caller, AdminAction::ShowDevice, &tenant).await?;
+        let reader = self.read_in(AdminAction::ShowDevice, &tenant).await?;
         let device = query::device(&reader, &tenant, &name)?
             .ok_or_else(|| Error::NotFound { what: "device".into(), value: format!("{tenant}/{name}") })?;
         let mut certificates = query::certificates_of_device(&reader, &tenant, &name)?;

@@ -4,7 +4,7 @@ pub(super) mod conflicts;
 mod devices;
 mod usage;
 
-use revoq_api::{AdminAction, AuthenticatedCaller};
+use revoq_api::AdminAction;
 use revoq_credentials::limits::PAGE_SIZE_MAX;
 use revoq_credentials::policy::built_in;
 use revoq_credentials::{Feature, Tenant};
@@ -19,12 +19,10 @@ use crate::access::AccessTarget;
 impl AdminOperations {
     pub(super) async fn create_tenant(
         &self,
-        caller: &AuthenticatedCaller,
         request: v1::CreateTenantRequest,
     ) -> Result<v1::ChangeResponse, Error> {
         let name = request.name.parse()?;
-        let permit =
-            self.access.permit_on(caller, AdminAction::CreateTenant, AccessTarget::TenantItself(&name))?;
+        let permit = self.permit_on(AdminAction::CreateTenant, AccessTarget::TenantItself(&name))?;
         let operation = match self.state.is_in_use(Feature::Format8) {
             true => Operation::CreateTenantWithPolicies { name, policies: built_in::initial() },
             false => Operation::CreateTenant { name },
@@ -34,10 +32,9 @@ impl AdminOperations {
 
     pub(super) async fn list_tenants(
         &self,
-        caller: &AuthenticatedCaller,
         _: v1::ListTenantsRequest,
     ) -> Result<v1::ListTenantsResponse, Error> {
-        let permit = self.access.permit(caller, AdminAction::ListTenants)?;
+        let permit = self.permit(AdminAction::ListTenants)?;
         let reader = self.read(permit).await?;
         let items = match permit.tenant() {
             Some(own) => query::tenant(&reader, own)?.into_iter().collect(),

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use revoq_api::{AdminAction, AuthenticatedCaller};
+use revoq_api::AdminAction;
 use revoq_consensus::StateReader;
 use revoq_credentials::TenantName;
 use revoq_proto::convert::parse_optional;
@@ -23,13 +23,12 @@ const MESSAGE_LOG_TIMEOUT: Duration = Duration::from_secs(2);
 impl AdminOperations {
     pub(crate) async fn list_usage(
         &self,
-        caller: &AuthenticatedCaller,
         request: v1::ListUsageRequest,
     ) -> Result<v1::ListUsageResponse, Error> {
         let named: Option<TenantName> = parse_optional("tenant", &request.tenant)?;
         let page = PageRequest::parse(request.page_size, &request.page_token)?;
         let reach = named.as_ref().map_or(AccessTarget::Visible, AccessTarget::Tenant);
-        let permit = self.access.permit_on(caller, AdminAction::ListUsage, reach)?;
+        let permit = self.permit_on(AdminAction::ListUsage, reach)?;
         let credentials = self.read(permit).await?;
         let (tenants, next) = match named.or_else(|| permit.tenant().cloned()) {
             Some(tenant) => {

@@ -44,7 +44,10 @@ impl DeviceQueries for AdminOperations {
             || criteria.among.is_some()
             || order != DeviceOrder::Name
             || request.state != 0;
-        Ok(self.search_presence(caller, request, needs_scan.then(|| criteria.clone()), order).await?)
+        Ok(self
+            .acting_for(caller)
+            .search_presence(request, needs_scan.then(|| criteria.clone()), order)
+            .await?)
     }
 
     async fn count_devices(

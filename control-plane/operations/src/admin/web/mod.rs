@@ -84,7 +84,7 @@ impl WebBackend for AdminOperations {
     }
 
     fn is_repeated(&self) -> bool {
-        self.request_key.as_ref().is_some_and(RequestKey::is_repeated)
+        self.request.key.as_ref().is_some_and(RequestKey::is_repeated)
     }
 
     async fn new_verifier(
@@ -94,7 +94,7 @@ impl WebBackend for AdminOperations {
         password: Option<String>,
         iterations: u32,
     ) -> Result<(Verifier, Option<String>), ApiError> {
-        let stored = self.stored_password(caller, AdminAction::SetPassword, name).await?;
+        let stored = self.acting_for(caller).stored_password(AdminAction::SetPassword, name).await?;
         Ok(new_verifier(password, iterations, stored.map(|stored| stored.verifier)).await?)
     }
 
@@ -105,7 +105,7 @@ impl WebBackend for AdminOperations {
         rows: usize,
         text: &str,
     ) -> Result<v1::ListAuditResponse, ApiError> {
-        Ok(self.latest_audit(caller, before, rows, text).await?)
+        Ok(self.acting_for(caller).latest_audit(before, rows, text).await?)
     }
 
     async fn audit_at(
@@ -113,7 +113,7 @@ impl WebBackend for AdminOperations {
         caller: &AuthenticatedCaller,
         revision: Revision,
     ) -> Result<Vec<v1::AuditEntry>, ApiError> {
-        Ok(self.audit_at(caller, revision).await?.iter().map(Into::into).collect())
+        Ok(self.acting_for(caller).audit_at(revision).await?.iter().map(Into::into).collect())
     }
 
     async fn suspended_at(
@@ -121,7 +121,7 @@ impl WebBackend for AdminOperations {
         caller: &AuthenticatedCaller,
         revision: Revision,
     ) -> Result<Option<TenantName>, ApiError> {
-        let entries = self.audit_at(caller, revision).await?;
+        let entries = self.acting_for(caller).audit_at(revision).await?;
         // A batch of devices that were all suspended already is still part of its change.
         let suspension =
             entries.iter().find(|of| of.action == "suspend" && matches!(&*of.outcome, "ok" | "unchanged"));
@@ -133,7 +133,7 @@ impl WebBackend for AdminOperations {
         caller: &AuthenticatedCaller,
         limit: u64,
     ) -> Result<AuditVerification, ApiError> {
-        Ok(self.verify_audit(caller, limit).await?)
+        Ok(self.acting_for(caller).verify_audit(limit).await?)
     }
 
     async fn find_devices(
@@ -143,7 +143,7 @@ impl WebBackend for AdminOperations {
         text: &str,
         limit: usize,
     ) -> Result<Vec<Device>, ApiError> {
-        Ok(self.find_devices(caller, tenant, text, limit).await?)
+        Ok(self.acting_for(caller).find_devices(tenant, text, limit).await?)
     }
 
     async fn device_verdicts(
@@ -152,7 +152,7 @@ impl WebBackend for AdminOperations {
         tenant: TenantName,
         name: DeviceName,
     ) -> Result<Vec<(DeviceCredential, AdmissionVerdict)>, ApiError> {
-        Ok(self.device_verdicts(caller, tenant, name).await?)
+        Ok(self.acting_for(caller).device_verdicts(tenant, name).await?)
     }
 
     fn running_fences(&self, caller: &AuthenticatedCaller, limit: usize) -> Result<Vec<Event>, ApiError> {

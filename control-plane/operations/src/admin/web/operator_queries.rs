@@ -18,7 +18,7 @@ impl OperatorQueries for AdminOperations {
         caller: &AuthenticatedCaller,
         client_id: &str,
     ) -> Result<InspectedClients, ApiError> {
-        Ok(self.inspect_clients(caller, client_id).await?)
+        Ok(self.acting_for(caller).inspect_clients(client_id).await?)
     }
 
     async fn search_clients(
@@ -28,7 +28,7 @@ impl OperatorQueries for AdminOperations {
         order: SessionOrder,
         page_token: &str,
     ) -> Result<InspectedClients, ApiError> {
-        Ok(self.search_clients(caller, text, order, page_token).await?)
+        Ok(self.acting_for(caller).search_clients(text, order, page_token).await?)
     }
 
     async fn offline_sessions(
@@ -37,15 +37,15 @@ impl OperatorQueries for AdminOperations {
         tenant: &TenantName,
         page_token: &str,
     ) -> Result<OfflineSessions, ApiError> {
-        Ok(self.offline_sessions(caller, tenant.clone(), page_token.to_owned()).await?)
+        Ok(self.acting_for(caller).offline_sessions(tenant.clone(), page_token.to_owned()).await?)
     }
 
     async fn count_audit(&self, caller: &AuthenticatedCaller) -> Result<Option<u64>, ApiError> {
-        Ok(self.count_audit(caller).await?)
+        Ok(self.acting_for(caller).count_audit().await?)
     }
 
     async fn traffic(&self, caller: &AuthenticatedCaller) -> Result<Traffic, ApiError> {
-        Ok(self.traffic(caller).await?)
+        Ok(self.acting_for(caller).traffic().await?)
     }
 
     async fn shedding_nodes(&self, caller: &AuthenticatedCaller) -> Result<Vec<u64>, ApiError> {
@@ -58,7 +58,7 @@ impl OperatorQueries for AdminOperations {
         caller: &AuthenticatedCaller,
         rows: usize,
     ) -> Result<Vec<v1::AuditEntry>, ApiError> {
-        Ok(self.notable_changes(caller, rows).await?)
+        Ok(self.acting_for(caller).notable_changes(rows).await?)
     }
 
     async fn preview_policies(
@@ -66,7 +66,7 @@ impl OperatorQueries for AdminOperations {
         caller: &AuthenticatedCaller,
         change: PolicyChange,
     ) -> Result<PolicyPreview, ApiError> {
-        Ok(self.preview_policies(caller, change).await?)
+        Ok(self.acting_for(caller).preview_policies(change).await?)
     }
 
     async fn test_policy_change(
@@ -75,6 +75,6 @@ impl OperatorQueries for AdminOperations {
         change: PolicyChange,
         test: v1::TestPolicyRequest,
     ) -> Result<v1::TestPolicyResponse, ApiError> {
-        Ok(self.test_policy_change(caller, change, test).await?)
+        Ok(self.acting_for(caller).test_policy_change(change, test).await?)
     }
 }

@@ -19,6 +19,8 @@ const UPDATE_INTERVAL: Duration = Duration::from_millis(100);
 struct FenceMonitor {
     keeper: Arc<LeaseKeeper>,
     changed: watch::Receiver<u64>,
+    /// A node that is declared dead sends nothing.
+    nodes_changed: watch::Receiver<u64>,
     term: u64,
     revision: u64,
     /// The last revision up to `revision` that has an event.
@@ -52,6 +54,7 @@ impl LeaseKeeper {
         let term = self.leases(covering)?.ok_or_else(leader_changed)?;
         let monitor = FenceMonitor {
             changed: self.changed(),
+            nodes_changed: self.watch_nodes(),
             term,
             revision,
             target: self.feed.last_event(revision),
@@ -80,6 +83,7 @@ impl FenceMonitor {
         }
         loop {
             self.changed.mark_unchanged();
+            self.nodes_changed.mark_unchanged();
             let wake = match self.check() {
                 Ok(FenceCheck::Update(update)) => return Some(Ok(update)),
                 Ok(FenceCheck::Sleep(wake)) => wake,
@@ -89,6 +93,7 @@ impl FenceMonitor {
                 // Acknowledgements arrive in bursts, so let the ready ones be processed before the next
                 // check.
                 _ = self.changed.changed() => tokio::task::yield_now().await,
+                _ = self.nodes_changed.changed() => {}
                 () = sleep_until(wake) => {}
             }
         }

@@ -95,6 +95,17 @@ pub fn certificates_of_device(
     rows.into_iter().map(|certificate| with_der(reader, certificate)).collect()
 }
 
+/// The key range of the certificate rows that the index by private key may lack.
+pub(crate) fn unindexed_by_key(reader: &dyn Reader) -> Result<KeyRange, ReadError> {
+    let all = KeyRange::prefix(crate::keys::table(keys::CERTIFICATES));
+    Ok(KeyRange { from: reader.get(&keys::key_index_progress())?.unwrap_or(all.from), to: all.to })
+}
+
+/// Whether the index by private key is complete, so that the compromise of a key reaches all its certificates.
+pub fn has_key_index(reader: &dyn Reader) -> Result<bool, ReadError> {
+    unindexed_by_key(reader).map(|rest| rest.from >= rest.to)
+}
+
 /// Whether a device has a certificate for the key of this DER certificate.
 pub fn has_key_of(
     reader: &dyn Reader,
@@ -343,8 +354,8 @@ pub fn registration(
     row(reader, &keys::registration(certificate))
 }
 
-/// The maximum number of credentials that one revocation or deletion can select. To change more, select their authority or
-/// tenant, which counts as one change, or revoke them from a file.
+/// The maximum number of credentials that one command of the log changes. A larger selection is changed in parts, but at most
+/// this many certificates can be revoked for sharing a compromised key.
 ///
 /// Each credential adds about 60 bytes to the command's event, which must fit into one 4 MiB message on the
 /// watch stream.

@@ -10,6 +10,7 @@ use crate::error::Error;
 use crate::format::KeptDefault;
 use crate::formats::format_4::registrations::LostRegistration;
 use crate::formats::format_4::rules;
+use crate::lifecycle::revocation::cutoffs;
 use crate::read::expect_found;
 use crate::recovery::apply::lost_certificates::registrations::LostPeriod;
 use crate::transaction::{CommandTransaction, OperationResult};
@@ -74,6 +75,7 @@ pub(crate) fn check(
     tenants::apply::check_labels(labels)?;
     check_not_seen_before(transaction, new, twin.as_ref())?;
     check_not_denied(transaction, new, by, labels)?;
+    cutoffs::check(transaction, new, || format!("to accept it: {}", register_command(new)))?;
     let is_accepted = |device: &Device| {
         authority.first_use.iter().any(|rule| rule.accepts_existing(labels, &device.labels))
     };

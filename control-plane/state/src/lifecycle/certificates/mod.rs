@@ -46,6 +46,9 @@ pub(crate) fn add(
     }
     check_unique(transaction, new)?;
     compromised::check(transaction, &new.tenant, &new.der)?;
+    if !new.is_issued_here() {
+        compromised::check_deleted(transaction, &new.der)?;
+    }
     lifecycle::revocation::crls::check_certificate(transaction, new)?;
     let device = tenants::query::device(transaction, &new.tenant, &new.device)?;
     let lost = LostPeriod::of_new(transaction, new)?;
@@ -353,6 +356,7 @@ fn link(
         transaction.put_index_entry(key);
     }
     expiry::index(transaction, certificate)?;
+    compromised::index(transaction, certificate, der)?;
     count(transaction, certificate, |count| count + 1)
 }
 
@@ -515,6 +519,7 @@ fn unlink(transaction: &mut CommandTransaction<'_>, certificate: &Certificate) -
     }
     incomplete::unindex(transaction, certificate)?;
     expiry::unindex(transaction, certificate)?;
+    compromised::unindex(transaction, certificate)?;
     links::unlink(transaction, certificate)?;
     count(transaction, certificate, |count| count - 1)?;
     if let Some(mut device) = tenants::query::device(transaction, &certificate.tenant, &certificate.device)? {

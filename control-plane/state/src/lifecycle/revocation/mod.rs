@@ -3,6 +3,7 @@
 pub(crate) mod compromised;
 pub(crate) mod crl_discovery;
 pub(crate) mod crls;
+pub(crate) mod cutoffs;
 pub(crate) mod denials;
 pub(crate) mod device_denials;
 pub(crate) mod exemptions;

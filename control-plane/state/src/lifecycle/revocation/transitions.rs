@@ -12,8 +12,8 @@ use revoq_rows::ReadError;
 
 use super::crls::sources;
 use super::suspensions::Reached;
-use super::{compromised, device_denials, exemptions};
-use crate::admission::select::{SelectorMatches, select, select_range};
+use super::{compromised, cutoffs, device_denials, exemptions};
+use crate::admission::select::{SelectorMatches, select, select_range, selection_digest};
 use crate::certificates::query::lineages;
 use crate::cluster::apply::settings;
 use crate::error::Error;
@@ -85,13 +85,19 @@ pub(crate) fn change_range(
     Ok(done)
 }
 
+/// Returns whether a transition concerns certificates that have no row: lost ones, or those that a rule may register.
 fn note_pending(
     transaction: &mut CommandTransaction<'_>,
     selector: &Selector,
     transition: Transition,
 ) -> Result<bool, ReadError> {
     let at = RevisionTime { revision: transaction.revision, time: transaction.effective_time };
-    pending::note(transaction, selector, transition, at, transaction.time)
+    let is_lost = pending::note(transaction, selector, transition, at, transaction.time)?;
+    let Selector::IssuedBefore { tenant, authority, .. } = selector else { return Ok(is_lost) };
+    let named = authority.as_ref().map(|name| authorities::query::authority(transaction, tenant, name));
+    Ok(is_lost
+        || (named.transpose()?.is_none_or(|found| found.is_some())
+            && authorities::query::registers_on_first_use(transaction, tenant)?))
 }
 
 /// Applies a transition to what its selector concerns besides the credentials that it matches.
@@ -101,6 +107,7 @@ fn note_unlisted(
     transition: Transition,
 ) -> Result<(), ReadError> {
     enrolment_tokens::remove_selected(transaction, selector, transition)?;
+    cutoffs::note(transaction, selector, transition)?;
     identities::record_without_issuer(transaction, selector, transition)?;
     missed_dates::note(transaction, selector, transition)
 }
@@ -234,6 +241,7 @@ fn change_tenant(
         webhooks::apply::remove_all_of_tenant(transaction, &name)?;
         sso::apply::remove_mappings(transaction, Some(&name))?;
         subordinates::remove_requests_of_tenant(transaction, &name)?;
+        cutoffs::remove_all_of_tenant(transaction, &name)?;
     }
     transaction.put(tenants::keys::tenant(&name), &tenant);
     Reached::alone(&name, Selector::Tenant(name.clone())).changed(transaction, transition)?;
@@ -415,6 +423,9 @@ fn change_credentials(
     found: Vec<DeviceCredential>,
     transition: Transition,
 ) -> Result<(OperationResult, AuditEntryDraft), Error> {
+    if selector.tenant().is_some() {
+        transaction.check_condition(|| selection_digest(&found))?;
+    }
     let several =
         found.len() > 1 || matches!(selector, Selector::Label { .. } | Selector::IssuedBefore { .. });
     let mut done = OperationResult::default();
@@ -450,7 +461,7 @@ fn change_credentials(
             }
             Ok(_)
                 if transition == Transition::Reactivate
-                    && certificates::query::stays_suspended(transaction, &credential)? =>
+                    && stays_suspended(transaction, selector, &credential)? =>
             {
                 done.unchanged += 1;
             }
@@ -474,6 +485,22 @@ fn change_credentials(
     done.changed = done.changed.max(count_affected(&transaction.changes[first_change..]));
     done.announce = done.changed > 0;
     Ok((done, draft))
+}
+
+/// An approval by time does not reach a certificate that was presented after that time.
+fn stays_suspended(
+    transaction: &CommandTransaction<'_>,
+    selector: &Selector,
+    credential: &DeviceCredential,
+) -> Result<bool, ReadError> {
+    if let (Selector::IssuedBefore { time, .. }, DeviceCredential::Certificate(certificate)) =
+        (selector, credential)
+        && certificate.issued >= *time
+        && certificates::query::awaits_approval(transaction, certificate)?
+    {
+        return Ok(true);
+    }
+    certificates::query::stays_suspended(transaction, credential)
 }
 
 /// The number of credentials, successors included, whose denial these changes concern.

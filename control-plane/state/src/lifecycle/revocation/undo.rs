@@ -3,7 +3,7 @@
 use revoq_credentials::records::AuditTarget;
 use revoq_credentials::{Certificate, DeviceName, Refusal, Selector, TenantName, Transition};
 
-use super::{suspensions, transitions};
+use super::{cutoffs, suspensions, transitions};
 use crate::error::Error;
 use crate::lifecycle::logins::jwt::identities;
 use crate::read::row;
@@ -26,6 +26,10 @@ pub(crate) fn apply(
     let lifted = Some(rest).filter(|rest| rest.holders.is_empty() && !rest.is_repeated);
     match (target, lifted) {
         (SuspensionTarget::Jwt(device), lifted) => lift_jwt(transaction, tenant, device, lifted.is_some()),
+        (SuspensionTarget::Cutoff(_), None) => Ok(OperationResult::default()),
+        (SuspensionTarget::Cutoff(authority), Some(_)) => {
+            Ok(cutoffs::lift(transaction, tenant, authority.as_ref())?)
+        }
         (_, None) => Ok(OperationResult::one_if(false)),
         (SuspensionTarget::Selected(Selector::Id(id)), Some(lifted)) if lifted.awaited_approval => {
             let certificate: Option<Certificate> = row(transaction, &certificates::keys::certificate(id))?;

@@ -53,7 +53,7 @@ impl Script {
 
 fn rule() -> FirstUse {
     let rule = FirstUse::new(false, Template::common_name(), [].into()).expect("the rule is valid");
-    rule.with_options(FirstUseOptions { existing_devices: true, direct_only: false, several_keys: false })
+    rule.with_options(FirstUseOptions { existing_devices: true, ..Default::default() })
 }
 
 fn device_selector(device: usize) -> Selector {

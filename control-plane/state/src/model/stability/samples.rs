@@ -67,6 +67,7 @@ pub(super) fn all() -> impl Iterator<Item = (u64, Operation)> {
                 open: policy::built_in::allow_all(),
             },
             Operation::CreateTenantWithPolicies { name: name("new"), policies: policy::built_in::initial() },
+            Operation::IndexKeys {},
         ],
     ];
     (1..).zip(groups).flat_map(|(number, group)| (100 * number..).zip(group))
@@ -172,8 +173,11 @@ fn password(username: &str) -> Operation {
 fn devices() -> Vec<Operation> {
     let own = Authority { sealed_key: Some(vec![4]), ..PKI.cas[FIRST_OWN_CA].authority(t(), name("own")) };
     let rule = FirstUse::new(true, Template::common_name(), [].into()).expect("a rule");
-    let rule =
-        rule.with_options(FirstUseOptions { existing_devices: true, direct_only: true, several_keys: false });
+    let rule = rule.with_options(FirstUseOptions {
+        existing_devices: true,
+        direct_only: true,
+        ..Default::default()
+    });
     let token = NewToken { fingerprint: hash(3), tenant: t(), device: name("d"), not_after: Some(END) };
     let add = |index| Operation::AddCertificate { certificate: leaf(index, "d").into() };
     let labels = |value| Labels::from([(name("site"), name(value))]);

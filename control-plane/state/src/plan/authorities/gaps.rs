@@ -11,17 +11,9 @@ use super::all_authorities;
 use super::intermediates::add_announced;
 use crate::{authorities, certificates};
 
-/// The unknown issuers of a tenant's certificates and authorities that are not denied.
-#[derive(Debug, Default, PartialEq, Eq)]
-pub struct UnknownIssuers {
-    /// The issuer names.
-    pub issuers: BTreeSet<String>,
-    /// Whether the list may be incomplete, because more than a page of certificates have no authority.
-    pub is_truncated: bool,
-}
-
-/// The unknown issuers that could be below a DER CA certificate, excluding that certificate's own issuer.
-pub fn gaps(reader: &dyn Reader, tenant: &TenantName, below: &[u8]) -> Result<UnknownIssuers, ReadError> {
+/// The names of the unknown issuers of a tenant's certificates and authorities that are not denied. They could be below a
+/// DER CA certificate, whose own issuer is excluded.
+pub fn gaps(reader: &dyn Reader, tenant: &TenantName, below: &[u8]) -> Result<BTreeSet<String>, ReadError> {
     let index = all_authorities(reader)?;
     let mut searches = BTreeMap::new();
     let mut unknown_issuer = |der: &[u8], is_ca: bool| {
@@ -43,25 +35,40 @@ pub fn gaps(reader: &dyn Reader, tenant: &TenantName, below: &[u8]) -> Result<Un
     };
     let mut issuers = BTreeSet::new();
     for authority in authorities::query::list_authorities(reader, tenant)? {
-        if !authority.status.state.is_denied() {
+        // An issuing authority has its whole chain.
+        if authority.sealed_key.is_none() && !authority.status.state.is_denied() {
             issuers.extend(unknown_issuer(&authority.der, true)?);
         }
     }
     // This index also has the certificates that are not linked to their authorities yet.
-    let page = certificates::query::indexed(reader, certificates::keys::of_authority(tenant, None), None)?;
-    for certificate in &page.items {
-        if certificate.issuer_text == certificate.subject_text || certificate.status.state.is_denied() {
-            continue;
+    let unlinked = certificates::keys::of_authority(tenant, None);
+    let mut examined = BTreeSet::new();
+    let mut token = None;
+    loop {
+        let page = certificates::query::indexed(reader, unlinked.clone(), token.as_ref())?;
+        for certificate in &page.items {
+            if certificate.issuer_text == certificate.subject_text || certificate.status.state.is_denied() {
+                continue;
+            }
+            let registration = certificates::query::registration(reader, &certificate.id)?;
+            match registration.unwrap_or_default().companions.pop() {
+                Some(top) if examined.insert(top.der.clone()) => {
+                    issuers.extend(unknown_issuer(&top.der, true)?);
+                }
+                None if !issuers.contains(&certificate.issuer_text) => {
+                    let der = certificates::query::certificate_der(reader, &certificate.id)?;
+                    issuers.extend(unknown_issuer(&der, false)?);
+                }
+                _ => {}
+            }
         }
-        let top =
-            certificates::query::registration(reader, &certificate.id)?.unwrap_or_default().companions.pop();
-        issuers.extend(match top {
-            Some(top) => unknown_issuer(&top.der, true)?,
-            None => unknown_issuer(&certificates::query::certificate_der(reader, &certificate.id)?, false)?,
-        });
+        token = page.next;
+        if token.is_none() {
+            break;
+        }
     }
     if let Ok(parsed) = x509::parse(below) {
         issuers.retain(|name| *name != parsed.issuer_text && *name != parsed.subject_text);
     }
-    Ok(UnknownIssuers { issuers, is_truncated: page.next.is_some() })
+    Ok(issuers)
 }

@@ -17,7 +17,7 @@ use revoq_rows::{ReadError, Reader};
 use crate::authorities;
 use crate::certificates::{Companion, Registration};
 pub(crate) use cas::{KeySearch, KnownCas};
-pub use gaps::{UnknownIssuers, gaps};
+pub use gaps::gaps;
 pub(crate) use intermediates::registered_issuers_of;
 pub use issuers::{known_issuers, listable_issuers, uncovered_issuers};
 pub use links::{MissingAuthorityLink, MissingLinkScan, link_operations, missing_links};

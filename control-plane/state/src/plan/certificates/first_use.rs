@@ -10,14 +10,16 @@ use revoq_credentials::{
 use revoq_rows::{ReadError, Reader};
 
 use super::registration::{CertificatePlacement, CertificatePlacer};
-use crate::authorities;
 use crate::certificates::Registration;
 use crate::error::Error;
 use crate::plan::authorities::MissingAuthorityLink;
+use crate::{authorities, format};
 
 /// Evaluates many certificates against one state. They share the parsed authorities and intermediates.
 pub struct FirstUsePlanner {
     authorities: ExternalAuthorities,
+    /// Until the upgrade is final, no rule can accept a defect.
+    checks_defects: bool,
     /// By the DER certificates that a client sent.
     intermediates: HashMap<Vec<Vec<u8>>, Vec<PathCertificate>>,
     /// Each placer with the leaves that it has placed.
@@ -34,6 +36,8 @@ pub struct FirstUseMatch {
     pub device: DeviceName,
     /// The parameters of the registration.
     pub taken: Taken,
+    /// When the chain was verified.
+    pub time: Millis,
     leaf: PathCertificate,
     intermediates: Vec<Vec<u8>>,
 }
@@ -42,7 +46,13 @@ impl FirstUsePlanner {
     /// Loads the authorities.
     pub fn new(reader: &dyn Reader) -> Result<FirstUsePlanner, ReadError> {
         let authorities = authorities::query::external_authorities(reader)?;
-        Ok(FirstUsePlanner { authorities, intermediates: HashMap::new(), placers: HashMap::new() })
+        let checks_defects = format::has_safe_defaults(reader)?;
+        Ok(FirstUsePlanner {
+            authorities,
+            checks_defects,
+            intermediates: HashMap::new(),
+            placers: HashMap::new(),
+        })
     }
 
     /// Verifies a chain, and applies the rule of its authority.
@@ -57,6 +67,10 @@ impl FirstUsePlanner {
             .or_insert_with(|| chain.read_intermediates());
         let (by, leaf) = self.authorities.verify(chain, offered, now)?;
         let rule = by.first_use.as_ref().ok_or(NotTaken::NotRegistered)?;
+        if self.checks_defects {
+            rule.check_defects(&by.der, &chain.intermediates)
+                .map_err(|problem| NotTaken::Path(format!("authority {}/{}", by.tenant, by.name), problem))?;
+        }
         let (device, labels) = rule.describe(&chain.leaf)?;
         let twin = x509::twin(&chain.leaf).map(|twin| Fingerprint::of(&twin));
         Ok(FirstUseMatch {
@@ -65,6 +79,7 @@ impl FirstUsePlanner {
             device,
             taken: Taken { needs_approval: rule.needs_approval(), labels, twin },
             intermediates: self.authorities.verifiable_intermediates(&leaf, offered),
+            time: now,
             leaf,
         })
     }

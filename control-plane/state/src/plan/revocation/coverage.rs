@@ -3,14 +3,19 @@
 use std::collections::BTreeMap;
 
 use revoq_credentials::x509::{CertificateSummary, CrlPartition, CrlScope};
-use revoq_credentials::{CrlSourceName, Fingerprint, Millis, PathCertificate, Revision, TenantName, x509};
+use revoq_credentials::{
+    CrlSourceName, Fingerprint, Millis, PathCertificate, Refusal, Revision, Tenant, TenantName, x509,
+};
 use revoq_rows::{ReadError, Reader};
 
-use crate::certificates;
+use crate::certificates::NewCertificate;
+use crate::certificates::rows::authorities_above;
 use crate::error::Error;
+use crate::keys::table;
 use crate::plan::authorities::{KeySearch, KnownCas, listable_issuers};
 use crate::revocation::crl::{CrlSource, CrlSourceConfig, ListedSerial, RevocationList};
 use crate::revocation::query::crls;
+use crate::{authorities, certificates, read, tenants};
 
 const OTHER_KEY: &str = "if the CA changed its key, trust the root or the link certificate that connects both \
                          keys, and the other key's certificate; otherwise follow that key's own CRL";
@@ -48,6 +53,85 @@ pub fn coverage_gaps(
         }
     }
     Ok(gaps)
+}
+
+/// A DER certificate for which a tenant follows no list, and the CA that has signed it.
+pub struct UncoveredCertificate {
+    /// The certificate.
+    pub der: Vec<u8>,
+    /// The CA's certificate.
+    pub issuer: Vec<u8>,
+}
+
+/// Refuses a registration on first use if a list that the tenant follows might hide a revocation on its path, because it
+/// has expired or does not cover the certificate. Adds the certificates that no list covers to `uncovered`, in either case.
+pub fn check_lists(
+    reader: &dyn Reader,
+    new: &NewCertificate,
+    now: Millis,
+    uncovered: &mut Vec<UncoveredCertificate>,
+) -> Result<(), Error> {
+    let mut cas: Vec<_> =
+        new.registration.iter().flat_map(|of| &of.companions).map(|one| one.der.clone()).collect();
+    for name in authorities_above(new.authority.as_ref(), new.registration.as_ref()) {
+        cas.extend(authorities::query::authority(reader, &new.tenant, name)?.map(|authority| authority.der));
+    }
+    let cas: Vec<_> = cas.iter().filter_map(|der| Some((CertificateSummary::of(der)?, der))).collect();
+    let leaf = CertificateSummary::of(&new.der).map(|summary| (summary, &new.der));
+    let mut refusal = None;
+    for (summary, der) in leaf.iter().chain(&cas).filter(|(summary, _)| !summary.is_self_issued()) {
+        let mut sources = Vec::new();
+        for (_, name) in crls::sources_named(reader, &new.tenant, summary)? {
+            sources.push(crls::expect_source(reader, &new.tenant, &name)?);
+        }
+        // `apply` refuses the registration until such a source is loaded.
+        if sources.iter().any(|source| source.imported.is_none() && source.covers(der)) {
+            continue;
+        }
+        let loaded: Vec<_> = sources.iter().filter(|source| source.imported.is_some()).collect();
+        let gap = gap_of(&loaded, der).filter(|_| !loaded.is_empty());
+        if loaded.is_empty() || gap.is_some() {
+            let named: Vec<_> = cas.iter().filter(|(ca, _)| ca.subject == summary.issuer).collect();
+            let issuer = named.iter().find(|(_, ca)| named.len() == 1 || x509::is_signed_by(der, ca));
+            uncovered.extend(
+                issuer.map(|(_, ca)| UncoveredCertificate { der: (*der).clone(), issuer: (*ca).clone() }),
+            );
+        }
+        let of_gap = gap.map(|(affected, gap)| affected[0].refusal("does not cover this certificate", &gap));
+        refusal = refusal.or(of_gap).or_else(|| expiry(&loaded, der, now));
+    }
+    refusal.map_or(Ok(()), |refusal| Err(refusal.into()))
+}
+
+/// Refuses a DER certificate if the lists that have not expired do not cover it.
+fn expiry(sources: &[&CrlSource], der: &[u8], now: Millis) -> Option<Refusal> {
+    let (expired, current): (Vec<&CrlSource>, Vec<_>) =
+        sources.iter().copied().partition(|source| source.next_update.is_some_and(|due| due < now));
+    let source = expired.iter().find(|source| gap_of(&[source], der).is_none()).or(expired.first())?;
+    let remedy = "certificates below its issuer are registered on first use once a current list is imported";
+    gap_of(&current, der)
+        .and(source.next_update)
+        .map(|due| source.refusal(format!("expired at {due}"), remedy))
+}
+
+/// The other tenants that have certificates which a source would cover, and no source of their own for them.
+pub fn unreached_tenants(
+    reader: &dyn Reader,
+    tenant: &TenantName,
+    issuer: &[u8],
+    now: Millis,
+) -> Result<Vec<TenantName>, ReadError> {
+    let Some(ca) = CertificateSummary::of(issuer) else { return Ok(Vec::new()) };
+    let mut found = Vec::new();
+    for Tenant { name, .. } in read::rows(reader, table(tenants::keys::TENANTS), usize::MAX)? {
+        let mut samples = sample_leaves(reader, &name, &ca.subject, now)?;
+        samples.retain(|der| name != *tenant && x509::may_be_signed_by(der, issuer));
+        let sources = if samples.is_empty() { Vec::new() } else { crls::sources(reader, Some(&name))? };
+        if samples.iter().any(|der| !sources.iter().any(|source| source.covers(der))) {
+            found.push(name);
+        }
+    }
+    Ok(found)
 }
 
 /// One unexpired DER certificate of each partition of an issuer.

@@ -3,5 +3,5 @@
 mod coverage;
 mod serials;
 
-pub use coverage::{coverage_gaps, import_warnings};
+pub use coverage::{UncoveredCertificate, check_lists, coverage_gaps, import_warnings, unreached_tenants};
 pub use serials::{SerialIssuer, serial_issuers};

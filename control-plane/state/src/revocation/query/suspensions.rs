@@ -61,6 +61,39 @@ pub fn held_by(
     })
 }
 
+/// Why an object is suspended, if an undo can lift that.
+pub fn suspension(
+    reader: &dyn Reader,
+    tenant: &TenantName,
+    target: &SuspensionTarget,
+) -> Result<Option<Suspension>, ReadError> {
+    row(reader, &keys::suspension(tenant, target))
+}
+
+/// For each change in batches that holds a suspension, how many it was the first to hold, and one of its revisions.
+pub fn holding_batches(
+    reader: &dyn Reader,
+    tenant: &TenantName,
+) -> Result<BTreeMap<u64, (u64, Revision)>, ReadError> {
+    let mut found = BTreeMap::new();
+    let mut token = None;
+    loop {
+        let page: Page<Suspension> =
+            page::list(reader, keys::suspensions(tenant), PAGE_SIZE_MAX, token.as_ref(), |key, bytes| {
+                decode_row(key, bytes).map(Some)
+            })?;
+        for (position, holder) in page.items.iter().flat_map(|one| one.holders.iter().enumerate()) {
+            if let ChangeId::Batches(id) = holder.change {
+                found.entry(id).or_insert((0, holder.revision)).0 += u64::from(position == 0);
+            }
+        }
+        token = page.next;
+        if token.is_none() {
+            return Ok(found);
+        }
+    }
+}
+
 /// Counts suspended objects by the bulk change that alone holds them.
 #[derive(Debug, Default)]
 pub struct SuspensionOrigins {
@@ -78,7 +111,7 @@ impl SuspensionOrigins {
         target: &SuspensionTarget,
     ) -> Result<(), ReadError> {
         self.total += 1;
-        if let Some(suspension) = row::<Suspension>(reader, &keys::suspension(tenant, target))?
+        if let Some(suspension) = suspension(reader, tenant, target)?
             && let [holder] = suspension.holders[..]
             && holder.is_bulk
             && !suspension.is_repeated

@@ -317,7 +317,7 @@ fn a_rule_can_accept_existing_devices_that_have_its_labels() {
     let accepting = rule(false).with_options(FirstUseOptions {
         existing_devices: true,
         direct_only: false,
-        several_keys: false,
+        ..Default::default()
     });
     let tenant = TenantName::default();
     let first_use = Some(accepting.clone());
@@ -358,7 +358,7 @@ fn a_slow_clock_at_a_recovery_does_not_make_a_lost_registration_look_new() {
 #[test]
 fn a_fast_clock_before_a_recovery_does_not_make_a_new_device_look_kept() {
     let mut plane = finalized();
-    let accepting = FirstUseOptions { existing_devices: true, direct_only: false, several_keys: false };
+    let accepting = FirstUseOptions { existing_devices: true, direct_only: false, ..Default::default() };
     let now = plane.time;
     plane.time = now.plus(DAY);
     trust(&mut plane, "factory", Some(rule(false).with_options(accepting)));
@@ -751,7 +751,7 @@ fn north(key: &str) -> Selector {
 
 #[test]
 fn the_migration_finds_the_templates_and_registrations_since_a_restore() {
-    let options = FirstUseOptions { existing_devices: true, direct_only: true, several_keys: false };
+    let options = FirstUseOptions { existing_devices: true, direct_only: true, ..Default::default() };
     let old = rule_with("${cn}", "site").with_options(options);
     let new = rule_with("${cn}", "region");
     let mut lost = TestControlPlane::new();

@@ -32,6 +32,7 @@ pub(in crate::console) struct RegistrationForm {
     existing_devices: Option<String>,
     direct_only: Option<String>,
     several_keys: Option<String>,
+    accepted_defects: String,
 }
 
 impl RegistrationForm {
@@ -54,6 +55,12 @@ impl RegistrationForm {
             existing_devices: self.existing_devices.is_some(),
             direct_only: self.direct_only.is_some(),
             several_keys: Some(self.several_keys.is_some()),
+            accepted_defects: self
+                .accepted_defects
+                .split([',', ' '])
+                .filter(|name| !name.is_empty())
+                .map(str::to_owned)
+                .collect(),
         }))
     }
 
@@ -90,6 +97,7 @@ impl RegistrationForm {
                         input type="checkbox" name="direct_only" checked[rule.direct_only];
                         "Only certificates that this CA signed itself"
                     }
+                    label { "Accepted defects of CA certificates" input name="accepted_defects" value=(rule.accepted_defects.join(", ")) placeholder="no-key-cert-sign, policy-constraints" spellcheck="false"; }
                 }
             }
         }

@@ -43,7 +43,7 @@ pub struct ApproveCertificatesArgs {
     #[arg(long, value_name = "TIME", value_parser = arguments::time, conflicts_with = "certificate")]
     pub issued_before: Option<Millis>,
     /// List the certificates that await approval, and change nothing
-    #[arg(long, conflicts_with = "wait")]
+    #[arg(long, conflicts_with_all = crate::fence::WAITING)]
     pub dry_run: bool,
     /// Whether to wait for the fence.
     #[command(flatten)]

@@ -44,7 +44,7 @@ pub struct ImportCertificatesArgs {
     #[arg(long)]
     pub skip_rejected: bool,
     /// Check and count the certificates, but change nothing
-    #[arg(long, conflicts_with = "wait")]
+    #[arg(long, conflicts_with_all = crate::fence::WAITING)]
     pub dry_run: bool,
     /// Whether to wait for the fence.
     #[command(flatten)]

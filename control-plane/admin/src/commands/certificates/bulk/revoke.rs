@@ -51,7 +51,7 @@ pub struct RevokeCertificatesArgs {
     /// The target, unless a file lists the targets.
     #[command(flatten)]
     pub name: SelectorArgs,
-    /// With --device, revoke only its certificates; the device stays, and can get a new certificate
+    /// Implied by --device
     #[arg(long, requires = "device", conflicts_with = "from")]
     pub certificates_only: bool,
     /// Revoke the entries of a CSV file with a fingerprint, serial or device column; - for standard input.
@@ -163,7 +163,7 @@ async fn revoke(
         (result, _) = send(&api, &parts, &template, &mut Findings::default()).await?;
     }
     app.warn(&result.warnings);
-    let fence = how.wait.run(&api, result.revision.unwrap_or_default()).await;
+    let fence = how.wait.or_for_denial(!how.dry_run).run(&api, result.revision.unwrap_or_default()).await;
     result.fence = fence.as_ref().ok().cloned().flatten();
     show(app, &result, &result.summary(), fence)
 }

@@ -17,7 +17,7 @@ pub struct IssuerChangeArgs {
     /// The name of the issuer in Revoq
     pub(super) name: JwtIssuerName,
     /// Count the affected sessions, and change nothing
-    #[arg(long, conflicts_with = "wait")]
+    #[arg(long, conflicts_with_all = crate::fence::WAITING)]
     pub(super) dry_run: bool,
     #[command(flatten)]
     pub(super) wait: WaitArgs,

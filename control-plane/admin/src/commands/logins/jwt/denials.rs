@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 use clap::Args;
-use revoq_credentials::{JwtIssuerName, RevocationReason, Transition};
+use revoq_credentials::{JwtIssuerName, Transition};
 use revoq_proto::convert::values::to_transition;
 use revoq_proto::v1;
 use revoq_proto::v1::jwts_client::JwtsClient;
@@ -58,10 +58,11 @@ pub(super) async fn transition(
     arguments: IssuerTransitionArgs,
     transition: Transition,
 ) -> Result<(), Error> {
-    let IssuerTransitionArgs { name, how: TransitionArgs { dry_run, wait, comment, yes, expect } } =
+    let IssuerTransitionArgs { name, how: TransitionArgs { dry_run, wait, comment, yes, expect, .. } } =
         arguments;
     reject_count(expect)?;
     let api = app.api()?;
+    let wait = wait.or_for_denial(!dry_run && transition != Transition::Reactivate);
     let target = IssuerChangeArgs { name, dry_run, wait };
     let send = async |dry_run| {
         let request = v1::TransitionJwtIssuerRequest {
@@ -83,7 +84,8 @@ pub(super) async fn remove_key(
     arguments: RemoveKeyArgs,
 ) -> Result<(), Error> {
     let api = app.api()?;
-    let RemoveKeyArgs { key, yes, target } = arguments;
+    let RemoveKeyArgs { key, yes, mut target } = arguments;
+    target.wait = target.wait.or_for_denial(!target.dry_run);
     let send = async |dry_run| {
         let tenant = tenant.clone();
         let name = target.name.to_string();
@@ -98,11 +100,11 @@ pub(super) async fn revoke(
     tenant: String,
     arguments: RevokeJwtArgs,
 ) -> Result<(), Error> {
-    let RevocationArgs { reason, how: TransitionArgs { dry_run, wait, comment, yes, expect } } =
+    let RevocationArgs { reason, how: TransitionArgs { dry_run, wait, comment, expect, .. } } =
         arguments.revocation;
     reject_count(expect)?;
     let api = app.api()?;
-    let target = IssuerChangeArgs { name: arguments.name, dry_run, wait };
+    let target = IssuerChangeArgs { name: arguments.name, dry_run, wait: wait.or_for_denial(!dry_run) };
     let request = v1::RevokeJwtRequest {
         tenant,
         name: target.name.to_string(),
@@ -115,7 +117,7 @@ pub(super) async fn revoke(
     let send = async |dry_run| {
         api.change(v1::RevokeJwtRequest { dry_run, ..request.clone() }, rpc!(JwtsClient::revoke)).await
     };
-    target.run(app, "revoke a token of", reason == RevocationReason::CertificateHold && !yes, send).await
+    target.run(app, "revoke a token of", false, send).await
 }
 
 fn reject_count(expect: Option<u64>) -> Result<(), Error> {
@@ -124,7 +126,7 @@ fn reject_count(expect: Option<u64>) -> Result<(), Error> {
 
 /// A base64url ID can start with a hyphen. If a script's variable is empty, the next flag must not be revoked.
 fn jti(text: &str) -> Result<String, String> {
-    let is_flag = ["--wait", "--archived", "--dry-run", "--yes", "-y"].contains(&text)
+    let is_flag = ["--wait", "--no-wait", "--archived", "--dry-run", "--yes", "-y"].contains(&text)
         || (text.starts_with("--") && text.trim_end_matches('=').contains('='));
     if is_flag { Err("the value is missing".to_owned()) } else { Ok(text.to_owned()) }
 }

@@ -3,17 +3,15 @@
 use std::collections::BTreeMap;
 use std::num::NonZeroUsize;
 use std::sync::Arc;
-use std::time::Duration;
 
 use lru::LruCache;
 use parking_lot::Mutex;
-use revoq_api::{AdminAction, AuthenticatedCaller};
+use revoq_api::AdminAction;
 use revoq_credentials::x509::{Fields, ParsedCertificate};
 use revoq_credentials::{
     AuthorityName, Certificate, DeviceName, Fingerprint, FirstUse, Labels, PathCertificate, Refusal,
     Revision, RevocationReason, Selector, State, TenantName, Transition,
 };
-use revoq_limits::Backoff;
 use revoq_pki::signer::device;
 use revoq_proto::convert::{parse, parse_optional};
 use revoq_proto::v1;
@@ -29,13 +27,12 @@ use revoq_state::{NewCertificate, Operation, query};
 use super::BulkPlan;
 use crate::admin::authorities::{overlaps, parse_certificates};
 use crate::admin::certificates::check_supplied;
+use crate::admin::pipeline::{Plan, until_plan_holds};
 use crate::admin::tenants::conflicts;
 use crate::admin::{AdminOperations, ensure_tenant_exists};
 
 /// See [`BATCH_COST_MAX`](super::BATCH_COST_MAX).
 const REGISTRATION_COST: usize = 4;
-/// How often an import is planned if it meets concurrent ones.
-const ATTEMPTS: u32 = 10;
 /// The audit log's comment on a denial that a certificate is imported with.
 const DENIAL_COMMENT: &str = "denied by the source of the import";
 /// They take 12 MB.
@@ -56,30 +53,18 @@ impl AdminOperations {
     /// Plans again if another request registers one of the certificates first, which then counts as unchanged.
     pub(crate) async fn import_certificates(
         &self,
-        caller: &AuthenticatedCaller,
         request: v1::ImportCertificatesRequest,
     ) -> Result<v1::ImportCertificatesResponse, Error> {
-        let mut backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(2));
-        let mut attempts = 0;
-        loop {
-            attempts += 1;
-            match self.try_import(caller, request.clone()).await {
-                Err(Error::Refused(Refusal::Exists { .. })) if attempts < ATTEMPTS => {
-                    tokio::time::sleep(backoff.fail(rand::random())).await;
-                }
-                result => return result,
-            }
-        }
+        until_plan_holds(|| Box::pin(self.try_import(request.clone()))).await
     }
 
     async fn try_import(
         &self,
-        caller: &AuthenticatedCaller,
         request: v1::ImportCertificatesRequest,
     ) -> Result<v1::ImportCertificatesResponse, Error> {
         let v1::ImportCertificatesRequest { tenant, entries, naming, dry_run } = request;
         let tenant: TenantName = parse("tenant", &tenant)?;
-        let permit = self.access.permit_in(caller, AdminAction::ImportCertificates, &tenant)?;
+        let permit = self.permit_in(AdminAction::ImportCertificates, &tenant)?;
         self.check_entry_count(entries.len())?;
         let reader = self.read(permit).await?;
         ensure_tenant_exists(&reader, &tenant)?;
@@ -103,7 +88,8 @@ impl AdminOperations {
         if dry_run {
             return Ok(v1::ImportCertificatesResponse { rejected: plan.rejected, ..response });
         }
-        let done = self.commit_plan(permit, &tenant, "register", plan).await?;
+        self.check_entries(permit, &tenant, "register", &plan).await?;
+        let done = self.execute(permit, Plan::of(plan.into_batches(&tenant, None)), false).await?.outcome;
         let reader = self.read(permit).await?;
         let links = run_blocking(move || Ok(placer.missing_links(&reader, &leaves)?)).await?;
         self.cluster.write_links(&permit.caller().to_string(), links).await?;

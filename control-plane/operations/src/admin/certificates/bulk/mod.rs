@@ -6,14 +6,13 @@ mod revoke;
 
 use revoq_credentials::limits::BULK_ENTRIES_MAX;
 use revoq_credentials::records::AuditTarget;
-use revoq_credentials::{Outcome, Refusal, TenantName};
+use revoq_credentials::{Refusal, TenantName};
 use revoq_proto::v1;
 use revoq_replica::Error;
 use revoq_state::Operation;
 
 use crate::access::AuthorizationProof;
 use crate::admin::AdminOperations;
-use crate::admin::change_rate::counted_changes;
 
 /// The maximum cost of a batch, in units of one certificate's revocation.
 const BATCH_COST_MAX: usize = 100;
@@ -49,6 +48,15 @@ impl BulkPlan {
         }
     }
 
+    /// The commands. With `part_of`, the fence of the last one counts the sessions of all.
+    fn into_batches(self, tenant: &TenantName, part_of: Option<u64>) -> impl Iterator<Item = Operation> {
+        self.batches.into_iter().map(move |operations| Operation::Batch {
+            tenant: tenant.clone(),
+            operations,
+            part_of,
+        })
+    }
+
     /// Records an error that the entry caused, and returns any other.
     fn reject(&mut self, index: u32, error: Error) -> Result<(), Error> {
         match error {
@@ -78,15 +86,14 @@ impl AdminOperations {
         }
     }
 
-    /// Commits a plan, and returns the total counts with the last revision. A plan with rejected entries is
-    /// refused, and audited under `action`.
-    async fn commit_plan(
+    /// Refuses a request with rejected entries, and audits that under `action`.
+    async fn check_entries(
         &self,
         permit: AuthorizationProof<'_>,
         tenant: &TenantName,
         action: &str,
-        plan: BulkPlan,
-    ) -> Result<Outcome, Error> {
+        plan: &BulkPlan,
+    ) -> Result<(), Error> {
         if !plan.rejected.is_empty() {
             let refusal = refusal(&plan.rejected);
             let action = action.to_owned();
@@ -106,37 +113,7 @@ impl AdminOperations {
             .await?;
             return Err(refusal.into());
         }
-        self.commit_batches(permit, tenant, plan.batches, None).await
-    }
-
-    /// Commits batches one at a time, and returns the total counts with the last revision.
-    pub(in crate::admin) async fn commit_batches(
-        &self,
-        permit: AuthorizationProof<'_>,
-        tenant: &TenantName,
-        batches: Vec<Vec<Operation>>,
-        part_of: Option<u64>,
-    ) -> Result<Outcome, Error> {
-        // Other tenants' revocations need the turn, so it must not be held while this waits for the quota.
-        let changes = batches.iter().map(|batch| counted_changes(batch)).sum();
-        if changes > 0 {
-            self.count_changes(permit, changes).await?;
-        }
-        let counted = self.without_change_rate();
-        let mut total = Outcome::default();
-        for operations in batches {
-            let turn = self.state.group.bulk_turn().await;
-            let done = counted
-                .change(permit, Operation::Batch { tenant: tenant.clone(), operations, part_of })
-                .await?;
-            turn.end(done.revision.0);
-            total = Outcome {
-                changed: total.changed + done.changed,
-                unchanged: total.unchanged + done.unchanged,
-                ..done
-            };
-        }
-        Ok(total)
+        Ok(())
     }
 }
 

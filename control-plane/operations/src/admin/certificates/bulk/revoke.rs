@@ -2,14 +2,13 @@
 
 use std::collections::HashMap;
 use std::collections::hash_map::Entry;
-use std::sync::Arc;
 
-use revoq_api::{AdminAction, AuthenticatedCaller};
+use revoq_api::AdminAction;
 use revoq_credentials::limits::DISTINGUISHED_NAME_BYTES_MAX;
 use revoq_credentials::x509::name_id;
 use revoq_credentials::{
-    DeviceCredential, Fingerprint, Issuer, Refusal, Revision, RevocationReason, RevokedSerial, Selector,
-    Serial, TenantName, Transition,
+    Certificate, DeviceCredential, Feature, Fingerprint, Issuer, Outcome, RevocationReason, RevokedSerial,
+    Selector, Serial, TenantName, Transition,
 };
 use revoq_pki::signer::device;
 use revoq_proto::convert::{parse, values};
@@ -18,165 +17,98 @@ use revoq_proto::v1::bulk_revoke_request::entry::Target;
 use revoq_replica::Error;
 use revoq_replica::blocking::run_blocking;
 use revoq_rows::Reader;
+use revoq_state::Operation;
 use revoq_state::plan::{self, SerialIssuer};
 use revoq_state::query::{self, SelectorMatches};
-use revoq_state::{Command, Operation};
 
 use super::BulkPlan;
 use crate::access::AuthorizationProof;
 use crate::admin::certificates::serials;
-use crate::admin::cluster::warnings;
-use crate::admin::revocation::transitions::{check_comment, denied_session_filters};
-use crate::admin::revocation::{successors, threshold};
-use crate::admin::{AdminOperations, ensure_tenant_exists};
+use crate::admin::pipeline::{Plan, threshold};
+use crate::admin::revocation::transitions::{check_comment, check_reason};
+use crate::admin::{AdminOperations, ensure_tenant_exists, random_id};
 
 impl AdminOperations {
     pub(crate) async fn bulk_revoke(
         &self,
-        caller: &AuthenticatedCaller,
         request: v1::BulkRevokeRequest,
     ) -> Result<v1::BulkRevokeResponse, Error> {
         let v1::BulkRevokeRequest { tenant, entries, issuers, reason, comment, dry_run, validate_only } =
             request;
         let tenant: TenantName = parse("tenant", &tenant)?;
         let reason = values::revocation_reason("reason", reason)?;
-        let permit = self.access.permit_in(caller, AdminAction::BulkRevoke, &tenant)?;
+        check_reason(Transition::Revoke(reason))?;
+        let permit = self.permit_in(AdminAction::BulkRevoke, &tenant)?;
         self.check_entry_count(entries.len())?;
         check_comment(&comment)?;
         let reader = self.read(permit).await?;
         ensure_tenant_exists(&reader, &tenant)?;
         let (plan, unseen, external) = Default::default();
-        let mut planner = RevocationPlanner { tenant, reason, comment, issuers, external, plan, unseen };
+        let mut planner =
+            RevocationPlanner { tenant, reason, comment, issuers, external, plan, unseen, may_cut: false };
         let planner = run_blocking(move || {
             for (index, entry) in (0..).zip(entries) {
                 planner.add(&reader, entry.target).or_else(|error| planner.plan.reject(index, error))?;
             }
-            Ok(planner)
+            Ok((planner.ca_revocations(&reader)?, planner))
         });
-        let planner = planner.await?;
-        let mut response = v1::BulkRevokeResponse {
+        let (of_cas, planner) = planner.await?;
+        let response = v1::BulkRevokeResponse {
             unregistered: planner.unseen.len() as u64,
             rejected: planner.plan.rejected.clone(),
-            warnings: warnings::of_transition(Transition::Revoke(reason)).into_iter().collect(),
+            warnings: self.warning_of_compromise(Transition::Revoke(reason))?.into_iter().collect(),
             ..Default::default()
         };
-        if validate_only {
-            return Ok(response);
-        }
-        if response.rejected.is_empty() {
-            let tenant = planner.tenant.clone();
-            let batches = planner.plan.batches.clone();
-            let unseen = planner.unseen.clone();
-            let comment = planner.comment.clone();
-            let planned = move |reader: &dyn Reader| {
-                let mut all = ca_revocations(reader, &tenant, &unseen, &comment)?;
-                all.extend(batches.into_iter().map(|operations| Operation::Batch {
-                    tenant: tenant.clone(),
-                    operations,
-                    part_of: None,
-                }));
-                Ok(all)
-            };
-            response
-                .warnings
-                .extend(Box::pin(self.check_threshold(permit, "revoke", dry_run, planned)).await?);
-        }
-        if let Some(serial) = planner.unseen.first().filter(|_| response.rejected.is_empty()) {
-            let operation = Operation::RevokeUnseenSerial { serial: serial.clone(), comment: String::new() };
-            response.warnings.extend(self.precautions_warning(permit, &operation, dry_run).await?);
-        }
-        match dry_run {
-            true => Box::pin(self.count_revocations(permit, planner, response)).await,
-            false => Box::pin(self.commit_revocations(permit, planner, response)).await,
+        match validate_only {
+            true => Ok(response),
+            false => Box::pin(self.execute_revocations(permit, planner, of_cas, dry_run, response)).await,
         }
     }
 
-    async fn commit_revocations(
+    async fn execute_revocations(
         &self,
         permit: AuthorizationProof<'_>,
         mut planner: RevocationPlanner,
+        mut of_cas: Vec<Operation>,
+        dry_run: bool,
         mut response: v1::BulkRevokeResponse,
     ) -> Result<v1::BulkRevokeResponse, Error> {
-        let plan = std::mem::take(&mut planner.plan);
-        let planner = Arc::new(planner);
-        let mut revoked = Vec::new();
-        if plan.rejected.is_empty() {
-            // These come first, so that the fence of each batch covers the certificates below them.
-            self.revoke_cas(permit, &planner, &mut revoked).await?;
+        if !dry_run {
+            self.check_entries(permit, &planner.tenant, "revoke", &planner.plan).await?;
         }
-        let done = self.commit_plan(permit, &planner.tenant, "revoke", plan).await?;
-        response.revision = done.revision.0;
-        response.credentials = done.changed;
-        response.unchanged = done.unchanged;
-        // From now on, no further CA certificate with one of these numbers can be added.
-        if self.revoke_cas(permit, &planner, &mut revoked).await? {
-            response.revision = self.covering_revision(permit).await?.0;
-        }
-        response.warnings.extend(revoked.iter().map(ca_warning));
-        Ok(response)
-    }
-
-    /// Commits the revocations of CA certificates that are not in `revoked` yet. Returns whether there were any.
-    async fn revoke_cas(
-        &self,
-        permit: AuthorizationProof<'_>,
-        planner: &Arc<RevocationPlanner>,
-        revoked: &mut Vec<Operation>,
-    ) -> Result<bool, Error> {
-        if planner.unseen.is_empty() {
-            return Ok(false);
-        }
-        let reader = self.read(permit).await?;
-        let planner = Arc::clone(planner);
-        let before = revoked.len();
-        for operation in run_blocking(move || planner.ca_revocations(&reader)).await? {
-            if !revoked.contains(&operation) {
-                match self.change(permit, operation.clone()).await {
-                    Ok(_) | Err(Error::Refused(Refusal::Illegal { .. })) => revoked.push(operation),
-                    Err(error) => return Err(error),
-                }
+        // The record of the parts lets the fence add up their sessions. A repeat must store nothing.
+        let is_recorded =
+            planner.may_cut && planner.plan.batches.len() > 1 && self.state.is_in_use(Feature::Format8);
+        let part_of = is_recorded.then(random_id).transpose()?;
+        // The CAs come first, so that the fence of each batch covers the certificates below them.
+        let batches = std::mem::take(&mut planner.plan).into_batches(&planner.tenant, part_of);
+        let plan = Plan::of(of_cas.iter().cloned().chain(batches)).with_preparations(of_cas.len());
+        let done = self.execute(permit, plan.permanent(response.rejected.is_empty()), dry_run).await?;
+        let mut revision = done.outcome.revision;
+        response.warnings.extend(done.warnings);
+        if let Some(serial) = planner.unseen.first().filter(|_| response.rejected.is_empty()) {
+            let operation = Operation::RevokeUnseenSerial { serial: serial.clone(), comment: String::new() };
+            let precautions = self.precautions_warning(permit, &operation, dry_run).await?;
+            // From now on, no further CA certificate with one of these numbers can be added.
+            let reader = self.read(permit).await?;
+            let mut late = run_blocking(move || planner.ca_revocations(&reader)).await?;
+            late.retain(|operation| !of_cas.contains(operation));
+            if !dry_run && (precautions.is_some() || !late.is_empty()) {
+                self.execute(permit, Plan::of(late.clone()).with_preparations(late.len()), false).await?;
+                revision = self.covering_revision(permit).await?;
             }
+            of_cas.extend(late);
+            response.warnings.extend(precautions);
         }
-        Ok(revoked.len() > before)
-    }
-
-    async fn count_revocations(
-        &self,
-        permit: AuthorizationProof<'_>,
-        planner: RevocationPlanner,
-        mut response: v1::BulkRevokeResponse,
-    ) -> Result<v1::BulkRevokeResponse, Error> {
-        let reader = self.read(permit).await?;
-        let actor = permit.caller().to_string();
-        let time = self.state.clock.stamp();
-        let applied = run_blocking(move || {
-            let revision = Revision(reader.applied() + 1);
-            let apply =
-                |operation| revoq_state::apply(&reader, revision, &Command::new(&actor, time, operation));
-            let mut filters = Vec::new();
-            for operation in planner.ca_revocations(&reader)? {
-                response.warnings.push(ca_warning(&operation));
-                let event = apply(operation)?.event;
-                filters.extend(event.iter().flat_map(denied_session_filters));
-                response.warnings.extend(successors::warning(successors::count(
-                    &reader,
-                    event.as_ref(),
-                    &mut filters,
-                )?));
-            }
-            for operations in planner.plan.batches {
-                let applied =
-                    apply(Operation::Batch { tenant: planner.tenant.clone(), operations, part_of: None })?;
-                let outcome = applied.result?;
-                response.credentials += outcome.changed;
-                response.unchanged += outcome.unchanged;
-                filters.extend(applied.event.iter().flat_map(denied_session_filters));
-            }
-            Ok((filters, response))
-        });
-        let (filters, mut response) = applied.await?;
-        response.sessions = self.count_for_dry_run(permit, filters, &mut response.warnings).await;
-        Ok(response)
+        response.warnings.extend(of_cas.iter().map(ca_warning));
+        let Outcome { changed: credentials, unchanged, .. } = done.outcome;
+        Ok(v1::BulkRevokeResponse {
+            revision: revision.0,
+            credentials,
+            unchanged,
+            sessions: done.sessions,
+            ..response
+        })
     }
 }
 
@@ -198,6 +130,8 @@ struct RevocationPlanner {
     plan: BulkPlan,
     /// The serial numbers that no registered certificate has.
     unseen: Vec<RevokedSerial>,
+    /// Whether an entry is not denied yet, and can therefore have sessions.
+    may_cut: bool,
 }
 
 impl RevocationPlanner {
@@ -207,8 +141,10 @@ impl RevocationPlanner {
                 self.add_fingerprint(reader, values::fingerprint("fingerprint", &bytes)?)
             }
             Some(Target::Device(name)) => {
-                let selector =
-                    Selector::Device { tenant: self.tenant.clone(), name: parse("device", &name)? };
+                let name = parse("device", &name)?;
+                let device = query::device(reader, &self.tenant, &name)?;
+                self.may_cut |= device.is_some_and(|device| !device.status.state.is_denied());
+                let selector = Selector::Device { tenant: self.tenant.clone(), name };
                 let credentials = query::select(reader, &selector)?.fingerprints().len();
                 self.revoke(selector, 1 + credentials);
                 Ok(())
@@ -228,7 +164,7 @@ impl RevocationPlanner {
         };
         match found {
             Some(DeviceCredential::Certificate(certificate)) if certificate.tenant == self.tenant => {
-                self.revoke(Selector::Id(certificate.id), 1);
+                self.revoke_certificate(&certificate);
                 Ok(())
             }
             _ => Err(Error::Precondition(format!(
@@ -257,7 +193,7 @@ impl RevocationPlanner {
         };
         let registered = serials::registered_with_serial(reader, &self.tenant, &issuer, signer, &serial)?;
         if !registered.is_empty() {
-            registered.iter().for_each(|certificate| self.revoke(Selector::Id(certificate.id), 1));
+            registered.iter().for_each(|certificate| self.revoke_certificate(certificate));
             return Ok(());
         }
         let external = match self.external.entry(position) {
@@ -282,28 +218,29 @@ impl RevocationPlanner {
         Ok(())
     }
 
+    fn revoke_certificate(&mut self, certificate: &Certificate) {
+        self.may_cut |= !certificate.status.state.is_denied();
+        self.revoke(Selector::Id(certificate.id), 1);
+    }
+
     fn revoke(&mut self, selector: Selector, cost: usize) {
         let transition = Transition::Revoke(self.reason);
         let comment = self.comment.clone();
         self.plan.push(Operation::Transition { selector, transition, comment }, cost);
     }
 
+    /// The operations for serial numbers of known CA certificates. Only these must reach the broker nodes, because
+    /// certificates below them are already registered.
     fn ca_revocations(&self, reader: &dyn Reader) -> Result<Vec<Operation>, Error> {
-        ca_revocations(reader, &self.tenant, &self.unseen, &self.comment)
+        let known = if self.unseen.is_empty() {
+            Default::default()
+        } else {
+            threshold::known_cas(reader, &self.tenant)?
+        };
+        let of_cas =
+            self.unseen.iter().filter(|one| known.contains(&(name_id(&one.issuer), one.serial.clone())));
+        Ok(of_cas
+            .map(|one| Operation::RevokeSerial { serial: one.clone(), comment: self.comment.clone() })
+            .collect())
     }
-}
-
-/// The operations for serial numbers of known CA certificates. Only these must reach the broker nodes,
-/// because certificates below them are already registered.
-fn ca_revocations(
-    reader: &dyn Reader,
-    tenant: &TenantName,
-    unseen: &[RevokedSerial],
-    comment: &str,
-) -> Result<Vec<Operation>, Error> {
-    let known = threshold::known_cas(reader, tenant)?;
-    let of_cas = unseen.iter().filter(|one| known.contains(&(name_id(&one.issuer), one.serial.clone())));
-    Ok(of_cas
-        .map(|one| Operation::RevokeSerial { serial: one.clone(), comment: comment.to_owned() })
-        .collect())
 }

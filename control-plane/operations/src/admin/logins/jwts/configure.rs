@@ -2,7 +2,7 @@
 
 use std::ops::RangeInclusive;
 
-use revoq_api::{AdminAction, AuthenticatedCaller};
+use revoq_api::AdminAction;
 use revoq_credentials::limits::JWT_KEYS_MAX;
 use revoq_credentials::login::jwt::{JwtAlgorithm, JwtIssuer, JwtIssuerConfig, JwtKey, JwtVariant};
 use revoq_credentials::{Refusal, TenantName, pem, x509};
@@ -26,11 +26,9 @@ const PLAIN_HTTP: &str =
 impl AdminOperations {
     pub(crate) async fn configure_jwt_issuer(
         &self,
-        caller: &AuthenticatedCaller,
         request: v1::ConfigureJwtIssuerRequest,
     ) -> Result<v1::JwtChangeResponse, Error> {
-        let target =
-            self.jwt_target(caller, AdminAction::ConfigureJwtIssuer, &request.tenant, &request.name).await?;
+        let target = self.jwt_target(AdminAction::ConfigureJwtIssuer, &request.tenant, &request.name).await?;
         let is_new = request.create_only || (target.stored.is_none() && request.issuer.is_some());
         let stored = if is_new { None } else { Some(target.issuer()?) };
         let mut config = stored.map_or_else(default_config, |issuer| issuer.config.clone());
@@ -66,17 +64,15 @@ impl AdminOperations {
 
     pub(crate) async fn refresh_jwt_issuer(
         &self,
-        caller: &AuthenticatedCaller,
         request: v1::RefreshJwtIssuerRequest,
     ) -> Result<v1::JwtChangeResponse, Error> {
-        let target =
-            self.jwt_target(caller, AdminAction::RefreshJwtIssuer, &request.tenant, &request.name).await?;
+        let target = self.jwt_target(AdminAction::RefreshJwtIssuer, &request.tenant, &request.name).await?;
         if !request.dry_run {
             self.count_changes(target.permit, 1).await?;
         }
         let _admitted = self.jwks.admit_request(&target.tenant).await;
         if !request.dry_run {
-            return self.jwks.refresh(&caller.to_string(), &target.tenant, &target.name).await;
+            return self.jwks.refresh(&self.caller().to_string(), &target.tenant, &target.name).await;
         }
         let KeySet { keys, skipped } = self.jwks.fetch(&target.issuer()?.config).await?;
         let mut response =

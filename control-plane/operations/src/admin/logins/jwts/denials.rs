@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use revoq_api::{AdminAction, AuthenticatedCaller, shortened};
+use revoq_api::{AdminAction, shortened};
 use revoq_credentials::login::jwt::{JwtIssuer, JwtKey, UnverifiedJwt};
 use revoq_credentials::{Fingerprint, Transition};
 use revoq_proto::convert::values;
@@ -12,8 +12,7 @@ use revoq_state::logins::{JwtKeyHistory, JwtStep};
 use revoq_state::query;
 
 use crate::admin::AdminOperations;
-use crate::admin::cluster::warnings;
-use crate::admin::revocation::transitions::check_comment;
+use crate::admin::revocation::transitions::{check_comment, check_reason};
 
 const UNKNOWN_KEY: &str = "the issuer has no known key with this thumbprint, so check it: no session ends now, \
      and the key is rejected if it appears";
@@ -23,23 +22,22 @@ const LIST_IS_FULL: &str = "the tenant has reached jwt_revoked_bytes_max: furthe
 impl AdminOperations {
     pub(crate) async fn transition_jwt_issuer(
         &self,
-        caller: &AuthenticatedCaller,
         request: v1::TransitionJwtIssuerRequest,
     ) -> Result<v1::JwtChangeResponse, Error> {
         let v1::TransitionJwtIssuerRequest { tenant, name, transition, reason, comment, dry_run } = request;
-        let target = self.jwt_target(caller, AdminAction::TransitionJwtIssuer, &tenant, &name).await?;
+        let target = self.jwt_target(AdminAction::TransitionJwtIssuer, &tenant, &name).await?;
         check_comment(&comment)?;
-        let step = JwtStep::Transition { transition: values::transition(transition, reason)?, comment };
+        let transition = values::transition(transition, reason)?;
+        check_reason(transition)?;
+        let step = JwtStep::Transition { transition, comment };
         self.change_jwt_issuer(&target, step, dry_run).await
     }
 
     pub(crate) async fn remove_jwt_key(
         &self,
-        caller: &AuthenticatedCaller,
         request: v1::RemoveJwtKeyRequest,
     ) -> Result<v1::JwtChangeResponse, Error> {
-        let target =
-            self.jwt_target(caller, AdminAction::RemoveJwtKey, &request.tenant, &request.name).await?;
+        let target = self.jwt_target(AdminAction::RemoveJwtKey, &request.tenant, &request.name).await?;
         let issuer = target.issuer()?;
         let history =
             query::jwt::key_history(&self.read(target.permit).await?, &issuer.tenant, &issuer.config.issuer)?;
@@ -57,18 +55,17 @@ impl AdminOperations {
 
     pub(crate) async fn revoke_jwt(
         &self,
-        caller: &AuthenticatedCaller,
         request: v1::RevokeJwtRequest,
     ) -> Result<v1::JwtChangeResponse, Error> {
         let v1::RevokeJwtRequest { tenant, name, jti, jwt, reason, comment, dry_run } = request;
-        let target = self.jwt_target(caller, AdminAction::RevokeJwt, &tenant, &name).await?;
+        let target = self.jwt_target(AdminAction::RevokeJwt, &tenant, &name).await?;
         check_comment(&comment)?;
         let id = jwt_id(target.issuer()?, jti, &jwt)?;
         let reason = values::revocation_reason("reason", reason)?;
+        check_reason(Transition::Revoke(reason))?;
         let is_full = query::jwt::is_revocation_list_full(&self.read(target.permit).await?, &target.tenant)?;
         let mut response =
             self.change_jwt_issuer(&target, JwtStep::RevokeId { id, reason, comment }, dry_run).await?;
-        response.warnings.extend(warnings::of_transition(Transition::Revoke(reason)));
         response.warnings.extend(is_full.then(|| LIST_IS_FULL.to_owned()));
         Ok(response)
     }

@@ -1,6 +1,6 @@
 //! Lists issuers and revocations, and evaluates a JWT.
 
-use revoq_api::{AdminAction, AuthenticatedCaller};
+use revoq_api::AdminAction;
 use revoq_credentials::login::jwt::{JwtIssuer, JwtKey};
 use revoq_pki::Seal as _;
 use revoq_proto::convert::parse;
@@ -14,23 +14,20 @@ use crate::admin::{AdminOperations, PageRequest, pages};
 impl AdminOperations {
     pub(crate) async fn list_jwt_issuers(
         &self,
-        caller: &AuthenticatedCaller,
         request: v1::ListJwtIssuersRequest,
     ) -> Result<v1::ListJwtIssuersResponse, Error> {
         let tenant = parse("tenant", &request.tenant)?;
-        let reader = self.read_existing_tenant(caller, AdminAction::ListJwtIssuers, &tenant).await?;
+        let reader = self.read_existing_tenant(AdminAction::ListJwtIssuers, &tenant).await?;
         let issuers = query::jwt::issuers(&reader, &tenant)?.into_iter().map(to_issuer).collect();
         Ok(v1::ListJwtIssuersResponse { issuers, revision: reader.applied() })
     }
 
     pub(crate) async fn list_revoked_jwts(
         &self,
-        caller: &AuthenticatedCaller,
         request: v1::ListRevokedJwtsRequest,
     ) -> Result<v1::ListRevokedJwtsResponse, Error> {
         let paging = PageRequest::parse(request.page_size, &request.page_token)?;
-        let target =
-            self.jwt_target(caller, AdminAction::ListRevokedJwts, &request.tenant, &request.name).await?;
+        let target = self.jwt_target(AdminAction::ListRevokedJwts, &request.tenant, &request.name).await?;
         let reader = self.read(target.permit).await?;
         let page =
             query::jwt::revoked(&reader, target.issuer()?, pages::rows(paging.rows), paging.token.as_ref())?;
@@ -46,11 +43,10 @@ impl AdminOperations {
 
     pub(crate) async fn check_jwt(
         &self,
-        caller: &AuthenticatedCaller,
         request: v1::CheckJwtRequest,
     ) -> Result<v1::CheckJwtResponse, Error> {
         let tenant = parse("tenant", &request.tenant)?;
-        let reader = self.read_existing_tenant(caller, AdminAction::CheckJwt, &tenant).await?;
+        let reader = self.read_existing_tenant(AdminAction::CheckJwt, &tenant).await?;
         let keyring = self.key_encryption_key.clone();
         let now = self.now();
         let open = move |sealed: &[u8]| keyring.open(sealed).ok().map(|secret| secret.to_vec());

@@ -5,8 +5,8 @@ mod sign_in;
 
 use std::collections::BTreeSet;
 
+use revoq_api::AdminAction;
 use revoq_api::view::non_empty;
-use revoq_api::{AdminAction, AuthenticatedCaller};
 use revoq_credentials::TenantName;
 use revoq_integrations::sso::{RelyingParty, check_text, console_origin};
 use revoq_pki::Seal as _;
@@ -29,10 +29,9 @@ const SECRET_BYTES_MAX: usize = 4_096; // limit: sso
 impl AdminOperations {
     pub(crate) async fn configure_sso(
         &self,
-        caller: &AuthenticatedCaller,
         request: v1::ConfigureSsoRequest,
     ) -> Result<v1::ChangeResponse, Error> {
-        let permit = self.access.permit(caller, AdminAction::ConfigureSso)?;
+        let permit = self.permit(AdminAction::ConfigureSso)?;
         let provider = self.parse_provider(request)?;
         let party = RelyingParty::new(&self.read(permit).await?, provider)?;
         let provider = party.discover().await?;
@@ -62,58 +61,41 @@ impl AdminOperations {
         })
     }
 
-    pub(crate) async fn show_sso(
-        &self,
-        caller: &AuthenticatedCaller,
-        _: v1::SsoRequest,
-    ) -> Result<v1::SsoProvider, Error> {
-        let provider = expect_provider(&self.read(self.access.permit(caller, AdminAction::ShowSso)?).await?)?;
+    pub(crate) async fn show_sso(&self, _: v1::SsoRequest) -> Result<v1::SsoProvider, Error> {
+        let provider = expect_provider(&self.read(self.permit(AdminAction::ShowSso)?).await?)?;
         let redirect_url = provider.redirect_url();
         let SsoProvider { issuer, client_id, scopes, groups_claim, name_claim, .. } = provider;
         Ok(v1::SsoProvider { issuer, client_id, redirect_url, scopes, groups_claim, name_claim })
     }
 
-    pub(crate) async fn remove_sso(
-        &self,
-        caller: &AuthenticatedCaller,
-        _: v1::SsoRequest,
-    ) -> Result<v1::ChangeResponse, Error> {
-        self.change_sso(self.access.permit(caller, AdminAction::RemoveSso)?, SsoStep::Remove).await
+    pub(crate) async fn remove_sso(&self, _: v1::SsoRequest) -> Result<v1::ChangeResponse, Error> {
+        self.change_sso(self.permit(AdminAction::RemoveSso)?, SsoStep::Remove).await
     }
 
     /// A tenant cannot map groups itself, because that would change the sign-in of other tenants' people.
-    pub(crate) async fn map_sso_group(
-        &self,
-        caller: &AuthenticatedCaller,
-        request: v1::SsoMapping,
-    ) -> Result<v1::ChangeResponse, Error> {
+    pub(crate) async fn map_sso_group(&self, request: v1::SsoMapping) -> Result<v1::ChangeResponse, Error> {
         let tenant: Option<TenantName> = parse_optional("tenant", &request.tenant)?;
         let group = text("group", &request.group)?;
         let role = values::role("role", request.role)?;
         let reach = tenant.as_ref().map_or(AccessTarget::Cluster, AccessTarget::TenantItself);
-        let permit = self.access.permit_on(caller, AdminAction::MapSsoGroup, reach)?;
+        let permit = self.permit_on(AdminAction::MapSsoGroup, reach)?;
         self.change(permit, Operation::Sso(SsoStep::Map(SsoMapping { tenant, group, role })))
             .await
             .map(changed)
     }
 
-    pub(crate) async fn unmap_sso_group(
-        &self,
-        caller: &AuthenticatedCaller,
-        request: v1::SsoGroup,
-    ) -> Result<v1::ChangeResponse, Error> {
+    pub(crate) async fn unmap_sso_group(&self, request: v1::SsoGroup) -> Result<v1::ChangeResponse, Error> {
         let tenant: Option<TenantName> = parse_optional("tenant", &request.tenant)?;
         let reach = tenant.as_ref().map_or(AccessTarget::Cluster, AccessTarget::Tenant);
-        let permit = self.access.permit_on(caller, AdminAction::UnmapSsoGroup, reach)?;
+        let permit = self.permit_on(AdminAction::UnmapSsoGroup, reach)?;
         self.change_sso(permit, SsoStep::Unmap(tenant, text("group", &request.group)?)).await
     }
 
     pub(crate) async fn list_sso_mappings(
         &self,
-        caller: &AuthenticatedCaller,
         _: v1::SsoRequest,
     ) -> Result<v1::ListSsoMappingsResponse, Error> {
-        let permit = self.access.permit(caller, AdminAction::ListSsoMappings)?;
+        let permit = self.permit(AdminAction::ListSsoMappings)?;
         let reader = self.read(permit).await?;
         permit.tenant().map(|tenant| ensure_tenant_exists(&reader, tenant)).transpose()?;
         let mappings =
@@ -123,10 +105,9 @@ impl AdminOperations {
 
     pub(crate) async fn list_sso_sessions(
         &self,
-        caller: &AuthenticatedCaller,
         _: v1::SsoRequest,
     ) -> Result<v1::ListSsoSessionsResponse, Error> {
-        let permit = self.access.permit(caller, AdminAction::ListSsoSessions)?;
+        let permit = self.permit(AdminAction::ListSsoSessions)?;
         let reader = self.read(permit).await?;
         permit.tenant().map(|tenant| ensure_tenant_exists(&reader, tenant)).transpose()?;
         let mut all = query::sso_sessions(&reader, permit.tenant())?;
@@ -140,10 +121,9 @@ impl AdminOperations {
 
     pub(crate) async fn end_sso_sessions(
         &self,
-        caller: &AuthenticatedCaller,
         request: v1::EndSsoSessionsRequest,
     ) -> Result<v1::ChangeResponse, Error> {
-        let permit = self.access.permit(caller, AdminAction::EndSsoSessions)?;
+        let permit = self.permit(AdminAction::EndSsoSessions)?;
         let step = SsoStep::EndSessions(permit.tenant().cloned(), text("person", &request.person)?);
         self.change_sso(permit, step).await
     }

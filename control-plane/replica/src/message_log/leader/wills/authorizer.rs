@@ -9,8 +9,8 @@ use revoq_credentials::policy::Value;
 use revoq_credentials::settings::{ON, table};
 use revoq_credentials::{
     AdmissionVerdict, Certificate, CompiledPolicyRules, DeviceCredential, DeviceName, Fingerprint, Labels,
-    Millis, Password, Principal, SecretCredential, Subject, TenantName, TenantPolicies, Token,
-    TransportCredential, Username,
+    Millis, Password, Principal, RejectionCause, SecretCredential, State, Subject, TenantName,
+    TenantPolicies, Token, TransportCredential, Username,
 };
 use revoq_message_log::query::{PendingWill, WillAuthor};
 use revoq_rows::{ReadError, Reader};
@@ -61,8 +61,8 @@ impl<'a> WillAuthorizer<'a> {
         self.admissions.load_tenant(&tenant)?;
         let client = will.author.as_ref().map(|author| ResolvedWillAuthor::read(state, &tenant, author));
         let client = client.transpose()?.flatten();
-        let is_admitted =
-            client.as_ref().map(|client| client.is_admitted(&mut self.admissions, self.now)).transpose()?;
+        let verdict =
+            client.as_ref().map(|client| client.verdict(&mut self.admissions, self.now)).transpose()?;
         let topic = will.message.topic();
         let qos = will.message.qos().into();
         let retain = will.message.retain();
@@ -70,10 +70,7 @@ impl<'a> WillAuthorizer<'a> {
             self.admissions.view(),
             &tenant,
             topic,
-            client
-                .as_ref()
-                .zip(is_admitted)
-                .map(|(client, is_admitted)| will::WillOwner { id: client.id, is_admitted }),
+            client.as_ref().zip(verdict).map(|(client, verdict)| will::WillOwner { id: client.id, verdict }),
         );
         let policies =
             self.policies_of(&tenant, client.as_ref().and_then(|client| client.device.as_ref()))?;
@@ -160,6 +157,8 @@ impl<'a> ResolvedWillAuthor<'a> {
             expiry = expiry.or(marked_expiry(&fingerprint));
             is_denied |= query::denied(state, &fingerprint)?.is_some();
         }
+        let jwt = identity.zip(expiry);
+        let has_row = certificate.is_some() || password.is_some() || token.is_some() || jwt.is_some();
         Ok(Some(ResolvedWillAuthor {
             tenant,
             device,
@@ -167,13 +166,18 @@ impl<'a> ResolvedWillAuthor<'a> {
             certificate,
             password,
             token,
-            jwt: identity.zip(expiry),
-            is_denied,
+            jwt,
+            // Most deletions leave no row.
+            is_denied: is_denied || (!has_row && !author.fingerprints.is_empty()),
         }))
     }
 
-    /// Whether a broker node would accept the client's credentials now.
-    fn is_admitted(&self, admissions: &mut AdmissionEvaluator<'_>, now: Millis) -> Result<bool, ReadError> {
+    /// The verdict of a broker node on the client's credentials now.
+    fn verdict(
+        &self,
+        admissions: &mut AdmissionEvaluator<'_>,
+        now: Millis,
+    ) -> Result<AdmissionVerdict, ReadError> {
         let tenant = self.tenant.clone();
         let device = self.device.clone();
         let mut principal =
@@ -192,10 +196,10 @@ impl<'a> ResolvedWillAuthor<'a> {
             let secret = admissions.principal(&DeviceCredential::Jwt(Box::new(identity)))?.secret;
             principal.secret = secret.map(|secret| SecretCredential { not_after: Some(expiry), ..secret });
         }
-        let is_deleted = principal.device.is_some() && principal.presented_fingerprints().next().is_none();
-        Ok(!self.is_denied
-            && !is_deleted
-            && admissions.view().verdict(&principal, now) == AdmissionVerdict::Allow)
+        Ok(match self.is_denied {
+            true => AdmissionVerdict::Deny(RejectionCause::Device(State::Deleted)),
+            false => admissions.view().verdict(&principal, now),
+        })
     }
 
     /// Returns `None` if the client's policies may depend on the labels of a deleted device. The attributes

@@ -11,11 +11,12 @@ mod registrations;
 pub(crate) mod sources;
 pub(crate) mod unseen;
 
-use revoq_credentials::{CrlSourceName, TenantName};
+use revoq_credentials::{CrlSourceName, Feature, TenantName};
 
 use crate::error::Error;
 use crate::revocation::crl::CrlStep;
 use crate::revocation::query::crls::{check_unchanged, expect_source};
+use crate::revocation::query::suspensions::parts;
 use crate::transaction::{CommandTransaction, OperationResult};
 pub(crate) use entries::forget_certificate;
 pub(crate) use issuers::{learn_from_recovery, learn_from_registration, of_lost_registration};
@@ -50,6 +51,17 @@ pub(crate) fn step(
     };
     note_record(txn, step);
     done.announce |= !txn.changes.is_empty();
+    // The fence of an import counts the sessions that its batches have cut.
+    let import = match step {
+        CrlStep::Write { begun, .. } if !txn.changes.is_empty() => Some(begun.0),
+        CrlStep::Finish { begun, .. } if !parts(txn, tenant, begun.0)?.is_empty() => Some(begun.0),
+        _ => None,
+    };
+    if let Some(import) = import
+        && txn.uses(Feature::Format8)?
+    {
+        super::suspensions::note_part(txn, tenant, import, &done)?;
+    }
     Ok(done)
 }
 

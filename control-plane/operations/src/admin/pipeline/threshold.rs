@@ -1,28 +1,23 @@
 //! The setting `revocation_threshold`, which keeps a slip from revoking a fleet.
-//!
-//! The count comes from a dry run just before the commit, so it misses credentials that are added in between.
 
 use std::collections::HashSet;
 
 use revoq_api::{AuthenticatedCaller, has_role};
-use revoq_consensus::StateReader;
 use revoq_credentials::settings::table::REVOCATION_THRESHOLD;
 use revoq_credentials::x509::{CertificateSummary, name_id};
-use revoq_credentials::{Fingerprint, Revision, Role, Selector, Serial, TenantName, Transition};
+use revoq_credentials::{Change, Fingerprint, Outcome, Role, Selector, Serial, TenantName};
 use revoq_replica::Error;
 use revoq_replica::blocking::run_blocking;
 use revoq_rows::Reader;
-use revoq_state::{AppliedCommand, Command, Operation, plan, query};
+use revoq_state::{Operation, plan, query};
 
-use super::successors;
+use super::{Plan, Rehearsal, successors};
 use crate::access::AuthorizationProof;
 use crate::admin::AdminOperations;
 
-const UNUSED_COUNT: &str = "the expected count was not checked, because this change can be undone";
-
 /// The credentials that a request selects.
 #[derive(Default)]
-struct Reach {
+pub(super) struct Reach {
     /// Those that it revokes or deletes.
     changed: u64,
     unchanged: u64,
@@ -34,18 +29,15 @@ impl Reach {
         self.changed == 0 || (self.changed..=self.changed + self.unchanged).contains(&count)
     }
 
-    fn add(
+    pub(super) fn add(
         &mut self,
         reader: &dyn Reader,
         operation: &Operation,
-        applied: &AppliedCommand,
+        outcome: &Outcome,
+        changes: &[Change],
     ) -> Result<(), Error> {
-        // The commit reports a refusal.
-        let Ok(outcome) = &applied.result else { return Ok(()) };
-        let changes = applied.event.as_ref().map_or(&[][..], |event| &event.changes[..]);
         let below = |tenant: &TenantName| -> Result<u64, Error> {
-            let direct =
-                outcome.changed + successors::count(reader, applied.event.as_ref(), &mut Vec::new())?;
+            let direct = outcome.changed + successors::count(reader, changes, &mut Vec::new())?;
             Ok(direct.max(match query::dependents::certificates(reader, tenant, changes)? {
                 Some(certificates) => certificates.len() as u64,
                 None => query::tenant_counts(reader, tenant)?.certificates,
@@ -81,42 +73,27 @@ pub(crate) fn known_cas(
 }
 
 impl AdminOperations {
-    /// Checks a transition with [`AdminOperations::check_threshold`], unless it can be undone.
-    pub(super) async fn check_transition_threshold(
-        &self,
-        permit: AuthorizationProof<'_>,
-        operation: &Operation,
-        dry_run: bool,
-    ) -> Result<Option<String>, Error> {
-        if let Operation::Transition { transition: Transition::Suspend | Transition::Reactivate, .. } =
-            operation
-        {
-            return Ok(self.expected_count.map(|_| UNUSED_COUNT.to_owned()));
-        }
-        let planned = operation.clone();
-        self.check_threshold(permit, operation.action(), dry_run, move |_| Ok(vec![planned])).await
+    /// Whether the cluster has a threshold, or the request states a count.
+    pub(super) async fn limits_count(&self, permit: AuthorizationProof<'_>) -> Result<bool, Error> {
+        Ok(self.request.expected_count.is_some() || stored_threshold(&self.read(permit).await?)?.is_some())
     }
 
-    /// Refuses the `planned` operations if they exceed the threshold without an expected count, or differ from that
-    /// count. A dry run without a count gets a warning instead.
-    pub(crate) async fn check_threshold(
+    /// Refuses a plan that exceeds the threshold without an expected count, or differs from that count. A dry run without a
+    /// count gets a warning instead.
+    pub(super) fn check_threshold(
         &self,
         permit: AuthorizationProof<'_>,
-        action: &str,
+        rehearsal: &Rehearsal,
+        plan: &Plan,
+        reach: &Reach,
         dry_run: bool,
-        planned: impl FnOnce(&dyn Reader) -> Result<Vec<Operation>, Error> + Send + 'static,
     ) -> Result<Option<String>, Error> {
         let caller = permit.caller();
-        let reader = self.read(permit).await?;
-        let threshold = stored_threshold(&reader)?;
-        if threshold.is_none() && self.expected_count.is_none() {
-            return Ok(None);
-        }
-        let reach = self.reach(caller, reader, planned).await?;
-        let Some(problem) = problem(caller, &reach, threshold, self.expected_count) else {
+        let Some(problem) = problem(caller, reach, stored_threshold(rehearsal)?, self.request.expected_count)
+        else {
             return Ok(None);
         };
-        if dry_run && self.expected_count.is_none() {
+        if dry_run && self.request.expected_count.is_none() {
             return Ok(Some(problem));
         }
         let problem = format!("nothing changed: {problem}");
@@ -124,7 +101,8 @@ impl AdminOperations {
         if is_administrator {
             return Err(Error::UnexpectedCount(problem));
         }
-        self.access.record_refusal(Some(caller.to_string()), action, "permission_denied", &problem);
+        let action = plan.parts().next().map_or_default(|part| part.operation.action().to_owned());
+        self.access.record_refusal(Some(caller.to_string()), &action, "permission_denied", &problem);
         Err(Error::Forbidden(problem))
     }
 
@@ -134,31 +112,13 @@ impl AdminOperations {
         permit: AuthorizationProof<'_>,
         operation: Operation,
     ) -> Result<Option<(u64, u64)>, Error> {
-        let reader = self.read(permit).await?;
-        let Some(threshold) = stored_threshold(&reader)? else { return Ok(None) };
-        let reach = self.reach(permit.caller(), reader, move |_| Ok(vec![operation])).await?;
-        Ok(Some((threshold, reach.changed)))
-    }
-
-    async fn reach(
-        &self,
-        caller: &AuthenticatedCaller,
-        reader: StateReader,
-        planned: impl FnOnce(&dyn Reader) -> Result<Vec<Operation>, Error> + Send + 'static,
-    ) -> Result<Reach, Error> {
-        let actor = caller.to_string();
-        let time = self.state.clock.stamp();
-        run_blocking(move || {
-            let revision = Revision(reader.applied() + 1);
-            let mut reach = Reach::default();
-            for operation in planned(&reader)? {
-                let applied =
-                    revoq_state::apply(&reader, revision, &Command::new(&actor, time, operation.clone()))?;
-                reach.add(&reader, &operation, &applied)?;
-            }
-            Ok(reach)
-        })
-        .await
+        let mut rehearsal = self.rehearsal(permit).await?;
+        let Some(threshold) = stored_threshold(&rehearsal)? else { return Ok(None) };
+        // The caller's own rehearsal reports a refusal.
+        let count = move || {
+            Ok(rehearsal.perform_plan(&Plan::of([operation]), true).map_or(0, |(_, reach)| reach.changed))
+        };
+        Ok(Some((threshold, run_blocking(count).await?)))
     }
 }
 

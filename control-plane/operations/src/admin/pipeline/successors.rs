@@ -2,19 +2,19 @@
 
 use std::collections::BTreeMap;
 
-use revoq_credentials::Event;
+use revoq_credentials::Change;
 use revoq_replica::brokers::sessions::SessionFilter;
 use revoq_rows::{ReadError, Reader};
 use revoq_state::query::lineages;
 
-/// Counts the successors that an event affects through the authorities of their predecessors, and adds filters
-/// for the sessions that it cuts, each with whether offline sessions are discarded too.
-pub(crate) fn count(
+/// Counts the successors that changes affect through the authorities of their predecessors, and adds filters
+/// for the sessions that they cut, each with whether offline sessions are discarded too.
+pub(super) fn count(
     reader: &dyn Reader,
-    event: Option<&Event>,
+    changes: &[Change],
     filters: &mut Vec<(SessionFilter, bool)>,
 ) -> Result<u64, ReadError> {
-    let affected = lineages::affected_by(reader, event.map_or(&[], |event| &event.changes))?;
+    let affected = lineages::affected_by(reader, changes)?;
     let mut denied: BTreeMap<_, Vec<_>> = BTreeMap::new();
     for one in affected.iter().filter(|one| one.state.is_denied()) {
         denied.entry((one.tenant.clone(), one.state.ends_sessions(None))).or_default().push(one.lineage);
@@ -22,14 +22,4 @@ pub(crate) fn count(
     filters
         .extend(denied.into_iter().map(|((tenant, ends), ids)| (SessionFilter::Lineages(tenant, ids), ends)));
     Ok(affected.iter().map(|one| one.certificates).sum())
-}
-
-/// Explains why a denial of a CA affects the certificates of other authorities.
-pub(crate) fn warning(successors: u64) -> Option<String> {
-    (successors > 0).then(|| {
-        format!(
-            "this also denies renewed certificates from other authorities ({successors}); only the reason \
-             `superseded` spares those"
-        )
-    })
 }

@@ -2,22 +2,16 @@
 
 use std::sync::Arc;
 
-use revoq_rows::{ReadError, Reader, Rows, Write, WriteBuffer};
+use revoq_rows::{ReadError, Reader, Rows, WriteBuffer};
 
 /// A snapshot with writes that are not committed.
-pub(super) struct ProposedState<'a> {
+pub(crate) struct ProposedState<'a> {
     current: &'a dyn Reader,
     writes: Arc<WriteBuffer>,
 }
 
 impl ProposedState<'_> {
-    pub(super) fn new(current: &dyn Reader, proposed: Vec<Write>) -> ProposedState<'_> {
-        let mut writes = WriteBuffer::default();
-        writes.extend(proposed);
-        ProposedState::shared(current, Arc::new(writes))
-    }
-
-    pub(super) fn shared(current: &dyn Reader, writes: Arc<WriteBuffer>) -> ProposedState<'_> {
+    pub(crate) fn new(current: &dyn Reader, writes: Arc<WriteBuffer>) -> ProposedState<'_> {
         ProposedState { current, writes }
     }
 }

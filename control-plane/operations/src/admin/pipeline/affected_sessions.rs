@@ -7,37 +7,27 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use revoq_api::view::uncounted_nodes_warning;
 use revoq_proto::v1;
-use revoq_replica::brokers::sessions::{BrokerResponses, SessionFilter};
 
+use super::Cuts;
 use crate::access::AuthorizationProof;
 use crate::admin::{AdminOperations, sessions};
 
 impl AdminOperations {
-    /// Counts the affected sessions on the broker nodes and in the message log, and warns of missing counts.
+    /// Counts, per node, the live sessions that would be cut and the persistent sessions that would be discarded. Omits the
+    /// nodes that have neither, and warns of missing counts.
     pub(crate) async fn count_for_dry_run(
         &self,
         permit: AuthorizationProof<'_>,
-        filters: Vec<(SessionFilter, bool)>,
+        cuts: Cuts,
         warnings: &mut Vec<String>,
     ) -> Vec<v1::SessionCount> {
+        let filters = cuts.into_filters();
         let in_the_log = self.count_discarded(permit, &filters).await.unwrap_or_else(|error| {
             warnings.push(format!(
                 "offline sessions are not counted, because the message log is unavailable: {error}"
             ));
             None
         });
-        let counted = self.count_affected_sessions(filters, in_the_log).await;
-        warnings.extend(uncounted_nodes_warning(&counted.missing));
-        counted.items
-    }
-
-    /// Counts, per node, the live sessions that would be cut and the persistent sessions that would be
-    /// discarded. Omits the nodes that have neither.
-    pub(crate) async fn count_affected_sessions(
-        &self,
-        filters: Vec<(SessionFilter, bool)>,
-        in_the_log: Option<v1::SessionCount>,
-    ) -> BrokerResponses<v1::SessionCount> {
         let mut nodes = BTreeMap::new();
         let mut missing = BTreeSet::new();
         for (filter, discards) in filters {
@@ -53,7 +43,7 @@ impl AdminOperations {
                 }
             }
         }
-        let items = nodes.into_values().chain(in_the_log).filter(sessions::has_sessions).collect();
-        BrokerResponses { items, missing: missing.into_iter().collect() }
+        warnings.extend(uncounted_nodes_warning(&Vec::from_iter(missing)));
+        nodes.into_values().chain(in_the_log).filter(sessions::has_sessions).collect()
     }
 }

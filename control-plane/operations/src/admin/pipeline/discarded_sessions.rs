@@ -32,7 +32,7 @@ type SessionKeySet = BTreeSet<(String, Position)>;
 impl AdminOperations {
     /// Counts the offline sessions that match the filters marked as discarding. `None` if there is nothing to
     /// count.
-    pub(crate) async fn count_discarded(
+    pub(super) async fn count_discarded(
         &self,
         permit: AuthorizationProof<'_>,
         filters: &[(SessionFilter, bool)],
