@@ -85,7 +85,7 @@ pub struct AdminOperations {
     request: RequestContext,
 }
 
-/// What all requests share.
+/// The replica's services and caches, shared by all requests.
 pub struct Services {
     pub(crate) state: Arc<CredentialState>,
     pub(crate) fencing: Arc<Fencing>,

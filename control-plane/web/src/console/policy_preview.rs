@@ -28,6 +28,7 @@ pub(super) fn render(tenant: &str, preview: &PolicyPreview) -> Html {
         @if preview.affected > 0 { (parts::table("Affected devices", ["Device", "Effect"], rows)) }
         @if preview.affected > preview.devices.len() as u64 { p .hint { "Showing the first " (preview.devices.len()) "." } }
         @if preview.cut.total > 0 { (parts::table("Clients that will be disconnected", ["Client ID", "Device"], cut)) }
+        @if preview.cut.total > preview.cut.sessions.len() as u64 { p .hint { "Showing the first " (preview.cut.sessions.len()) "." } }
     }
 }
 

@@ -65,7 +65,7 @@ pub(super) async fn of_denial(client: &ApiClient, patience: Duration) -> Option<
     let followed = async {
         last(client.api.fence(client.caller.clone(), v1::FenceRequest { revision }).await?, end).await
     };
-    // The first update can be late too. The second allows `last` to return the latest one.
+    // This bounds the wait for the first update. The extra second lets `last` reach its own deadline first.
     let fence = timeout_at(end + Duration::from_secs(1), followed).await.ok().and_then(Result::ok);
     Some(fence.unwrap_or_else(|| v1::FenceUpdate { revision, ..Default::default() }.into()))
 }

@@ -191,6 +191,9 @@ pub(super) fn show_cuts(
     app.warn(&response.warnings);
     let cut = SessionList::from(response);
     show(app, &cut)?;
+    if cut.total > cut.items.len() as u64 {
+        app.note(&format!("only the first {} sessions are listed", cut.items.len()));
+    }
     app.note(&format!("{} would be cut; nothing was changed", crate::view::plural(cut.total, "session")));
     Ok(())
 }

@@ -29,7 +29,7 @@ struct SuspensionsChange<'a> {
     tenant: TenantName,
     id: u64,
     comment: String,
-    /// What earlier calls with the same id have committed.
+    /// The counts of the batches committed by earlier attempts with the same `id`.
     earlier: ChangeCounts,
     warnings: Vec<String>,
 }
